@@ -1,18 +1,22 @@
 """Prints how the parts of a replica hang together: what they are built with, who holds whom, and what a commit calls.
 
-python tests/replication/wiring.py               of this tree
-python tests/replication/wiring.py SRC           of the tree whose folder src this is
-python tests/replication/wiring.py --time SRC    processor time of a request here, as a ratio to that tree's, by paired runs
+python tests/replication/wiring.py                         of this tree
+python tests/replication/wiring.py SRC                     of the tree whose folder src this is
+python tests/replication/wiring.py --time BEFORE [AFTER]   processor time of a request in AFTER, or here, as a ratio to that in BEFORE
 """
 
 import ast
+import os
 import subprocess
 import sys
 from pathlib import Path
 from statistics import median
 
 HERE = Path(__file__).parent.parent.parent / "src"
-PAIRS = 15
+STARTS = 15
+"""The number of starts of both servers. The layout of memory differs each time, and changes the time by a few percent."""
+PAIRS = 60
+"""The number of times that they take turns after a start, each with 500 requests."""
 
 SERVER = """
 import sys
@@ -36,15 +40,15 @@ from time import process_time_ns
 from stretto.replication.messages import OPEN_SESSION, Request
 server.on_message(1 << 20, Request(1 << 20, OPEN_SESSION, 7, 0, 0, ()))
 session = next(iter(server.state.sessions.records))
-requests = [Request(1 << 20, session, number, 0, 0, (b"x",)) for number in range(1, 20_001)]
-times = []
-for first in range(0, len(requests), 500):
+first = 1
+while sys.stdin.readline():
+    requests = [Request(1 << 20, session, number, 0, 0, (b"x",)) for number in range(first, first + 500)]
     began = process_time_ns()
-    for request in requests[first:first + 500]:
+    for request in requests:
         server.on_message(1 << 20, request)
-    times.append(process_time_ns() - began)
+    print(process_time_ns() - began, flush=True)
+    first += len(requests)
     server.port.sent.clear()
-print(min(times))
 """
 )
 
@@ -53,6 +57,21 @@ def run(program: str, src: Path) -> list[int]:
     """What a program prints that imports the package from there."""
     result = subprocess.run([sys.executable, "-c", program], env={"PYTHONPATH": str(src)}, capture_output=True, text=True, check=True)
     return list(map(int, result.stdout.split()))
+
+
+def time_ratio(before: Path, after: Path) -> float:
+    """The time of a request with the code of `after`, as a ratio: the median over the turns of two servers that share a processor."""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+
+    def turn(server: subprocess.Popen[str]) -> int:
+        print(file=server.stdin, flush=True)
+        return int(server.stdout.readline())
+
+    with (
+        subprocess.Popen([sys.executable, "-c", TIME], env={"PYTHONPATH": str(before)}, **pipes) as former,
+        subprocess.Popen([sys.executable, "-c", TIME], env={"PYTHONPATH": str(after)}, **pipes) as latter,
+    ):
+        return median(turn(latter) / turn(former) for _ in range(PAIRS))
 
 
 def classes(src: Path) -> dict[str, ast.ClassDef]:
@@ -109,8 +128,10 @@ def figures(src: Path) -> dict[str, object]:
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--time"]:
-        ratios = [run(TIME, HERE)[0] / run(TIME, Path(sys.argv[2]).resolve())[0] for _ in range(PAIRS)]
-        print(f"time for a request: {median(ratios):.3f}, from {min(ratios):.3f} to {max(ratios):.3f} in {PAIRS} pairs")
+        os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+        before, after, *_ = [*(Path(src).resolve() for src in sys.argv[2:]), HERE]
+        ratios = [time_ratio(before, after) for _ in range(STARTS)]
+        print(f"time for a request: {median(ratios):.3f}, from {min(ratios):.3f} to {max(ratios):.3f} in {STARTS} starts")
     else:
         for name, value in figures(Path(sys.argv[1]).resolve() if sys.argv[1:] else HERE).items():
             print(f"{name}: {value}")
