@@ -19,6 +19,11 @@ from waiting import alive, wait_for
 HERE = Path(__file__).parents[3]
 
 
+def may_sample(directory):
+    probe = ["perf", "record", "--no-buildid", "--no-buildid-cache", "--event", "cpu-clock", "--output", str(directory / "probe"), "true"]
+    return shutil.which("perf") is not None and subprocess.run(probe, capture_output=True, check=False).returncode == 0
+
+
 def test_a_put_is_compared_with_the_network_and_with_other_code(capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)
@@ -42,16 +47,17 @@ def test_many_calls_are_compared_with_other_code(capsys, monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", None)
     monkeypatch.setattr(many_calls, "CALLS", 100)
     monkeypatch.setattr(many_calls, "ROWS", {"on disk": many_calls.Row(4, "kv", "disk")})
-    assert run(["bench", "--many-calls", "--pairs", "2", "--against", str(HERE)]) == 0
+    profile = ["--profile", str(tmp_path / "samples")] if may_sample(tmp_path) else []
+    assert run(["bench", "--many-calls", "--pairs", "2", "--against", str(HERE), *profile]) == 0
     shown = capsys.readouterr().out
+    assert ("on disk: server" in shown) == bool(profile)
     assert all(f"on disk: {figure}" in shown for figure in ("calls/s", "p99 us", "replica CPU us", "caller CPU us"))
     wait_for(lambda: alive(tmp_path) == [], "all processes end")
 
 
 @pytest.mark.thorough
 def test_the_samples_of_a_loop_in_python_are_in_the_interpreter(tmp_path):
-    probe = ["perf", "record", "--no-buildid", "--no-buildid-cache", "--event", "cpu-clock", "--output", str(tmp_path / "probe"), "true"]
-    if shutil.which("perf") is None or subprocess.run(probe, capture_output=True, check=False).returncode:
+    if not may_sample(tmp_path):
         pytest.skip("perf is not installed, or may not sample")
     program = "print('ready', flush=True); input(); sum(n * n for n in range(2_000_000)); print(flush=True); input()"
     with windows.running([sys.executable, "-c", program]) as process:

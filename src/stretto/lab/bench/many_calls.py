@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from stretto.lab.bench.against import Side, alternately, paired
@@ -14,6 +15,9 @@ from stretto.lab.bench.windows import Variant, ahead, calling, cluster_of, may_g
 
 CALLS = 20_000
 """The calls of a window: as many as lie between two checkpoints, so that each window has one."""
+
+_SAMPLED = 3
+"""The number of windows that a profile samples."""
 
 
 class Row(NamedTuple):
@@ -32,19 +36,22 @@ ROWS = {
 }
 
 
-def compare(sides: tuple[Side, Side], pairs: int, progress: Progress) -> dict[str, Any]:
-    """By the name of each of ROWS, the `paired` figures of both sides."""
+def compare(sides: tuple[Side, Side], pairs: int, progress: Progress, profile: Path | None = None) -> dict[str, Any]:
+    """By the name of each of ROWS, the `paired` figures of both sides.
+
+    `profile`: a directory for the samples of further windows. Each row then has `parts`: where the first side's processor time goes.
+    """
     rows = {}
     for place, (name, row) in enumerate(ROWS.items()):
 
         def of_row(what: str, done: float | None, name: str = name, place: int = place) -> None:
             progress(f"{name}: {what}", (place + (done or 0)) / len(ROWS))
 
-        rows[name] = _measure(name, row, sides, pairs, of_row)["figures"]
+        rows[name] = _measure(name, row, sides, pairs, of_row, None if profile is None else profile / f"{place}.perf")
     return {"calls": CALLS, "pairs": pairs, "ahead": may_go_ahead(), "rows": rows, "measured_on": measured_on()}
 
 
-def _measure(name: str, row: Row, sides: tuple[Side, Side], pairs: int, progress: Progress) -> dict[str, Any]:
+def _measure(name: str, row: Row, sides: tuple[Side, Side], pairs: int, progress: Progress, samples: Path | None) -> dict[str, Any]:
     with ExitStack() as stack:
         progress("starting", None)
         variants = []
@@ -59,4 +66,9 @@ def _measure(name: str, row: Row, sides: tuple[Side, Side], pairs: int, progress
 
         measure_pair = alternately(*(partial(window, variant) for variant in variants))
         measure_pair(0)  # to warm up
-        return paired(measure_pair, pairs, progress)
+        figures: dict[str, Any] = paired(measure_pair, pairs, progress)["figures"]
+        if samples is not None:
+            progress("sampling", None)
+            totals = {figure: values["this"] for figure, values in figures.items()}
+            figures["parts"] = variants[0].parts(partial(variants[0].measure, CALLS), _SAMPLED, samples, totals)
+        return figures

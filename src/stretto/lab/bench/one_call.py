@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 from contextlib import ExitStack, nullcontext
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from shutil import which
@@ -16,7 +17,6 @@ from stretto.lab.bench import caller
 from stretto.lab.bench.against import Side
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress
-from stretto.lab.bench.sampling import sampled, shares
 from stretto.lab.bench.windows import Calm, Variant, ahead, calling, cluster_of, may_go_ahead, running, wait_until_ready
 from stretto.runtime.ports import free_ports
 
@@ -85,28 +85,14 @@ def compare(sides: Mapping[str, Side], windows: int, progress: Progress, profile
         if profile is not None:
             for place, variant in enumerate(variants):
                 progress(f"sampling {variant.name}", place / len(variants))
-                figures[variant.name]["parts"] = _parts(variant, calm, windows, profile / f"{place}.perf", figures[variant.name])
+                own = figures[variant.name]
+                own["parts"] = variant.parts(partial(_window, variant, calm), windows, profile / f"{place}.perf", own)
     return {"calls": CALLS, "windows": windows, "ahead": calm is not None, "variants": figures, "measured_on": measured_on()}
 
 
 def _window(variant: Variant, calm: Calm | None) -> dict[str, float]:
     with nullcontext() if calm is None else calm.kept():
         return variant.measure(CALLS)
-
-
-def _parts(variant: Variant, calm: Calm | None, windows: int, file: Path, figures: Mapping[str, float]) -> dict[str, dict[str, float]]:
-    """The processor time of a call in each part of the caller and of one server, in microseconds.
-
-    Sampling slows the calls down, so it gives only the shares. The totals are the `figures` of the windows before.
-    """
-    with sampled(variant.processes, file):
-        for _ in range(windows):
-            with ahead(variant.processes):
-                _window(variant, calm)
-    return {
-        role: {part: share * figures[f"{role}_cpu_us"] for part, share in shares(file, processes).items()}
-        for role, processes in {"caller": [variant.caller.pid], "server": variant.servers}.items()
-    }
 
 
 def _figures(taken: Mapping[str, Windows]) -> dict[str, dict[str, Any]]:

@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from statistics import mean
@@ -22,6 +22,7 @@ import msgspec
 from stretto.core.errors import StrettoError
 from stretto.lab.bench import caller
 from stretto.lab.bench.against import Side
+from stretto.lab.bench.sampling import sampled, shares
 from stretto.runtime.processes import interrupts_blocked
 
 _AHEAD = 2
@@ -60,6 +61,20 @@ class Variant:
         window: dict[str, float] = msgspec.json.decode(self.ask(f"{calls}\n"))
         spent = [_spent_ns(server) - began_ns for server, began_ns in zip(self.servers, before, strict=True)]
         return window | {"server_cpu_us": mean(spent) / calls / 1e3}
+
+    def parts(self, window: Callable[[], object], windows: int, file: Path, figures: Mapping[str, float]) -> dict[str, dict[str, float]]:
+        """The processor time of a call in each part of the caller and of one server, in microseconds. `file` keeps the samples.
+
+        Sampling slows the calls down, so further windows give only the shares. The totals are the `figures` of the windows before.
+        """
+        with sampled(self.processes, file):
+            for _ in range(windows):
+                with ahead(self.processes):
+                    window()
+        return {
+            role: {part: share * figures[f"{role}_cpu_us"] for part, share in shares(file, processes).items()}
+            for role, processes in {"caller": [self.caller.pid], "server": self.servers}.items()
+        }
 
 
 def _tasks(process: int) -> list[int]:

@@ -6,7 +6,7 @@ from typing import Any
 
 from stretto.cli.output import Progress, print_table
 from stretto.core.errors import ConfigurationError
-from stretto.lab.cli.bench.measurement import Measurement, Options, number, print_conditions
+from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, number, print_conditions, print_parts
 
 _SHOWN = {
     "calls_s": ("calls/s", 0),
@@ -19,18 +19,16 @@ _SHOWN = {
 
 
 def _check(options: Options) -> None:
-    from stretto.lab.bench.against import source_of
-
     if options["against"] is None:
         raise ConfigurationError("compares two checkouts; name the other one with --against", key="--many-calls")
-    source_of(options["against"])
+    check_windows(options)
 
 
 def _measure(options: Options, progress: Progress) -> dict[str, Any]:
     from stretto.lab.bench.against import Side, own_side, source_of
     from stretto.lab.bench.many_calls import compare
 
-    return compare((own_side(), Side(source_of(options["against"]))), options["pairs"], progress)
+    return compare((own_side(), Side(source_of(options["against"]))), options["pairs"], progress, options["profile"])
 
 
 def _show(found: dict[str, Any]) -> None:
@@ -41,6 +39,7 @@ def _show(found: dict[str, Any]) -> None:
             for name, (heading, digits) in _SHOWN.items()
         ]
     )
+    print_parts(found["rows"])
     print_conditions(found)
 
 
@@ -57,7 +56,7 @@ MANY_CALLS = Measurement(
     what="the loads of --many-calls",
     how="--many-calls",
     asked_by=("many_calls",),
-    shared=("against", "pairs"),
+    shared=("against", "pairs", "profile"),
     check=_check,
     measure=_measure,
     show=_show,

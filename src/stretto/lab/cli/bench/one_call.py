@@ -7,18 +7,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from stretto.cli.output import Progress, print_table
-from stretto.lab.cli.bench.measurement import Measurement, Options, make_directory, number, print_conditions
-
-
-def _check(options: Options) -> None:
-    from stretto.lab.bench.against import source_of
-    from stretto.lab.bench.sampling import sampler
-
-    if options["against"] is not None:
-        source_of(options["against"])
-    if options["profile"] is not None:
-        sampler()
-        make_directory(options["profile"])
+from stretto.lab.cli.bench.measurement import Measurement, Options, check_windows, number, print_conditions, print_parts
 
 
 def _measure(options: Options, progress: Progress) -> dict[str, Any]:
@@ -51,13 +40,7 @@ def _show(found: dict[str, Any]) -> None:
             for name, figures in found["variants"].items()
         ]
     )
-    parts = [
-        {"CPU us of a call": f"{name}: {role}"} | {part: number(time_us, 1) for part, time_us in of_role.items()}
-        for name, figures in found["variants"].items()
-        for role, of_role in figures.get("parts", {}).items()
-    ]
-    if parts:
-        print_table(parts)
+    print_parts(found["variants"])
     print_conditions(found)
 
 
@@ -66,7 +49,7 @@ ONE_CALL = Measurement(
     how="--one-call",
     asked_by=("one_call",),
     shared=("against", "with_keys", "pairs", "profile"),
-    check=_check,
+    check=check_windows,
     measure=_measure,
     show=_show,
 )
