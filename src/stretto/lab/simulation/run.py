@@ -13,7 +13,7 @@ import msgspec
 from stretto.core.config import ClusterConfig
 from stretto.core.model import Model
 from stretto.core.node import Address, Node, Port, Replica
-from stretto.core.protocol import BOOTSTRAP, ProtocolDefinition, Start
+from stretto.core.protocol import BOOTSTRAP, ObserverDefinition, ProtocolDefinition, Start
 from stretto.core.state_machine import SKIPPED, NullMachine, StateMachine
 from stretto.core.trace import Tracer
 from stretto.lab.simulation.coverage import Coverage
@@ -118,6 +118,28 @@ class SimulationResult(msgspec.Struct, frozen=True):
     violation: FoundViolation | None
 
 
+def _world_of(
+    spec: SimulationSpec, protocol: ProtocolDefinition, group: range, others: tuple[Address, ...], trace: Tracer | None
+) -> tuple[World, FaultyNetwork]:
+    """A world without machines, for the multicast group and the other nodes at these addresses, and the network that faults act on."""
+    fabric = FabricNetwork(spec.fabric, group, others, spec.seed) if spec.fabric.topology else None
+    plain: Network = fabric or DirectNetwork(spec.links, group, Random(f"{spec.seed}/network"))
+    if spec.links.disturbed:
+        plain = DisturbedNetwork(plain, spec.links, Random(f"{spec.seed}/disturbance"))
+    network = FaultyNetwork(plain)
+    # A network with queues needs the sizes of packets.
+    codec = Codec(protocol.message_types) if spec.checks or fabric or ATTACKER in spec.faults else None
+    world = World(network if spec.faults or spec.weather else plain, group, codec, trace)
+    if ATTACKER in spec.faults:
+        from stretto.lab.simulation.sealed import SealedPost  # needs the library `cryptography`
+
+        world.post = SealedPost(world, spec.replicas + spec.sequencers, Random(f"{spec.seed}/keys"))
+    world.watchdog_ns = spec.timeouts.ns("leader_timeout") // 4
+    if fabric is not None:
+        fabric.at = world.at
+    return world, network
+
+
 class Simulation:
     """The nodes of one run and their observers. `simulate` is the usual way to use it.
 
@@ -139,83 +161,24 @@ class Simulation:
         self._renewed: set[Address] | None = None if newer_machine is None else set()
         self._newer_machine = newer_machine
         self._protocol = protocol
-        seed = spec.seed
         observer = protocol.observer if MEMBER in spec.faults and not set(APART_FROM_MEMBER) & set(spec.faults) else None
         group = range(spec.replicas if observer is None else spec.replicas + SPARES)
         addresses = range(CLIENT_ADDRESSES, CLIENT_ADDRESSES + spec.clients)
         waiting = range(addresses.stop, addresses.stop + (0 if observer is None else len(group)))
         sequencers = range(spec.replicas, spec.replicas + spec.sequencers)
-        fabric = FabricNetwork(spec.fabric, group, (*sequencers, *addresses, *waiting), seed) if spec.fabric.topology else None
-        plain: Network = fabric or DirectNetwork(spec.links, group, Random(f"{seed}/network"))
-        if spec.links.disturbed:
-            plain = DisturbedNetwork(plain, spec.links, Random(f"{seed}/disturbance"))
-        network = FaultyNetwork(plain)
-        # A network with queues needs the sizes of packets.
-        codec = Codec(protocol.message_types) if spec.checks or fabric or ATTACKER in spec.faults else None
-        self.world = World(network if spec.faults or spec.weather else plain, group, codec, trace)
-        if ATTACKER in spec.faults:
-            from stretto.lab.simulation.sealed import SealedPost  # needs the library `cryptography`
-
-            self.world.post = SealedPost(self.world, spec.replicas + spec.sequencers, Random(f"{seed}/keys"))
-        self.world.watchdog_ns = spec.timeouts.ns("leader_timeout") // 4
-        if fabric is not None:
-            fabric.at = self.world.at
+        self.world, network = _world_of(spec, protocol, group, (*sequencers, *addresses, *waiting), trace)
         self._replicas = [self._replica_host(address, protocol) for address in group]
-        self._sequencers = [self.world.add(Machine(self.world, a, spec.sequencer_costs, Random(f"{seed}/{a}"))) for a in sequencers]
-        self.clients = [self.world.add(Machine(self.world, a, spec.client_costs, Random(f"{seed}/{a}"))) for a in addresses]
+        self._sequencers = [self.world.add(Machine(self.world, a, spec.sequencer_costs, Random(f"{spec.seed}/{a}"))) for a in sequencers]
+        self.clients = [self.world.add(Machine(self.world, a, spec.client_costs, Random(f"{spec.seed}/{a}"))) for a in addresses]
         self._set_clocks()
         self._start_nodes(protocol, spec.config(), machine)
         self.lifecycle = Lifecycle(self._replicas[: spec.replicas], self._restart)
-        self._members: Members | None = None
-        if observer is not None:
-            processes = [self._waiting_host(address, spare, protocol) for spare, address in enumerate(waiting)]
-            for host in (*self._replicas[spec.replicas :], *processes):
-                host.crash()
-
-            def install(spare: Address) -> StateMachine:
-                """A spare machine has the newest code there is."""
-                if self._renewed is not None:
-                    self._renewed.add(spare)
-                return (newer_machine or machine)()
-
-            self._members = Members(self.world, self.lifecycle, spec.config(), self._replicas, processes, observer, install, self._succeed)
-        self._replicas[spec.replicas - 1 - spec.dead].slowdown_ns += spec.slow_ns
-        for host in self._replicas[spec.replicas - spec.dead : spec.replicas]:
-            self.world.at(_POLL_NS, self._crash_for_good, host)
-        stricken = Stricken(
-            self.world,
-            network,
-            self.lifecycle,
-            self.clients,
-            self._sequencers,
-            self._begin_sequencer,
-            workload,
-            self._renewed,
-            self._members,
-        )
-        begin_weather(spec.weather, stricken, spec.timeouts, f"{seed}/weather")
-        strengths = {fault: spec.strength_of(fault) for fault in spec.faults}
-        self._faults = Faults(strengths, stricken, f"{seed}/faults")
-        self._coverage = Coverage(lambda: self._faults.active)
-        self.world.on_report = self._reported
         newest = newer_machine or machine
-        self._calls = CallObserver(newest)
-        self._logs = LogObserver([replica.node for replica in self.lifecycle.replicas], newest, self._calls.committed)
-        self._standings = StandingObserver([replica.node for replica in self.lifecycle.replicas])
-        self._logs.distrusted = self._standings.distrusted = self.lifecycle.damaged
-        if spec.checks:
-            self.world.watch = self._watch
-            self.world.watch_disk = self._watch_disk
-        self.load = ClosedLoop(
-            self.world,
-            self.clients,
-            spec.sessions,
-            workload,
-            spec.think_ns,
-            spec.queries,
-            Random(f"{seed}/load"),
-            self._calls if spec.checks else None,
-        )
+        self._members = None if observer is None else self._changing_members(observer, waiting, newest)
+        self._faults = self._begin_faults(network, workload)
+        self._begin_checks(newest)
+        random, calls = Random(f"{spec.seed}/load"), self._calls if spec.checks else None
+        self.load = ClosedLoop(self.world, self.clients, spec.sessions, workload, spec.think_ns, spec.queries, random, calls)
         if self._members is not None:
             self.load.on_result = self._members.on_result
         self._max_events = _EVENTS_AT_LEAST + _EVENTS_PER_OPERATION * spec.operations
@@ -336,6 +299,44 @@ class Simulation:
         )
 
     # Building and watching
+
+    def _changing_members(self, observer: ObserverDefinition, waiting: range, newest: Callable[[], StateMachine]) -> Members:
+        """What replaces members by spare machines. `waiting`: the addresses of the processes that wait to join."""
+        processes = [self._waiting_host(address, spare, self._protocol) for spare, address in enumerate(waiting)]
+        for host in (*self._replicas[self.spec.replicas :], *processes):
+            host.crash()
+
+        def install(spare: Address) -> StateMachine:
+            """A spare machine has the newest code there is."""
+            if self._renewed is not None:
+                self._renewed.add(spare)
+            return newest()
+
+        return Members(self.world, self.lifecycle, self.spec.config(), self._replicas, processes, observer, install, self._succeed)
+
+    def _begin_faults(self, network: FaultyNetwork, workload: Workload) -> Faults:
+        """Schedule the slow and the dead replicas, the weather and the faults."""
+        spec, world = self.spec, self.world
+        self._replicas[spec.replicas - 1 - spec.dead].slowdown_ns += spec.slow_ns
+        for host in self._replicas[spec.replicas - spec.dead : spec.replicas]:
+            world.at(_POLL_NS, self._crash_for_good, host)
+        stricken = Stricken(
+            world, network, self.lifecycle, self.clients, self._sequencers, self._begin_sequencer, workload, self._renewed, self._members
+        )
+        begin_weather(spec.weather, stricken, spec.timeouts, f"{spec.seed}/weather")
+        return Faults({fault: spec.strength_of(fault) for fault in spec.faults}, stricken, f"{spec.seed}/faults")
+
+    def _begin_checks(self, newest: Callable[[], StateMachine]) -> None:
+        """Let observers see the reports, the calls, the logs and the disks."""
+        self._coverage = Coverage(lambda: self._faults.active)
+        self.world.on_report = self._reported
+        self._calls = CallObserver(newest)
+        self._logs = LogObserver([replica.node for replica in self.lifecycle.replicas], newest, self._calls.committed)
+        self._standings = StandingObserver([replica.node for replica in self.lifecycle.replicas])
+        self._logs.distrusted = self._standings.distrusted = self.lifecycle.damaged
+        if self.spec.checks:
+            self.world.watch = self._watch
+            self.world.watch_disk = self._watch_disk
 
     def _crash_for_good(self, machine: Machine, _: Any) -> None:
         """Stop one of the `dead` replicas, as soon as no other replica waits for its start and the loss of its state is allowed."""
