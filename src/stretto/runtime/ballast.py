@@ -62,7 +62,7 @@ class Ballast:
 
     - `room_bytes`: the largest request for which there is room; None if there is room for all;
     - `is_full`: whether the disk was full, and there is not yet enough room again;
-    - `is_tight`: whether the log has grown so much, compared with the room that is left, that it should be compacted;
+    - `is_tight`: whether the log should be compacted, since it is large compared with the room that is left;
     - `waits`: whether a write waits for room. The writer sets it back when it is done.
 
     Any thread may call the methods.

@@ -248,7 +248,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         self._count(bytes_written=len(data))
 
     def _with_room(self, call: Callable[[], _T], size: int, spare: bool = False) -> _T:
-        """The result of a system call that needs so much room on the disk. See `Ballast.make_room`."""
+        """The result of a system call that needs `size` bytes on the disk. See `Ballast.make_room`."""
         while True:
             try:
                 return call()
