@@ -176,8 +176,8 @@ class PeerReplica(Replica):
     def limit_uncommitted(self) -> None:
         """Take no request while too many entries are not committed, as if it were lost.
 
-        They cost memory, and each view change sends them. Clients of an overloaded cluster wait longer for it. A replica that only clients
-        reach gets the entries from the others when it hears them again.
+        They cost memory, and each view change sends them. Under overload, this limit makes clients wait longer. A replica that only
+        clients reach gets the entries from the others when it hears them again.
         """
         if self.gate.accept != self.keep:
             log, committed = self.state.log, self.state.committed

@@ -98,7 +98,7 @@ class Replica(ABC):
         self.skipping = self.add(Skipping(shared, self._accept_again))
 
     def _first_state(self, machine: StateMachine, start: Start) -> ReplicatedState:
-        """That of a replica which has executed nothing yet; or, if an epoch begins, what this process has from the one before."""
+        """Return an empty state or, after a change of members, the state that this process has already."""
         former, observed, membership = start.former, start.observed, start.membership
         if isinstance(observed, ReplicatedState) and membership is not None and observed.life == membership.life:
             observed.pass_on(membership)
@@ -181,8 +181,8 @@ class Replica(ABC):
     def advance(self) -> None:
         """Do what follows from this call, in this order.
 
-        `tell` is only about what is committed. That can wait until now: it stays true, and no message is sent before the call ends. Votes,
-        answers that name a view, and changes of the view cannot wait. A part's wish for another view comes last, since it may end this one.
+        News of commits and of published events can wait until now, since no message is sent before the call ends. Votes, answers that name
+        a view, and changes of the view cannot wait. A part's wish for another view comes last, since it may end this one.
         """
         shared, state = self.shared, self.state
         while state.has_news:
@@ -309,8 +309,8 @@ class Replica(ABC):
     def interrupt(self, frame: FrameType, session: int, number: int) -> None:
         """See `stretto.core.node.SkippingReplica`.
 
-        An operation can be ended only while its request is placed: that is as if the request had not arrived yet. What comes with the log
-        of another replica, or from our own disk, has ended there after the same log, so it ends here too.
+        An operation can be ended only while its request is placed: that is as if the request had not arrived yet. An operation that is
+        fetched or replayed has finished once already, from the same state, so it needs no interrupting.
         """
         machine, caller = self.state.machine, frame
         while caller.f_code is not ReplicatedState.append.__code__:
