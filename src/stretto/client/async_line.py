@@ -4,8 +4,8 @@
     reader:                                      collect equal answers ---^
 
 Through the node, a call takes three iterations of the event loop: to send, to receive, and to wake the task. On the line it takes one, and
-the loop never blocks. Line and node share a thread, so the node can take over an open call at any time. It does when another call begins,
-when the answers are late or differ, and when the loan ends.
+the loop never blocks. Line and node share a thread, so the node can take over an open call at any time. It does so when another call
+begins, when the answers are late or differ, and when the loan ends.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class PromptFuture(asyncio.Future[bytes]):
     _waiter: tuple[Callable[[Any], object], Context] | None = None
 
     def add_done_callback(self, callback: Callable[[Any], object], /, *, context: Context | None = None) -> None:
-        """As in asyncio. A task gives its context."""
+        """Add a callback as asyncio does. A callback with a context is taken to be the waiting task."""
         if context is not None:
             self._waiter = callback, context
         super().add_done_callback(callback, context=context)
@@ -107,7 +107,7 @@ class AsyncLender(lines.Lender):
             self.recall()
 
     def _watch(self, former: _Call | None) -> None:
-        """Give the node a call that was open at the last look too. One timer for many calls costs less than one for each."""
+        """Hand a call to the node if it was already open at the last check. One timer for many calls costs less than one for each."""
         if former is not None and former is self._call:
             self.recall()
         self._is_watching = self._call is not None
@@ -115,7 +115,7 @@ class AsyncLender(lines.Lender):
             self._loop.call_later(lines.WAIT_US / 1e6, self._watch, self._call)
 
     def recall(self) -> None:
-        """Take the session back. The node goes on with the call that has it."""
+        """Take the session back. If a call is open on the line, the node continues it."""
         line, call, self._call = self.line, self._call, None
         if line is None or call is None:
             super().recall()
@@ -126,7 +126,7 @@ class AsyncLender(lines.Lender):
             self.resume(line, line.unfinished(), partial(settle, call.future), call.deadline_ns)
 
     def close(self) -> None:
-        """The host is closed: let go of the line and its copy of the socket. An open call does not end."""
+        """Drop the line and its copy of the socket, after the host has closed. The caller must end an open call."""
         self.line = self._call = None
 
     def _lend(self) -> None:

@@ -21,7 +21,7 @@ class Calls:
     def __init__(self, load_service: ServiceLoader) -> None:
         self._load_service = load_service
         self._pid = os.getpid()
-        self._methods: dict[Callable[..., Any], Method] = {}  # by their functions, those that have been called
+        self._methods: dict[Callable[..., Any], Method] = {}  # the methods called so far, by function
 
     @cached_property
     def _service(self) -> type[Service]:
@@ -35,7 +35,7 @@ class Calls:
         return self._method(method).encode(args, kwargs)
 
     def _method(self, method: Callable[..., Any]) -> Method:
-        """The operation or query of the service that is this function. Raises TypeError or AttributeError if there is none."""
+        """Return the service's operation or query for this function. Raises TypeError or AttributeError if there is none."""
         try:
             return self._methods[method]
         except (KeyError, TypeError):
@@ -53,7 +53,7 @@ class Calls:
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
             raise ClusterClosed("this cluster was opened before fork; connect again in the child")
-        if sys.is_finalizing():  # the thread for the network has ended: nobody would answer
+        if sys.is_finalizing():  # the network thread has ended, so no answer would come
             raise ClusterClosed("the program ends, so nothing can be called any more")
 
 
@@ -67,7 +67,7 @@ class ServiceProxy:
     def __getattr__(self, name: str) -> Callable[..., Any]:
         if name.startswith("__"):  # Python asks for these; `copy` does so before the object has a service
             raise AttributeError(name)
-        method = vars(self)[name] = partial(self._call, getattr(self._service, name))  # Python finds it there from now on
+        method = vars(self)[name] = partial(self._call, getattr(self._service, name))  # cached: later lookups bypass `__getattr__`
         return method
 
 

@@ -4,12 +4,12 @@
     lend a session, stop reading    -------->   request, equal answers, result      again and again
     read again, take it back        <--------   after a second; when others call; when anything is odd
 
-Otherwise each call wakes the thread for the network, which wakes the caller again: that takes longer than all the rest. On the line, the
-calling thread sends the request and receives the answers itself. It never runs code of the client's node, because a signal's handler may
+Otherwise each call wakes the network thread, which then wakes the caller: that takes longer than the rest of the call. On the line, the
+calling thread sends the request and receives the answers itself. It never runs code of the client's node, because a signal handler may
 raise between any two steps there and would leave the node half changed.
 
-Neither thread waits for the other: a handler may call the store while its own thread is in a call. Both may therefore read the socket for a
-moment. What one of them receives for the other is passed on, or asked for again. That costs time and no answer.
+Neither thread waits for the other, since a signal handler may make a call while its own thread is in one. Both may therefore read the
+socket for a moment. A datagram that reaches the wrong thread is passed on or retransmitted. That costs time, but loses no answer.
 """
 
 from __future__ import annotations
@@ -39,46 +39,46 @@ from stretto.runtime.exchange import CAN_SEAL, Exchange
 from stretto.runtime.loop import DatagramLoop
 
 _ALONE = 8
-"""Calls, one after the other, before a session is lent."""
+"""The number of consecutive calls, each short and alone, after which the node lends a session to the line."""
 
 _LOAN_S = 1.0
-"""The length of a loan, in seconds. Then the node learns the time, new members, and what else has come."""
+"""The length of a loan, in seconds. Then the node catches up on the time, the members and other messages."""
 
 _MOMENT_S = 0.01
-"""The time that a call on the line has to end when its session is wanted back, in seconds. After that, both threads read the socket."""
+"""The time that a call on the line gets to finish after a recall, in seconds. After that, both threads read the socket."""
 
 WAIT_US = 5_000
 """The wait for an answer on the line, in microseconds. The node waits for answers that take longer."""
 
 _LONGEST_CALL_NS = WAIT_US * 1_000 // 4
-"""The longest of these calls, in nanoseconds. Where calls take longer, the line would often wait in vain."""
+"""The longest call that counts towards `_ALONE`, in nanoseconds. With longer calls, the line would often wait in vain."""
 
 _REQUEST_BYTES = HEADER_BYTES + 64
 """The size of a datagram with a request, without its operation, in bytes."""
 
 _FIRST_QUERY = 1 << 62
-"""The numbers of queries on a line begin somewhere after this one. Those of a node never come so far."""
+"""The lower bound of a line's query numbers. A node's query numbers never reach it."""
 
 _SHARED_BYTES = 6
-"""The length of what the encoded numbers of a line's queries begin with, in bytes."""
+"""The length of the prefix that a line's encoded query numbers share, in bytes."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Unfinished(NamedTuple):
-    """A request that was sent and has not completed at once. `answers`: equal ones that have come."""
+    """A request that was sent and has not completed at once. `answers`: the equal answers received so far."""
 
     request: Request
     answers: list[Datagram]
 
 
 class Line:
-    """A lent session. At most one call at a time has it; the others find the line busy and go another way.
+    """A lent session. At most one call at a time has it; other calls find the line busy and go through the node.
 
     The call that takes the only item out of `_free` has the session, and puts it back after it has completed. So a call that ends by an
     exception keeps the session for ever, and no number is used twice.
 
-    Parameters: `give_back(line)` is called in the calling thread when its call has ended and the session is wanted back, or is lost.
+    Parameters: `give_back(line)` is called in the calling thread when its call has ended and the session is recalled or lost.
     """
 
     def __init__(self, loan: Loan, exchange: Exchange, framing: Framing, most_bytes: int, give_back: Callable[[Line], None]) -> None:
@@ -86,7 +86,8 @@ class Line:
         self.completed = self.queries = 0
         self.received: list[Datagram] = []
         self.opened: list[Datagram] = []
-        """What has come for the node: as it was; and what was sealed, and has been opened here. Their bytes do not tell them apart."""
+        """Datagrams for the node: `received` as they arrived, `opened` with the seal already removed. Their bytes do not tell them apart.
+        """
         self._loan = loan
         self.exchange = exchange
         self._plain_results = loan.plain_results
@@ -96,7 +97,7 @@ class Line:
         self._free = [None]
         self._is_wanted = False
         self._wanted = min(votes for votes, _ in loan.completes)
-        self._leader = 0  # as a bit; 0 before the first answer, or if its answer is not needed
+        self._leader = 0  # the leader's bit; 0 before the first answer, or if its answer is not needed
         self._last_votes = (-1, 0)  # the view and the voters of the last answer that completed a call
         self._mark = _encode(loan.session)
         self._random_bits = Random().getrandbits
@@ -104,10 +105,10 @@ class Line:
         self.question: Request | Query
         self.asked: tuple[bytes, bytes, int, int, int, list[Datagram], list[Datagram]]
         """The arguments with which the exchange asks the question, or collects its answers."""
-        self.pose(b"", 0, True)  # never sent: until the first call, whatever comes is no answer
+        self.pose(b"", 0, True)  # never sent: no datagram may match before the first call
 
     def ask(self, operation: bytes, reads: bool) -> bytes | Unfinished | None:
-        """Make a call, and return its result; or what the node has to go on with; or None if the call has to go another way."""
+        """Make a call. Returns its result, or an `Unfinished` for the node to continue, or None if the call must go through the node."""
         now_ns = self.time_for(operation)
         if now_ns is None or not self._take():
             return None
@@ -117,7 +118,7 @@ class Line:
             if result is None and type(self.question) is Query:
                 self.pose(operation, now_ns, False)
                 result = self._wait()
-        except BaseException:  # of a signal's handler
+        except BaseException:  # raised by a signal handler
             self.session = 0
             self._give_back(self)
             raise
@@ -127,7 +128,7 @@ class Line:
         return result
 
     def recall(self) -> bool:
-        """Want the session back. Returns whether no call has it; else `give_back` is called when that ends."""
+        """Recall the session. Returns whether it was free; otherwise `give_back` is called when the current call ends."""
         self._is_wanted = True
         return self._take()
 
@@ -144,7 +145,7 @@ class Line:
 
     def _put_back(self) -> None:
         self._free.append(None)
-        if self._is_wanted and self._take():  # the thread for the network has found it taken
+        if self._is_wanted and self._take():  # a recall has found the session taken
             self._give_back(self)
 
     def _wait(self) -> bytes | None:
@@ -153,7 +154,7 @@ class Line:
     # The steps of a call
 
     def time_for(self, operation: bytes) -> int | None:
-        """The boot clock's time for a call that begins now; None if the call has to go another way."""
+        """The boot clock's time for a call that begins now; None if the call must go through the node."""
         now_ns = clock_gettime_ns(CLOCK_BOOTTIME)
         return None if self._is_wanted or now_ns >= self._loan.until_ns or len(operation) > self._most_bytes else now_ns
 
@@ -211,7 +212,7 @@ class Line:
 
 
 class Lender:
-    """The side of the thread for the network, which alone calls these methods. `line`: for any thread; None while there is none."""
+    """Lends sessions. Only the network thread calls its methods. Any thread may read `line`, which is None while no session is lent."""
 
     def __init__(self, host: ClientHost, message_types: Sequence[type[Message]]) -> None:
         self.line: Line | None = None
@@ -222,7 +223,7 @@ class Lender:
         self._alone = self._began_ns = 0
 
     def on_calls(self, count: int) -> None:
-        """Calls begin that were not made on the line, this number of them."""
+        """Note that `count` calls begin through the node, and recall the line."""
         node = self._host.node
         is_alone = count == 1 and self.line is None and isinstance(node, SessionClient) and node.is_idle
         self._alone = self._alone + 1 if is_alone else 0
@@ -230,7 +231,7 @@ class Lender:
         self.recall()
 
     def on_end(self) -> None:
-        """Such a call ends. After a few that were alone and short, lend a session for the next ones."""
+        """Note that a call through the node has ended. After `_ALONE` calls that were alone and short, lend a session for the next ones."""
         if self._alone and monotonic_ns() - self._began_ns > _LONGEST_CALL_NS:
             self._alone = 0
         elif self._alone >= _ALONE and self._paused is None:
@@ -272,7 +273,7 @@ class Lender:
             self._loop.call_later(_MOMENT_S, self._read_again, self._paused)
 
     def _give_back(self, line: Line) -> None:
-        """In the thread of a call: its line ends."""
+        """Return the line's session to the network thread. Runs in the calling thread."""
         with suppress(RuntimeError):  # the loop has ended
             self._loop.call_soon_threadsafe(self._take_back, line)
 
@@ -304,7 +305,7 @@ class Lender:
     def _read_again(self, sock: socket.socket | None) -> None:
         if sock is not None and sock is self._paused:
             self._paused = None
-            if sock is self._host.host.sockets.datagrams:  # else the client has moved to another one
+            if sock is self._host.host.sockets.datagrams:  # else the client has moved to another socket
                 self._unpause(sock)
 
     def _pause(self, sock: socket.socket) -> None:

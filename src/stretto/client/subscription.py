@@ -26,10 +26,10 @@ from stretto.runtime.host import NodeHost
 from stretto.runtime.sockets import NodeSockets
 
 _MOST_WAITING = 10_000
-"""The number of events that may wait for the program before no more are asked for."""
+"""The number of events that may be queued for the program before the subscription stops fetching."""
 
 _LAST_POSITION = (1 << 62) - 1
-"""Messages carry no greater one."""
+"""The greatest log position that a message can carry."""
 
 _decode = msgspec.msgpack.Decoder().decode
 
@@ -58,7 +58,7 @@ def check_subscription(topics: Sequence[str], after: Event | int | None) -> None
 
 
 class Source(NamedTuple):
-    """How who tells the events is reached, and what is said there. `client`: the program's client, which is told of other members."""
+    """How to reach the replicas or the observer that send events. `client`: the program's client, which is told of membership changes."""
 
     config: ClusterConfig
     message_types: Sequence[type[Message]]
@@ -78,8 +78,8 @@ def source_of(definition: ProtocolDefinition, client: ClientHost, observer: str 
 class Feed:
     """The node of a subscription, on an event loop; all methods are called there.
 
-    `begun()` is called when everything that is committed from then on will be told; `take(events)` with events, and returns whether more
-    are wanted now; `fail(error)` when there will be none.
+    `begun()` is called once the feed is sure to deliver all later commits. `take(events)` delivers events, and returns whether more are
+    wanted now. `fail(error)` is called when no more events will come.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class Feed:
         self._host.start(self._subscriber)
 
     def _follow(self, membership: Membership) -> None:
-        """The members are others now. A program that makes no calls hears of it only here, and may subscribe again later."""
+        """Follow a change of members and tell the client, which would not learn of it if the program makes no calls."""
         self._host.follow(membership)
         self._client.tell(membership)
 
@@ -115,11 +115,11 @@ class Feed:
         return self._take(events)
 
     def go_on(self) -> None:
-        """More events are wanted."""
+        """Resume fetching events."""
         self._subscriber.go_on()
 
     def close(self) -> None:
-        """Ask no more."""
+        """Stop fetching events."""
         self._host.close()
 
 
@@ -136,9 +136,9 @@ class Subscription:
 
     Iteration waits for the next event. It ends when the subscription is closed. It raises EventsMissed if the next events are not kept any
     more, ClusterReset if the cluster was started anew, ClusterUnavailable if no replica answers for long, and ClusterClosed if the cluster
-    was closed, or if nobody may wait here.
+    was closed, or if this thread may not wait.
 
-    `check_may_wait` raises that, in a callback of the cluster's own thread and in the child of a fork.
+    `check_may_wait` raises in that last case: in the network thread, and in the child of a fork.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, make: MakeFeed, check_may_wait: Callable[[], None]) -> None:
@@ -163,7 +163,7 @@ class Subscription:
             self._changed.notify_all()
 
     def wait_until_begun(self, seconds: float) -> bool:
-        """Wait until everything that is committed from now on will be told. Returns whether that is so."""
+        """Wait until the subscription is sure to deliver all later commits, or has failed. Returns False after a timeout."""
         with self._lock:
             return self._changed.wait_for(lambda: self._has_begun or self._error is not None, seconds)
 
@@ -217,7 +217,7 @@ class Subscription:
                     self._loop.call_soon_threadsafe(self._end)
 
     def end(self, error: StrettoError) -> None:
-        """The loop ends, and so does the feed."""
+        """Fail the subscription and close its feed, because the event loop is ending."""
         self.fail(error)
         self._end()
 
@@ -233,7 +233,7 @@ class Subscription:
 
 
 class AsyncSubscription:
-    """The same for asyncio: `async for event in cluster.subscribe("orders")`. `AsyncCluster.subscribe` makes it."""
+    """A subscription for asyncio: `async for event in cluster.subscribe("orders")`. `AsyncCluster.subscribe` makes it."""
 
     def __init__(self, make: MakeFeed) -> None:
         self._events: deque[Event] = deque()
@@ -281,7 +281,7 @@ class AsyncSubscription:
             self._feed.close()
 
     async def __aenter__(self) -> AsyncSubscription:
-        """Wait until everything that is committed from now on will be told."""
+        """Wait until the subscription is sure to deliver all later commits."""
         await self._begun.wait()
         return self
 

@@ -1,4 +1,4 @@
-"""How a calling thread waits for the thread for the network."""
+"""How a calling thread waits for the network thread."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ R = TypeVar("R")
 
 
 class Waiter(Generic[R]):
-    """A result that one thread sets, and another waits for; the first one counts.
+    """A result that one thread sets, and another waits for; only the first result counts.
 
-    A signal's handler may raise at any step of the waiting thread, as Ctrl-C does. In a `concurrent.futures.Future`, that can leave a
-    lock taken, for which the other thread then waits for ever. Here, the thread that sets the result never waits.
+    A signal handler may raise at any step of the waiting thread, as Ctrl-C does. In a `concurrent.futures.Future`, that can leave a lock
+    taken, for which the other thread then waits for ever. Here, the thread that sets the result never waits.
     """
 
     _result: R
@@ -54,7 +54,7 @@ class StartedCall(Future[Any]):
     def __init__(self) -> None:
         super().__init__()
         self.set_running_or_notify_cancel()
-        self.add_done_callback(StartedCall._release)  # the first one, so the program's callbacks run without the lock
+        self.add_done_callback(StartedCall._release)  # the first callback, so the program's callbacks run without the lock
 
     def reserve(self, seconds: float) -> bool:
         """Take the lock until the result is set. Returns False if it does not become free in this time."""

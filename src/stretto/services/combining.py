@@ -9,14 +9,14 @@ from stretto.services.signatures import restored_of
 from stretto.services.versions import code_version
 
 _OWN = {"errors", "version", "upgrade"}
-"""What each service may have, besides names with two underscores."""
+"""The names that several combined services may all define, besides names with two underscores."""
 
 
 def combine(*services: type[Service], version: int = 1) -> type[Service]:
-    """A service with the methods and the containers of all of these. `cluster.service(One)` finds those of one.
+    """Return a service with the methods and containers of all `services`. `cluster.service(One)` gives the methods of one of them.
 
-    Assign it to a name of a module, which the configuration then names. `version`: as of `Service`; it counts for all of them, and 1
-    stands for the latest of theirs. Their methods `upgrade`, and `restored`, are called one after the other.
+    Assign the result to a module-level name, which the configuration then names. `version` is as in `Service` and applies to all the
+    services; 1 stands for the latest of their versions. Their `upgrade` and `restored` methods are called one after the other.
 
     Raises TypeError if one of them has a later version than is named, and if two of them have a method, a container or anything else of
     the same name. A name that begins with two underscores belongs to one class alone.
@@ -60,12 +60,12 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
 
 
 def _end_of(service: type[Service]) -> type[Service]:
-    """What follows a service among the bases. There its `super()` calls end, which would else call the next service once more."""
+    """Return the base class that follows `service` and ends its `super()` calls, which would otherwise call the next service twice."""
     return type(f"{service.__name__}End", (Service,), {"__init__": lambda self: None, "upgrade": lambda self, old: None})
 
 
 def _attributes_of(service: type[Service]) -> dict[str, Any]:
-    """What the service defines, or takes from classes other than `Service`."""
+    """Return the attributes that the service defines, or inherits from classes other than `Service`."""
     classes = [base for base in reversed(service.__mro__) if base not in Service.__mro__]
     own = _OWN if restored_of(service) is None else {*_OWN, "restored"}
     return {name: value for base in classes for name, value in vars(base).items() if not name.startswith("__") and name not in own}

@@ -46,7 +46,7 @@ class Map(Container, Generic[K, V]):
 
     def __init__(self, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
-        self._items: Any = {}  # a dict, or a PartedDict if there are many
+        self._items: Any = {}  # a dict, or a PartedDict if there are many items
         self._key_type: ValueType = UNATTACHED
         self._value_type: ValueType = UNATTACHED
         self._exact_key: type = UNATTACHED.exact
@@ -252,7 +252,7 @@ class SortedMap(Map[K, V], Generic[K, V]):
 
 
 def _check(keys: ValueType, start: Any, stop: Any, limit: Any) -> None:
-    """Refuse what a search may or may not notice, by how the keys are divided into chunks."""
+    """Refuse bad bounds and limits beforehand: whether a search notices them depends on how the keys are divided into chunks."""
     exact = keys.exact
     if limit is not None:
         as_index(limit)
@@ -275,7 +275,7 @@ class SortedSet(Container, Generic[K]):
     def __init__(self, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
         self._type: ValueType = UNATTACHED
-        self._items: Any = {}  # each member with None, as in a Map
+        self._items: Any = {}  # maps each member to None, so that Map's code fits
         self._order = OrderedKeys()
 
     def _declare(self, where: str, *declared: Any) -> None:

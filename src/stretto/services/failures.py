@@ -20,22 +20,23 @@ from stretto.services.interruption import is_interrupt
 from stretto.services.signatures import RUN
 
 _MOST_TEXT_BYTES = LARGE - 64
-"""The size limit of a mistake's text, in bytes. It may differ between replicas. So such a failure is never large, and no reference has its
-size."""
+"""The size limit of a mistake's text, in bytes. The text may differ between replicas, so it must never be large enough to be replaced by a
+reference, which would carry its size.
+"""
 
 _ADDRESS = re.compile(r"0x[0-9a-f]{6,}")
 
 _OWN_PACKAGES = ("stretto.services", "stretto.core")
 
 logger = logging.getLogger("stretto.replica.service")
-"""Below that of replicas, whose log gets the lines. Elsewhere nobody hears them, unless a program wants to."""
+"""A child of the replica's logger, so its lines go to the replica's log. Other programs see them only if they configure logging."""
 
 
 def place_of(error: BaseException, method: CodeType | None = None) -> str:
     """The file and line where a service has made this mistake.
 
-    That is the last line of the service's own file that was running, not one of a container or a library that it has called. If nothing of
-    the service was running any more, it is where `method` begins; empty if that is not known.
+    That is the last line of the service's own file that was running, not one of a container or a library that it has called. If the
+    traceback has no frame of the service, it is the first line of `method`; empty without a `method`.
     """
     file, line = ("", 0) if method is None else (method.co_filename, method.co_firstlineno)
     step, has_begun = error.__traceback__, False
@@ -50,7 +51,7 @@ def place_of(error: BaseException, method: CodeType | None = None) -> str:
 
 
 class MistakeLog:
-    """Writes mistakes to the log with their tracebacks: of those at one place the first, the tenth, the hundredth, and so on."""
+    """Logs mistakes with their tracebacks: for each place the first, the tenth, the hundredth, and so on."""
 
     def __init__(self) -> None:
         self._times: Counter[str] = Counter()
@@ -59,7 +60,7 @@ class MistakeLog:
         self._times[place] += 1
         times = self._times[place]
         if str(times).rstrip("0") == "1":
-            details = {"error": type(error).__name__, "place": place, "times": times}  # its text is in the traceback, and may itself fail
+            details = {"error": type(error).__name__, "place": place, "times": times}  # the text is in the traceback; str(error) may raise
             logger.info("mistake in the service", extra={"details": details}, exc_info=error)
 
 

@@ -1,7 +1,7 @@
 """Interrupting a method while it runs: by a person who ends the program, or by an operator who skips an operation that does not end.
 
-After the second, the replica goes on, so the state must be as before the operation. Nothing is raised within a container, since its
-contents and the journal would not fit each other. And a method that catches everything has no result nevertheless.
+After a skip, the replica goes on, so the state must be as before the operation. Nothing is raised within a container, since its contents
+and the journal would then disagree. A method that catches the interruption still has no result.
 
 An interruption depends on the process, its signals and its threads. No other module of this package looks at them.
 """
@@ -37,13 +37,13 @@ def raise_interrupted(frame: FrameType) -> None:
 
 
 def _refuse_result(frame: FrameType, event: str, _: Any) -> None:
-    """The method has caught what was raised, and returns or raises something else: raise it again. That also ends the profiling."""
+    """Raise Interrupted again when a method that has caught it returns, or raises something else. Raising also ends the profiling."""
     if event == "return" and frame.f_code.co_filename == RUN:  # also if it raises
         raise Interrupted
 
 
 def is_interrupt(error: BaseException) -> bool:
-    """Whether this came from outside, and the operation itself did not raise it.
+    """Whether `error` came from outside, rather than from the operation itself.
 
     A replica's process takes SIGINT through its event loop, so no method gets a KeyboardInterrupt there. Where a program or a test runs a
     service in its main thread, Python raises KeyboardInterrupt in whatever runs, and that must end the program.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NoReturn, TypeAlias, get_args
 
 Step: TypeAlias = tuple[Callable[..., object], Any, *tuple[Any, ...]]
-"""A call that undoes one change: a function, what it changes back, and its other arguments."""
+"""A call that undoes one change: a function, the object that it restores, and its other arguments."""
 
 Journal: TypeAlias = list[Step]
 """The steps of the running operation, in the order of its changes."""
@@ -23,7 +23,7 @@ def roll_back(steps: Iterable[Step]) -> None:
 
 
 def insert(container: Any, key: Any, value: Any) -> None:
-    """Undo the removal of a key. (What has been removed since an earlier moment has to be known by who reads that.)"""
+    """Undo the removal of a key. `stretto.services.past` recognizes removals by this function."""
     container._insert(key, value)
 
 
@@ -36,7 +36,7 @@ class Unattached:
         raise TypeError("this container belongs to no service yet: assign it to an attribute in __init__ before it is changed")
 
     def check_bound(self, bound: Any) -> None:
-        """It has no keys that a bound could be compared with."""
+        """Accept any bound: an unattached container has no keys to compare it with."""
 
 
 UNATTACHED: Any = Unattached()

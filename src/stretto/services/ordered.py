@@ -42,7 +42,7 @@ class OrderedKeys:
             self._bounds.insert(place, upper[0])
 
     def extend(self, keys: Iterable[Any]) -> None:
-        """Add many keys, which must be missing. That is fast if they are greater than all that are here."""
+        """Add many keys, which must be missing. That is fast if they are greater than all present keys."""
         ordered, last = sorted(keys), self._chunks[-1]
         if last and ordered and ordered[0] < last[-1]:
             for key in ordered:
@@ -121,7 +121,7 @@ class OrderedKeys:
 
 
 def in_order(parts: Iterable[Iterable[Any]]) -> Iterator[list[Any]]:
-    """The keys of all parts in one order, some at a time, for who cannot sort all of them at once. At first, empty lists come."""
+    """Yield the keys of all parts in order, in short lists, so that no step takes long. While the parts are sorted, the lists are empty."""
     runs = []
     for part in parts:
         runs.append(sorted(part))

@@ -1,7 +1,7 @@
 """A dict in parts, for many items.
 
 When a dict has no room left, it moves all of its items at once. That takes 20 ms for 200,000 items, and a second for ten million. Here, it
-takes about a millisecond for any number of items. To reach one takes longer than in a dict, so small containers do without.
+takes about a millisecond for any number of items. A lookup is slower, so small containers use a plain dict.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ PART = 4_096
 """The most items of one part."""
 
 _WAYS = 8
-"""The number of parts into which a large one is divided: the more, the less often an item moves while a dict grows."""
+"""The number of parts into which a full part is divided: the more, the less often an item moves while a dict grows."""
 
 _LOOKS = 4
-"""The number of parts that are looked at, after many items have come, for whether they have too many. Any will do: hashes have no order."""
+"""The number of parts that `extend` checks for having too many items. Any parts will do, since hashes spread evenly."""
 
 _MAX_PARTS = 1 << 20
 
@@ -49,7 +49,7 @@ class PartedDict:
         return key in self._parts[hash((key,)) & self._mask]  # the hash of a tuple has good lowest bits, that of an int has not
 
     def part(self, key: Any) -> dict[Any, Any]:
-        """The dict that has this key, if any has. To change the value of a key that is there, no other is needed."""
+        """Return the part that holds `key`, if the key is present. The caller may overwrite a present key's value there."""
         return self._parts[hash((key,)) & self._mask]
 
     def __getitem__(self, key: Any) -> Any:
@@ -92,7 +92,7 @@ class PartedDict:
                 self._divide(place)
 
     def values_of(self, keys: Iterable[Any], default: Any) -> list[Any]:
-        """See the function of this name."""
+        """See the module's function `values_of`."""
         parts, mask = self._parts, self._mask
         return [parts[hash((key,)) & mask].get(key, default) for key in keys]
 
@@ -103,7 +103,7 @@ class PartedDict:
         self._size = 0
 
     def parts(self) -> Iterator[dict[Any, Any]]:
-        """The dicts, each once. The items may change meanwhile: a key that stays is in one of the dicts, and in no other.
+        """Yield each part once. The items may change meanwhile: a key that stays is in exactly one of the yielded parts.
 
         So the next place is found only when it is asked for, in the order of the reversed bits: there, the two halves of a dict follow each
         other, and none that has been passed is met again.
@@ -121,7 +121,7 @@ class PartedDict:
             place |= bit
 
     def pop_part(self) -> bool:
-        """Drop one of the dicts, if there are any, for who needs none of them any more. Returns whether there are others."""
+        """Drop one part, to free the dict in steps; it must not be used afterwards. Returns whether parts remain."""
         del self._parts[-1:]
         return bool(self._parts)
 
@@ -139,7 +139,7 @@ class PartedDict:
         bit = self._bit(place)
         while _WAYS * bit > len(parts):
             if len(parts) == _MAX_PARTS:
-                return  # this number of equal hashes is no accident
+                return  # the hashes collide, so dividing would not help
             parts += parts
             self._mask = len(parts) - 1
         divided: list[dict[Any, Any]] = [{} for _ in range(_WAYS)]
@@ -155,7 +155,7 @@ def values_of(items: dict[Any, Any] | PartedDict, keys: Iterable[Any], default: 
 
 
 def enlarged(items: dict[Any, Any] | PartedDict, more: Sequence[tuple[Any, Any]]) -> dict[Any, Any] | PartedDict:
-    """`items` with these added, whose keys must be missing: itself, or in parts if they are too many for one dict."""
+    """Add `more`, whose keys must be missing, to `items`. Returns `items`, or a new PartedDict if one dict would be too large."""
     if type(items) is dict and len(items) + len(more) > LARGE:
         items = PartedDict(items)
     if isinstance(items, PartedDict):

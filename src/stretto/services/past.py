@@ -1,7 +1,7 @@
 """What the containers of a service held at an earlier moment, read while they change.
 
-Nothing is copied at that moment. Each operation since then has left in its journal how to undo it, and so what its changes have replaced.
-Who reads takes what has changed from there, and all the rest from the containers as they are now.
+Nothing is copied at that moment. The journals of later operations hold the values that their changes replaced. A reader takes changed
+values from there, and all others from the containers as they are now.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ class ContainerPast:
     """A container at an earlier moment."""
 
     def note(self, step: Step) -> None:
-        """A change since that moment, which this step undoes. All are noted, in their order, before the next `read`."""
+        """Note a later change, which `step` undoes. All changes are noted, in their order, before the next `read`."""
         raise NotImplementedError
 
     def forget(self) -> None:
-        """The change that was noted last has been undone. What it had replaced is as it was."""
+        """Forget the change that was noted last, because it has been undone."""
 
     def prepare(self) -> bool:
-        """Do some of what has to be done before the first `read`. Returns whether all of that is done."""
+        """Do one step of the work that must precede the first `read`. Returns whether that work is finished."""
         return True
 
     def read(self, after: bytes, room: int) -> tuple[bytes, bytes | None]:
@@ -63,15 +63,15 @@ class ContainerPast:
         raise NotImplementedError
 
     def read_step(self, after: bytes, room: int, begun: list[bytes]) -> tuple[bytes, bytes | None]:
-        """The same, or a step towards it: then the part is empty, `begun` has its items so far, and the next step is after them."""
+        """Do one step of `read`. An unfinished part is returned empty, with `after` for the next step; `begun` collects its items."""
         return self.read(after, room)
 
     def copy(self) -> ContainerPast | None:
-        """The same moment, to be read again, if this rests on a copy that is kept; None if it rests on what was noted."""
+        """Return another reader of the same moment, if this one keeps a copy of the contents; None if it relies on noted changes."""
         return None
 
     def free(self) -> bool:
-        """Free a part of what was noted, since nothing is read any more. Returns whether there is more."""
+        """Free some of the noted changes, after the last read. Returns whether more remain."""
         return False
 
 
@@ -85,7 +85,7 @@ class SortedPast(ContainerPast):
         self._former: Any = {}
         """The values of the keys that have changed since; _MISSING if there was none."""
         self._gone = OrderedKeys()
-        """Those of them that had a value then, and have been removed since: the present keys may not name them."""
+        """The keys that had a value then and have been removed since, so that the container's index may lack them."""
 
     def note(self, step: Step) -> None:
         """See ContainerPast."""

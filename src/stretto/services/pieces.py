@@ -43,7 +43,7 @@ class ServicePast:
         self._begun: dict[tuple[bytes, int], _Begun] = {}  # by place and room
         copies = {} if former is None else {name: past.copy() for name, past in former.items()}
         self._pasts: dict[str, ContainerPast] = {name: copies.get(name) or container.past() for name, container in containers.items()}
-        # By identity, as steps may be about anything, also about what has no hash.
+        # Keyed by identity: the object of a step may be unhashable.
         self._past_of = {id(container): self._pasts[name] for name, container in containers.items()}
 
     def note(self, undo: Undo) -> None:

@@ -48,7 +48,7 @@ MOST_EVENT_BYTES = 65_536
 """The largest encoded event, in bytes, with its topic."""
 
 _WEIGHED = 8
-"""The most changes of an operation whose memory is looked at."""
+"""The most changes of an operation whose size `weight` measures."""
 
 _decode_failure = msgspec.msgpack.Decoder(tuple[str, str]).decode
 
@@ -72,7 +72,7 @@ def query(*, since: int = 1, until: int | None = None) -> Callable[[F], F]: ...
 def query(method: Any = None, /, *, since: int = 1, until: int | None = None) -> Any:
     """Mark a method of a Service as a query: it must not change the state, and sees all operations that had returned before.
 
-    `since`, `until`: as of `operation`.
+    `since`, `until`: as for `operation`.
     """
     return _marker("query", method, Mark(True, since, until))
 
@@ -97,7 +97,7 @@ class _Context:
         self.containers: dict[str, Container] = {}
         self.sealed = False
         self.time_ns: int | None = None  # None for a query outside the log, which has no randomness either
-        self.asked_for_more = False  # whether such a query has asked for one of them
+        self.asked_for_more = False  # whether such a query has asked for time or randomness, or published
         self.entropy = 0
         self.events: list[tuple[str, bytes]] = []
         self.random: Random | None = None
@@ -207,10 +207,10 @@ class Service:
         return context.random
 
     def publish(self, topic: str, value: Any = None) -> None:
-        """Tell all who have subscribed to `topic` of something, once the running operation is committed; see `Cluster.subscribe`.
+        """Send an event to the subscribers of `topic` once the running operation is committed; see `Cluster.subscribe`.
 
         `value` is plain data: None, numbers, text, bytes, and lists, tuples and dicts of these. Raises RuntimeError outside an operation,
-        TypeError for other data, and ValueError if both have more than 64 KiB, or hold what is no Unicode text. If the operation fails,
+        TypeError for other data, and ValueError if topic and value together exceed 64 KiB or hold invalid Unicode. If the operation fails,
         nothing is published.
         """
         context = self.__stretto_context__
@@ -220,7 +220,7 @@ class Service:
         if not isinstance(topic, str):
             raise TypeError(f"a topic is a str, not {topic!r}")
         encoded = encode(value)
-        name = topic.encode()  # a topic that cannot be encoded, or of a class of its own, would end each replica that tells of it
+        name = topic.encode()  # fail here: invalid text, or a subclass of str, would crash each replica that sends the event
         size = len(name) + len(encoded)
         if size > MOST_EVENT_BYTES:
             raise ValueError(f"an event of {size} bytes; at most {MOST_EVENT_BYTES} are allowed")
@@ -229,7 +229,7 @@ class Service:
 
 
 def _withdraw(context: _Context) -> None:
-    """Undo a `publish`, unless the event has been taken: then its taker knows that its operation is undone."""
+    """Undo a `publish`, unless the replica has taken the event already; it then discards the event itself."""
     if context.events:
         context.events.pop()
 
@@ -239,7 +239,7 @@ class ServiceMachine:
 
     Every operation ends the same way on every replica: with its result; with its ApplicationError, after its changes are undone; or, if it
     raises anything else, with OperationFailed, after its changes are undone. That includes MemoryError, SystemExit and every other
-    BaseException: whatever one call raises must not end a replica, since it would end all of them. What recurses too deep is taken back
+    BaseException: a call's exception must not end a replica, since it would end all of them. An operation that recurses too deep is undone
     and run once more on a stack of its own; see `stretto.services.threads`.
 
     `on_mistake(error, place)` is called with each such exception, before its text is made; it must not raise.
@@ -273,7 +273,7 @@ class ServiceMachine:
         self._show(1)
 
     def _show(self, version: int, *others: int) -> None:
-        """Let the service have the methods of `version`, and its containers; and the containers of the other versions."""
+        """Give the service the methods of `version`, and the containers of `version` and of the `others`."""
         self.version = version
         attributes = vars(self.service)
         if type(type(self.service).version) is int:  # else it is a method, as services could have before there were versions
@@ -333,7 +333,7 @@ class ServiceMachine:
         return result, steps
 
     def _failed(self, error: BaseException, method: CodeType | None) -> bytes:
-        """The result of `method`, which has raised this. Raises RecursionError if the text needs a deeper stack."""
+        """Return the failure for an `error` that `method` has raised. Raises RecursionError if the text needs a deeper stack."""
         if isinstance(error, ApplicationError):
             return failure_of(error, self.service.errors)
         place = place_of(error, method)
@@ -353,7 +353,7 @@ class ServiceMachine:
         return None if context.asked_for_more else result
 
     def _execute_deep(self, operation: bytes, time_ns: int | None, entropy: int) -> tuple[bytes, Undo]:
-        """Execute on a stack of its own what recurses too deep here. If it is too deep for that too, it has failed, at every replica."""
+        """Execute an operation that recursed too deep again, on a stack of its own. If that overflows too, it fails on every replica."""
         if self._is_deep:
             return TOO_DEEP, None
         self._is_deep = True
@@ -406,7 +406,7 @@ class ServiceMachine:
             raise msgspec.DecodeError(f"restored() has raised {error!r} at {place_of(error, method.__code__)}") from error
         finally:
             self._journal.clear()
-            self.events.clear()  # nobody can have subscribed yet
+            self.events.clear()  # there are no subscribers yet
 
     def _decoded(self, snapshot: bytes) -> tuple[int, Any]:
         version, contents = _decode_versioned(snapshot)
@@ -442,7 +442,7 @@ class ServiceMachine:
         return ServiceRefill(containers, check, finished)
 
     def weight(self, undo: Undo) -> int:
-        """See LargeMachine. The first changes stand for all, and what is deep inside a value is not looked at."""
+        """See LargeMachine. This is an estimate from the shallow sizes of `_WEIGHED` changes."""
         if not undo:
             return 0
         weighed = undo[:_WEIGHED]
@@ -479,7 +479,7 @@ class ServiceMachine:
         return encode(version)
 
     def signature(self, version: int) -> tuple[str, ...]:
-        """See VersionedMachine. Replicas tell it each second, so it is made only once."""
+        """See VersionedMachine. Replicas send the signature each second, so it is cached."""
         if version not in self._signatures:
             self._signatures[version] = self._signature(version)
         return self._signatures[version]

@@ -60,7 +60,7 @@ class Method:
         return encoded
 
     def signature(self) -> str:
-        """What must be equal on all replicas: its kind, its parameters and its result."""
+        """Return the text that must be equal on all replicas: the method's kind, name, parameters and result type."""
         kind = "query" if self.is_query else "operation"
         defaults = len(self.call_type.__struct_defaults__)
         optional = list(self.parameters)[len(self.parameters) - defaults :]

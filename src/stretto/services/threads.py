@@ -1,8 +1,8 @@
-"""What an operation must not feel of the thread that runs it: how deep its stack is.
+"""Running an operation on a stack of its own, so that its outcome does not depend on the depth of its caller.
 
 How deep a call may recurse depends on how deep its caller is, and that differs: a replica executes a request when it arrives, when its
-leader sends it, when logs are merged, and when it starts again. So what raises RecursionError is taken back and run once more here, where
-the depth that remains is the same at every replica. An outcome then depends on the log and not on the path to the call.
+leader sends it, when logs are merged, and when it starts again. So an operation that raises RecursionError is undone and run once more
+here, where the depth that remains is the same at every replica. An outcome then depends on the log and not on the path to the call.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ STACK_BYTES = 256 << 20
 """The size of the stack, in bytes: room for DEPTH calls through C, about 26 KB each. Only the part that is used takes memory."""
 
 RESERVE = 32
-"""The nested calls that an operation leaves to those who encode what it has stored: a snapshot nests every value a little deeper."""
+"""The stack depth kept in reserve for encoding what an operation stores, in calls: a snapshot nests every value a little deeper."""
 
 _one_at_a_time = threading.Lock()
 
@@ -38,7 +38,7 @@ def on_own_stack(function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs)
         except BaseException as error:
             ended.append((None, error))
 
-    with _one_at_a_time:  # both settings are the process's: no other thread may be here meanwhile
+    with _one_at_a_time:  # both settings are process-wide: no other thread may be here meanwhile
         thread = threading.Thread(target=run, name="stretto deep call", daemon=True)
         former_size, former_limit = threading.stack_size(STACK_BYTES), sys.getrecursionlimit()
         try:

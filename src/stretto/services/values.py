@@ -70,7 +70,7 @@ class ValueType:
         self._role = role
         self.exact: type = declared if declared in _EXACT else _NeverExact
         info = _describe(declared, where)
-        self._ordered: set[Any] = set()  # classes of bounds, and of their parts, that are known to be right
+        self._ordered: set[Any] = set()  # classes of bounds, and of their parts, that have passed `check_bound`
         if key:
             _check_ordered(info, declared, where)
             self._example = _example(info)
@@ -96,10 +96,10 @@ class ValueType:
         raise TypeError(f"{self._where}: {self._role} must be {type_name(self.declared)}, not {type(value).__name__}{reason}")
 
     def check_bound(self, bound: Any) -> None:
-        """Raise TypeError unless `bound` has a place in the order of all keys of this type. It need not be one itself.
+        """Raise TypeError unless `bound` has a place in the order of all keys of this type. It need not be a valid key itself.
 
-        A search compares a bound with some keys only, and with which ones depends on how these came there. So replicas with equal keys
-        would not all notice a mistake.
+        A search compares a bound with only some keys, and which ones depends on the history of the container. Without this check, only some
+        replicas would notice a bad bound.
         """
         kind = (tuple, *map(type, bound)) if type(bound) is tuple else type(bound)
         if kind not in self._ordered:
@@ -110,7 +110,7 @@ class ValueType:
 
 
 def _example(info: inspect.Type) -> Any:
-    """A key of this type. Of a tuple of any length, it has as many parts as a bound may be checked with."""
+    """Return an example key of this type. For a tuple of any length, the example is endless, so it fits a bound of any length."""
     if isinstance(info, inspect.Metadata):
         return _example(info.type)
     if isinstance(info, inspect.TupleType):
@@ -122,7 +122,7 @@ def _is_comparable(bound: Any, example: Any) -> bool:
     if isinstance(example, tuple | repeat):
         return isinstance(bound, tuple) and all(map(_is_comparable, bound, example))
     try:
-        return bool(bound < example or bound >= example)  # not a number is neither
+        return bool(bound < example or bound >= example)  # NaN is neither
     except TypeError:
         return False
 

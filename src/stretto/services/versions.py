@@ -1,8 +1,8 @@
 """Versions of a service: which methods and containers a version has, and what must be equal in the code of all replicas.
 
 Replicas are replaced one by one, so two releases of a service run side by side. The *active* version is part of the replicated state, and
-an entry of the log changes it on all replicas alike. Newer code behaves as the active version until then; what two releases say of the
-active version, its *signature*, is compared.
+an entry of the log changes it on all replicas alike. Newer code behaves as the active version until then; replicas compare the *signature*
+that their code gives for the active version.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ SINCE_MARK = "@"
 
 
 class Versioned(Protocol):
-    """What some versions have: from `since` on, and before `until`; None: all later ones."""
+    """A method or container that exists in the versions from `since` on and before `until`; None: all later ones."""
 
     @property
     def since(self) -> int: ...
@@ -48,7 +48,7 @@ def check_versions(where: str, newest: int, since: Any, until: Any) -> None:
 
 
 def tag_of(name: str, since: int) -> str:
-    """How a call names its method: by its name, and by the first version that has it, unless that is the first of all."""
+    """Return a method's name in calls: the plain name if `since` is 1, else `name@since`."""
     return name if since == 1 else f"{name}{SINCE_MARK}{since}"
 
 
