@@ -175,7 +175,7 @@ class Subscription:
             return not self._is_full
 
     def fail(self, error: StrettoError) -> None:
-        """There will be no more events."""
+        """Make iteration raise `error` after the queued events."""
         with self._lock:
             self._error = error
             self._changed.notify_all()
@@ -250,7 +250,7 @@ class AsyncSubscription:
         return not self._is_full
 
     def fail(self, error: StrettoError) -> None:
-        """There will be no more events."""
+        """Make iteration raise `error` after the queued events."""
         self._error = error
         self._begun.set()
         self._changed.set()

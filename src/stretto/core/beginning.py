@@ -3,8 +3,8 @@
     operator ---Begin-----------> all members ---BeginReply(ticket)---> operator      a ticket only from a member without state
     operator ---Begin(ticket)---> all members                                         if all n have given one: their first start
 
-Replicas that have all lost their state see exactly what new ones see. Nothing that they know proves a first start, so a person has to say
-it. A ticket is a random number that one process accepts once: a late copy of the order begins no process that was started since.
+Replicas that have all lost their state cannot be told from new ones, so an operator has to declare a first start. A ticket is a random
+number that one process accepts once, so a delayed copy of the order cannot begin a process that was started later.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ _SECONDS_A_YEAR = 31_556_952
 
 
 class Begin(Message, frozen=True, array_like=True, tag=120, gc=False):
-    """An operator to a member: do you have any state? If not, and `ticket` is the one that you have named, begin a first start."""
+    """An operator asks whether a member has state. A member without state makes a first start if `ticket` is the one it issued."""
 
     nonce: int
     ticket: int = 0
 
 
 class BeginReply(Message, frozen=True, array_like=True, tag=121, gc=False):
-    """The answer.
+    """A member's answer to `Begin`.
 
-    - `ticket`: what makes this process begin; 0 if it has state. `status`: as in its metrics.
+    - `ticket`: the number that makes this process begin; 0 if it has state. `status`: as in its metrics.
     - `knows_of_state`: whether the member has been in service, or has heard of one that is.
-    - `backup`: the backup with which it would begin, in words; empty for none. `problem`: why it cannot use that; empty if it can.
+    - `backup`: the backup with which it would begin, in words; empty for none. `problem`: why it cannot use that backup; empty if it can.
     - `wall_s`: its clock, in seconds since 1970; None if it has none.
     """
 
@@ -71,7 +71,7 @@ def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool) -> 
 
 
 def advice(n: int, without: Collection[Address], having: Collection[Address]) -> str:
-    """What to do when a majority of `n` replicas is `without` state. `having`: those that are known to have it."""
+    """Return advice for the operator when a majority of `n` replicas is `without` state. `having`: the replicas known to have state."""
     if having:
         has = f"only {_names(sorted(having))} {'has' if len(having) == 1 else 'have'} it"
         return f"{_names(sorted(without))} have lost their state, and {has}: do not end that one; copy it with stretto backup rescue"
@@ -94,11 +94,11 @@ class Beginning:
     """The node of an operator who begins a cluster of `n` replicas. It gives its order once, or never.
 
     Parameters: `lost`, see `objections`; `listen_ns`, for how long each member must have been without state, so that a running cluster
-    which counts it as a member has had time to speak to it.
+    which counts it as a member has had time to contact it.
 
-    - `answers`: the last one of each member. `ready`: the members that have been without state for long enough.
-    - `tickets`: those with which the order is given; empty until then. `backup`: the one with which it is given, in words.
-    - `objections`: why it is not given. They are final: a member with state that ends meanwhile changes nothing.
+    - `answers`: each member's last answer. `ready`: the members that have been without state for long enough.
+    - `tickets`: the tickets sent with the order; empty until then. `backup`: the backup that the cluster begins with, in words.
+    - `objections`: why the order is not given. They are final: a member with state that ends meanwhile changes nothing.
     """
 
     def __init__(self, port: Port, n: int, *, lost: bool = False, listen_ns: int = 0) -> None:
@@ -146,12 +146,12 @@ class Beginning:
 
     def snapshot(self) -> Any:
         """See `stretto.core.node.Node`."""
-        answers = () if self.tickets or self.objections else sorted(self.answers.items())  # later ones decide nothing
+        answers = () if self.tickets or self.objections else sorted(self.answers.items())  # later answers decide nothing
         return [self._nonce, answers, sorted(self.ready), sorted(self.tickets.items()), bool(self.objections)]
 
     def check_invariants(self) -> None:
         """See `stretto.core.node.Node`."""
 
     def metrics(self) -> dict[str, Any]:
-        """None."""
+        """This node has no metrics."""
         return {}

@@ -53,7 +53,7 @@ KEYS_VARIABLE = "STRETTO_KEYS"
 """The environment variable that names a key file, instead of the one in the configuration."""
 
 OBSERVER = "observer"
-"""In place of a protocol: what observers and their readers speak."""
+"""The pseudo-protocol in the configuration by which programs reach an observer."""
 
 Durability: TypeAlias = Literal["memory", "disk"]
 Order: TypeAlias = Literal["arrival", "deadline", "auto"]
@@ -63,11 +63,11 @@ LARGEST_DATAGRAM = 65_507
 """The largest payload of UDP over IPv4, in bytes."""
 
 LARGEST_FRAME = (1 << 32) - 1
-"""The largest frame of a stream, in bytes: its length has four."""
+"""The largest frame of a stream, in bytes: its length field has four bytes."""
 
 
 LARGEST_LIMIT = (1 << 62) - 1
-"""The largest number that a limit can be, since messages carry some of them."""
+"""The largest value of any limit, since messages carry some limits."""
 
 
 class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -198,7 +198,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     max_stream_bytes: int = 268_435_456
 
     def each_call_alone(self) -> Limits:
-        """These limits for a client whose calls all have requests of their own, as if each caller were a machine of its own."""
+        """Return these limits changed so that each call gets a request of its own, as if each caller were a separate machine."""
         return msgspec.structs.replace(self, client_sessions=_EACH_CALL, operations_per_request=1)
 
 
@@ -244,7 +244,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def places(self) -> tuple[Place, ...]:
-        """Where the replicas are."""
+        """The host and port of each replica."""
         return tuple((replica.host, replica.port) for replica in self.replicas)
 
     @property
@@ -259,7 +259,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return f"replicas[{address}]" if address < self.n else f"sequencers[{address - self.n}]"
 
     def common(self) -> dict[str, str | int]:
-        """The settings that must be equal for nodes to understand each other, by their keys; of the members, how many there are."""
+        """The settings that must be equal for nodes to communicate, by key. Of the members, only their numbers count."""
         settings: dict[str, str | int] = {
             "name": self.name,
             "protocol": self.protocol,
@@ -283,31 +283,31 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.structs.replace(self, replicas=replicas, epoch=Epoch(membership.epoch, membership.cluster.hex()))
 
     def observed_at(self, place: Place) -> ClusterConfig:
-        """How the observer at this place is reached: as the only member of a cluster of its own, which no node of this one hears."""
+        """Return the configuration that reaches the observer at `place`: a separate cluster with that observer as its only member."""
         alone = (Member(*place),)
         return msgspec.structs.replace(self, protocol=OBSERVER, replicas=alone, sequencers=(), multicast=None, epoch=None)
 
     def data_digest(self) -> bytes:
         """Eight bytes that stay equal as long as replicas can use what they have on disk.
 
-        Another name, protocol, service or number of replicas changes it. Addresses, timeouts and limits do not. Of a replica that was not
-        there when the cluster began, it is the `cluster_digest`.
+        Another name, protocol, service or number of replicas changes it. Addresses, timeouts and limits do not. After a change of members,
+        it is the `cluster_digest`.
         """
         return _digest([self.name, self.protocol, self.service, self.n]) if self.epoch is None else self.cluster_digest()
 
     def former_data_digest(self) -> bytes:
-        """The `data_digest` of directories that were written while it contained the replicas' addresses."""
+        """The `data_digest` of older directories, from when that digest covered the replicas' addresses."""
         return _digest([self.protocol, self.service, self.replicas])
 
     def validate(self) -> ClusterConfig:
         """Check this configuration and return it. Raises ConfigurationError with the key and what would be right.
 
-        Times and sizes that have their defaults give way where they contradict others, in what is returned.
+        In the result, default timeouts and limits are adjusted where they contradict changed ones.
         """
         return self._fitted({table: _changed(getattr(self, table)) for table in ("timeouts", "limits")})
 
     def _fitted(self, chosen: Mapping[str, Collection[str]]) -> ClusterConfig:
-        """This configuration, checked. Of each table in `chosen`, the settings that are not there give way to those that are."""
+        """Return this configuration, checked. In each table of `chosen`, the other settings are adjusted to fit the chosen keys."""
         self.validate_each()
         fitting = {table: fitted(table, getattr(self, table), keys) for table, keys in chosen.items()}
         config = msgspec.structs.replace(self, **fitting)
@@ -402,7 +402,7 @@ def parse(table: dict[str, Any]) -> ClusterConfig:
 
 
 def with_present_names(table: dict[str, Any]) -> dict[str, Any]:
-    """The same data, in which settings that had another name have their present one."""
+    """Return the same data with former names of settings replaced by their present names."""
     renamed = dict(table)
     for name, former in SETTINGS.items():
         if not isinstance(settings := table.get(name), dict):
@@ -421,7 +421,7 @@ def _changed(settings: msgspec.Struct) -> set[str]:
 
 
 _CHOICES = {"durability": get_args(Durability), "security": get_args(Security), "order": get_args(Order)}
-"""What a key of the file may say, if that is one of a few words."""
+"""The allowed values of the keys that take one of a few words."""
 
 _UNKNOWN = re.compile("Object contains unknown field `(.*)`")
 _TABLES = {
@@ -434,7 +434,7 @@ _TABLES = {
     "timeouts": Timeouts,
     "limits": Limits,
 }
-"""What a table of the file holds, by its key."""
+"""The struct of each table in the file, by its key."""
 
 
 def _check_members(config: ClusterConfig) -> None:
@@ -493,5 +493,5 @@ def _toml(value: str | float | bool) -> str:
     return msgspec.json.encode(value).decode()
 
 
-if not TYPE_CHECKING:  # for programs; new ones use the present names
+if not TYPE_CHECKING:  # keeps former names working for older programs
     __getattr__ = functions_of(__name__)

@@ -128,7 +128,7 @@ class SessionExpired(OutcomeUnknown):
 
 
 class ClusterReset(SessionExpired):
-    """The cluster was started anew since this client opened its session, as f+1 replicas have said. So the session is gone too.
+    """The cluster was started anew since this client opened its session, as f+1 replicas have confirmed. So the session is gone too.
 
     The operation may have happened before that; it will not happen later. The next call goes to the new cluster.
     """
@@ -166,6 +166,6 @@ class ResultTooLarge(ApplicationError):
     """The result of the operation is larger than `max_result_bytes`: the operation failed and changed nothing. Ask for less at a time."""
 
     def __str__(self) -> str:
-        """The text of the replicas, which is part of their result, and what can be done."""
+        """The replicas' text, which is part of their result, followed by a remedy."""
         remedy = "ask for less at a time, or raise max_result_bytes, under [limits] in the cluster.toml of each replica, and restart them"
         return f"{super().__str__()}: {remedy}"

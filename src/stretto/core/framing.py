@@ -31,7 +31,7 @@ from stretto.core.node import Address, Message
 
 MAGIC = b"St"
 PROBE_MAGIC = b"Sp"
-"""How datagrams from host to host begin (`stretto.runtime.probes`)."""
+"""The first bytes of a datagram between hosts rather than nodes (`stretto.runtime.probes`)."""
 
 VERSION = 2
 CLUSTER_BYTES = 8
@@ -46,7 +46,7 @@ _MAX_MESSAGES = 0xFFFF
 _BODY_OFFSET = 20
 
 UNDECODABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""What the decoder raises for bytes that are no message."""
+"""The exceptions that the decoder raises for bytes that are no message."""
 
 
 class Refused(Exception):
@@ -76,8 +76,8 @@ class Framing:
         self.parts = self._header, self._decode, self._encode
         """What `stretto.runtime._wire` needs to unpack and pack the same frames."""
         self.header_of_one = _counted(self._header, 1)
-        """How a frame with one message begins."""
-        self._met_large = False  # then the next messages may be large too, and many: all in one frame might take much memory
+        """The header of a frame with one message."""
+        self._met_large = False  # after an oversize message, more may follow: one frame for all might take much memory
 
     def decoder_of_one(self) -> Callable[[bytes], Any]:
         """A function that decodes the message of such a frame, after the header. It raises one of UNDECODABLE for other bytes."""

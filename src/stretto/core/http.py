@@ -27,7 +27,7 @@ class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     insecure: bool = False
 
     def place(self, own_port: int) -> tuple[str, int]:
-        """The host and the port of the member that has this port for the cluster. Raises ConfigurationError."""
+        """Return the HTTP host and port of the member whose cluster port is `own_port`. Raises ConfigurationError."""
         host, is_above, distance = self.listen.partition(":+")
         if is_above and distance.isascii() and distance.isdigit():
             return host_and_port(f"{host}:{own_port + int(distance)}", "http.listen")
@@ -47,7 +47,7 @@ class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ConfigurationError("must be ASCII text without spaces", key="http.token")
 
     def relative_to(self, directory: Path) -> Http:
-        """The same, with its files in this directory."""
+        """Return this table with its files taken as relative to `directory`."""
         certificate, key = (file and str(directory / file) for file in (self.certificate, self.key))
         return msgspec.structs.replace(self, certificate=certificate, key=key)
 

@@ -1,6 +1,6 @@
 """For how long the holder of a lease may count on it.
 
-Leases end by the cluster's time. That may run a twentieth faster than true time, and a client's estimate of it may be somewhat behind; see
+Leases end by the cluster's time. That time may run 5% faster than true time, and a client's estimate of it may be somewhat behind; see
 `stretto.replication.timekeeping`. So a holder counts on less than it has asked for, from the moment before it made the call.
 """
 
@@ -17,5 +17,5 @@ SHARE, MARGIN_S = 0.9, 0.25
 
 
 def reliable_s(lease_s: float) -> float:
-    """For how many seconds a holder counts on a lease. One that is too short for the margin is counted on whole."""
+    """Return the time for which a holder may count on a lease, in seconds. A lease too short for the margin counts in full."""
     return SHARE * lease_s - MARGIN_S if lease_s >= SHORTEST_SAFE_S else lease_s

@@ -1,4 +1,4 @@
-"""The members of a cluster after the first change. Those with which it began are in its configuration file."""
+"""The members of a cluster after the first change. The first members are in its configuration file."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ Place: TypeAlias = tuple[str, Annotated[int, msgspec.Meta(ge=1, le=65_535)]]
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
-    """The members of an epoch after the first. It stands in the log of the epoch before, and ends that.
+    """The members of an epoch after the first. This is the last log entry of the previous epoch.
 
     - `epoch`: how often the members have changed; `cluster`: the digest of the configuration with which the cluster began; `life`: which
       life of the cluster it is;
     - `replicas`: where the members are, by their indices;
-    - `incarnations`: of each, the incarnation in which it takes part from the beginning. In any other it has lost its state;
+    - `incarnations`: each member's incarnation when the epoch begins. A member in any other incarnation has lost its state;
     - `view`: the view with which the epoch begins;
     - `position`: where the entry stands in the log. The epoch begins with the state there;
-    - `hash`: that of the log with the entry, if this had no content. So equal memberships end equal logs, also if one was given up before.
+    - `hash`: the hash of the log including this entry, taken as if the entry were empty. So equal memberships end equal logs, even after an
+      abandoned change.
     """
 
     epoch: Annotated[int, msgspec.Meta(ge=1, lt=1 << 31)]

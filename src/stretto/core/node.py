@@ -33,10 +33,10 @@ COMPACT_NOW = "compact now"
 class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The base of all messages. A subclass states its `tag`, a small integer that is unique within its protocol.
 
-    `tells_time_only`: it changes nothing but how long nodes wait, so it can be left out where anything may come at any time.
+    `tells_time_only`: the message affects only how long nodes wait, so a host that allows any timing may leave it out.
 
-    `is_hint`, of a record: nothing rests on it, so no message waits until it is durable. It goes to disk with the next one that is no hint,
-    or later, and a crash before that loses it.
+    `is_hint`, of a record: safety does not depend on it, so no message waits until it is durable. It goes to disk with the next ordinary
+    record, or later, and a crash before that loses it.
     """
 
     tells_time_only: ClassVar[bool] = False
@@ -44,7 +44,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Busy(Message, frozen=True, array_like=True, tag=25, gc=False):
-    """A host to the other members: my node cannot speak for itself, since it has been handling one thing for `for_ms`.
+    """A host tells the other members that its node cannot send, because it has been busy with one event for `for_ms`.
 
     It comes from the host and not from the node, so it says only that the process is alive.
     """
@@ -76,7 +76,7 @@ class Port(Protocol):
 
     @property
     def boot_ns(self) -> int:
-        """Nanoseconds of a clock that nobody sets and that goes on while the machine sleeps (CLOCK_BOOTTIME)."""
+        """Nanoseconds of a clock that is never set and that goes on while the machine sleeps (CLOCK_BOOTTIME)."""
 
     @property
     def wall_ns(self) -> int | None:
@@ -110,7 +110,7 @@ class Port(Protocol):
 
     @property
     def late_ns(self) -> int:
-        """How much later than it was due the timer that fires now does so, since the host was busy or stood still; in nanoseconds."""
+        """How late the timer that is firing now is, because the host was busy or paused; in nanoseconds."""
 
     @property
     def departures(self) -> int | None:
@@ -118,13 +118,13 @@ class Port(Protocol):
 
     @property
     def multicasts(self) -> int | None:
-        """How many datagrams have come from the multicast group; None if there is no group, or nobody counts."""
+        """How many datagrams have come from the multicast group; None if there is no group, or the host does not count."""
 
     def rest(self, is_resting: bool) -> None:
-        """The node rests, which it repeats twice a second, or it has woken. Meanwhile the host may look after it less often."""
+        """Tell the host that the node rests (repeated twice a second) or has woken. The host may check a resting node less often."""
 
     def join_group(self) -> None:
-        """Join the multicast group once more: nothing comes from it."""
+        """Join the multicast group again, because no multicasts arrive."""
 
     @property
     def written(self) -> int | None:
@@ -134,7 +134,7 @@ class Port(Protocol):
     def room_bytes(self) -> int | None:
         """The largest request for which there is room on the disk, in bytes; None if there is room for all.
 
-        What nodes agree on besides can still be persisted.
+        The protocol's other records can still be persisted.
         """
 
     def persist(self, record: Message) -> None:
@@ -144,7 +144,7 @@ class Port(Protocol):
         """
 
     def identify(self, first: Sequence[int]) -> None:
-        """Keep the first incarnations of all replicas: this one is in service. Also a host without a disk may keep that little."""
+        """Store the first incarnations of all replicas, now that this replica is in service. Even a host that is not durable may do so."""
 
     def compact(self, records: Sequence[Message]) -> None:
         """Replace everything that was persisted before, the records of this burst included, by `records`.
@@ -153,7 +153,7 @@ class Port(Protocol):
         """
 
     def succeed(self, membership: Membership) -> None:
-        """The members have changed. At the end of this burst the host ends this node of a replica, or lets that of a client `follow`."""
+        """Announce a change of members. After this burst, the host ends a replica's node, or calls `follow` on a client's node."""
 
     def stop(self, reason: str, *, distrust: bool = False) -> None:
         """Stop this node, for this reason. The host does not call it again, and what it sent in this burst does not leave.
@@ -188,7 +188,7 @@ class Node(Protocol):
 
 
 class LogView(Protocol):
-    """A log as observers read it. Positions count from 1."""
+    """A log as hosts and checkers read it. Positions count from 1."""
 
     @property
     def start(self) -> int:
@@ -206,10 +206,10 @@ class LogView(Protocol):
 
 
 class ExecutedLog(Protocol):
-    """A log and the state after executing it, as observers read it.
+    """A log and the state after executing it, as hosts and checkers read it.
 
-    `on_checkpoint` is called when a checkpoint has been committed. Then the log has been compacted, but has all entries committed since the
-    call before.
+    `on_checkpoint` is called when a checkpoint has been committed. The log is compacted by then, but still has all entries committed since
+    the previous call.
     """
 
     on_checkpoint: Callable[[], None] | None
@@ -248,10 +248,10 @@ class ExecutedLog(Protocol):
 
 
 class Standing(NamedTuple):
-    """What a replica in service holds for certain.
+    """The facts that a replica in service is certain of.
 
     - `incarnation`: which of its starts without state this is; `life`: which first start of all replicas, as the hash at position 0 says;
-    - `entered`: the last view that it has entered; `led`: whether it leads that, or led it until it left;
+    - `entered`: the last view that it has entered; `led`: whether it leads that view, or led it until it left;
     - `matched`: up to this position its log is that of this view's leader, or committed.
     """
 
@@ -263,11 +263,11 @@ class Standing(NamedTuple):
 
 
 class Replica(Node, Protocol):
-    """A node that keeps a log, with the properties that observers read."""
+    """A node that keeps a log, with the properties that hosts and checkers read."""
 
     @property
     def view(self) -> int:
-        """The view that it is in or tries to enter; 0 if the protocol has no views."""
+        """The view that the replica is in or tries to enter; 0 if the protocol has no views."""
 
     @property
     def leader(self) -> int:
@@ -279,19 +279,19 @@ class Replica(Node, Protocol):
 
     @property
     def standing(self) -> Standing | None:
-        """What it holds for certain; None if it is not in service, or the protocol has no incarnations and views."""
+        """The facts that the replica is certain of; None if it is not in service, or the protocol has no incarnations and views."""
 
 
 @runtime_checkable
 class SucceedingReplica(Replica, Protocol):
-    """A replica that another one can follow in its process, when the members have changed."""
+    """A replica that can be replaced within its process by a replica of the next epoch."""
 
     @property
     def remembered(self) -> int:
-        """The incarnation in which it knows everything that it has promised; 0 if it has lost its state."""
+        """The incarnation in which the replica remembers all its promises; 0 if it has lost its state."""
 
     def change_members(self, epoch: int, wanted: tuple[Place, ...]) -> str:
-        """It leads, and an operator who has seen the members of `epoch` wants these. Returns why they cannot be; empty if they can."""
+        """Ask the leader to replace the members of `epoch` by `wanted`. Returns the reason for a refusal; empty if it accepts."""
 
 
 @runtime_checkable
@@ -300,19 +300,19 @@ class SkippingReplica(Replica, Protocol):
 
     @property
     def answering(self) -> Sequence[bytes]:
-        """The operations of the query that it is answering, if it is."""
+        """The operations of the query that the replica is answering; empty if there is none."""
 
     def skip(self, session: int, number: int) -> None:
-        """An operator gives up this request. The metric `skipped` says later what has become of it."""
+        """Skip this request, at an operator's order. The metric `skipped` reports the outcome later."""
 
     def interrupt(self, frame: FrameType, session: int, number: int) -> None:
-        """The same, while the node is busy: end the operation that runs in the calling thread, whichever it is, if that can be done.
+        """Skip a request while the node is busy: end whichever operation runs in the calling thread, if that is possible.
 
-        A signal handler calls this with the frame that it has interrupted, and lets pass what it raises.
+        A signal handler calls this with the frame that it has interrupted, and lets its exception propagate.
         """
 
     def interrupt_query(self, frame: FrameType) -> bool:
-        """End the query that the calling thread answers, so that the client makes an operation of it, which can be skipped.
+        """End the query that the calling thread answers, so that the client resends it as an operation, which can be skipped.
 
         Returns False if there is none, True if it cannot be ended just now. A signal handler calls this, as `interrupt`.
         """
@@ -323,12 +323,12 @@ class Follower(Node, Protocol):
     """A node of a client that goes on when the members have changed."""
 
     def follow(self, membership: Membership) -> None:
-        """These are the members now; the host reaches them already. Ask them again whatever was not answered."""
+        """Adopt these members, which the host can reach already, and retransmit all unanswered requests."""
 
 
 @runtime_checkable
 class RepeatingClient(Node, Protocol):
-    """A node of a client that sends requests again.
+    """A client's node that retransmits requests.
 
     `retransmissions`: how often it has done so. If that grows, the network may have changed.
     """
@@ -336,11 +336,11 @@ class RepeatingClient(Node, Protocol):
     retransmissions: int
 
     def send_again(self) -> None:
-        """The network takes messages again that it had lost: send at once whatever was not answered."""
+        """Retransmit all unanswered requests at once, because the network works again."""
 
 
 Done: TypeAlias = Callable[["bytes | StrettoError"], None]
-"""Takes the end of a call: the result of the operation, or the error that says what is certain about it."""
+"""Takes the outcome of a call: the result of the operation, or the error that says what is certain about it."""
 
 
 OnSent: TypeAlias = Callable[[Any, Sequence[Done]], None]
@@ -348,11 +348,11 @@ OnSent: TypeAlias = Callable[[Any, Sequence[Done]], None]
 
 
 OnAnswered: TypeAlias = Callable[[int, bytes, Sequence[Done]], None]
-"""Takes the position and the summary hash of the log after which calls were answered without a place in it, and the `done` of each."""
+"""Takes the log position and summary hash at which calls were answered without a log entry, and the `done` of each call."""
 
 
 class Client(Node, Protocol):
-    """A node that makes calls for one process, any number at the same time. `on_sent` and `on_answered` are for observers."""
+    """A node that makes calls for one process, any number at the same time. `on_sent` and `on_answered` are hooks for checkers."""
 
     on_sent: OnSent | None
     on_answered: OnAnswered | None

@@ -13,8 +13,9 @@ from stretto.core.state_machine import StateMachine
 
 
 class Backup(NamedTuple):
-    """The state of a cluster that has ended. `name` tells it apart from other backups; `life`: which life of the cluster it is of; and the
-    records that give it. `description`: what it is of, for people."""
+    """The saved state of a cluster. `name` tells it apart from other backups; `life`: the life of the cluster that it was taken from;
+    `records`: the state itself; `description`: a phrase for people.
+    """
 
     name: bytes
     life: bytes
@@ -27,20 +28,20 @@ class Start:
     """How a replica starts. This decides which messages it may send before it has answers from its peers.
 
     - `bootstrap`: the whole cluster starts for the first time, with an empty log;
-    - `unattended`: no person has said so now. The flag stands in a start line, which may be left over from an earlier life;
+    - `unattended`: no operator has confirmed `bootstrap`: it comes from a start command, which may be left over from an earlier life;
     - `first`: the first incarnations of all replicas, if this one has been in service before and knows nothing else; see `Port.identify`;
     - `records`: what this replica persisted in its earlier incarnations, the oldest first;
     - `written`: with records, `Port.written` as it was when the last of them ended; None if the host has no such number.
-    - `backup`: what the cluster begins with, if this is its first start; None for nothing. All replicas have the same. If it is a
-      function, that is called only when a cluster is about to begin, and may raise ConfigurationError.
+    - `backup`: the state for a first start, equal on all replicas; None for an empty state. A function is called only when a cluster is
+      about to begin, and may raise ConfigurationError.
     - `membership`: the members of this epoch; None in the first one;
     - `incarnation`: the one in which this process has taken part since the epoch before, or has waited to become a member; 0 for none;
     - `former`: the replica of the epoch before in this process, whose state this one takes over; None for none;
     - `observed`: the state that this process has as an observer, which it keeps as a member; None for none. If the observer has persisted
       it, that was on this replica's disk.
 
-    Without `bootstrap`, `records` and `incarnation`, it has lost its state. It may have made promises that it no longer knows, so it
-    takes no part before it has recovered from its peers.
+    Without `bootstrap`, `records` and `incarnation`, the replica has lost its state. It may have made promises that it no longer knows, so
+    it takes no part before it has recovered from its peers.
     """
 
     bootstrap: bool = False
@@ -76,9 +77,10 @@ ObserverFactory = Callable[[Port, Port, ClusterConfig, Place, StateMachine, Clie
 class ObserverDefinition(NamedTuple):
     """How a process follows a cluster without being a member.
 
-    - `message_types`: what it says to programs, and they to it; they reach it by `ClusterConfig.observed_at`;
-    - `observe(port, own_port, config, place, machine, client, joined)` builds two nodes: a client of the cluster that follows it, and
-      with `own_port` the one that answers programs at `place`. It calls `joined` with the members and its incarnation when it is one.
+    - `message_types`: the messages between an observer and programs, which reach it by `ClusterConfig.observed_at`;
+    - `observe(port, own_port, config, place, machine, client, joined)` builds two nodes: a client of the cluster that follows it, and with
+      `own_port` the one that answers programs at `place`. It calls `joined` with the members and its incarnation when the observer becomes
+      a member.
     """
 
     message_types: tuple[type[Message], ...]
@@ -94,7 +96,7 @@ class ProtocolDefinition:
     - `max_replicas`: the largest number of replicas that the protocol can use; None means any odd number.
     - `has_deadlines`: whether its replicas can take requests in the order of deadlines.
     - `sequencer(port, config, index)` builds a node that numbers requests; None if the protocol has no such nodes.
-    - `observer`: how others follow the cluster, and wait to become members; None if the members cannot change.
+    - `observer`: how observers follow the cluster, and wait to become members; None if the members cannot change.
     """
 
     name: str

@@ -39,7 +39,7 @@ class Relation(NamedTuple):
 
 
 _MESSAGE_BYTES = 1_024
-"""The bytes of the largest message without the operation, the entries or the piece of a checkpoint that it carries."""
+"""The size of the largest message without its payload (an operation, entries or a piece of a checkpoint), in bytes."""
 
 RELATIONS = (
     Relation("timeouts", "sync_interval_ms", 1, "conflict_interval_ms", "the longest time between two synchronisations, and the shortest"),
@@ -58,7 +58,7 @@ RELATIONS = (
 
 
 _NEVER_SHORTER = "leader_timeout_ms"
-"""The time that does not shrink by itself: with a shorter one, replicas suspect leaders that are well."""
+"""The timeout that `fitted` never shortens: replicas would suspect healthy leaders."""
 
 
 def fitted(table: str, settings: Settings, chosen: Collection[str]) -> Settings:

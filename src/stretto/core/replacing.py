@@ -18,14 +18,14 @@ _READABLE = 0o666
 
 
 class Replacement:
-    """What takes the place of `file` when `finish` is called. Write it into `stream`, and use this as a context manager.
+    """A new file that replaces `file` when `finish` is called. Write into `stream`, and use this as a context manager.
 
-    Each has a name of its own while it is unfinished, so two that are written at once do not meet. `mode`: the permissions; by default
-    those of the former file, or else those that new files get. All methods raise OSError.
+    An unfinished file has a unique name, so concurrent writers do not collide. `mode`: the permissions; by default those of the former
+    file, or else those that new files get. All methods raise OSError.
     """
 
     def __init__(self, file: Path, mode: int | None = None) -> None:
-        self._file = file.resolve()  # a link stays one
+        self._file = file.resolve()  # a symbolic link stays a link
         self._unfinished, descriptor = _create(self._file, _READABLE if mode is None else mode)
         self.stream: BinaryIO = open(descriptor, "wb")  # noqa: SIM115, as `__exit__` closes it
         if mode is None:
@@ -33,7 +33,7 @@ class Replacement:
                 os.fchmod(descriptor, self._file.stat().st_mode & 0o7777)
 
     def finish(self, *, is_new: bool = False) -> None:
-        """All is written: make it durable, and give it its name. `is_new`: raise FileExistsError if a file has that name by now."""
+        """Make the new file durable, and give it its name. `is_new`: raise FileExistsError if a file has that name."""
         self.stream.flush()
         os.fsync(self.stream.fileno())
         self.stream.close()
@@ -61,7 +61,7 @@ class Replacement:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
-        with suppress(OSError):  # what could not be written before cannot be written now
+        with suppress(OSError):  # closing flushes, and fails again after a failed write
             self.stream.close()
         self._unfinished.unlink(missing_ok=True)
 
@@ -76,7 +76,7 @@ def _create(file: Path, mode: int) -> tuple[Path, int]:
 
 
 def replace_file(file: Path, data: bytes, mode: int | None = None, *, is_new: bool = False) -> None:
-    """Let a file have these contents. See `Replacement`."""
+    """Replace the contents of `file` by `data`. See `Replacement`."""
     with Replacement(file, mode) as new:
         new.stream.write(data)
         new.finish(is_new=is_new)

@@ -1,7 +1,7 @@
-"""The results of operations as logs and answers have them: a large one is a reference to it, and too large a one is a failure.
+"""Results as they appear in logs and answers: a large result is replaced by a reference, and an oversize result by a failure.
 
-What a log has must be equal on all replicas and stays as long as the log. So it is small, whatever an operation returns; who needs the
-whole result fetches it once, from one replica (`stretto.replication.results`). The same holds for the results of one request together.
+A logged result must be equal on all replicas and lives as long as the log, so it is kept small. A client fetches a large result once, from
+one replica (`stretto.replication.results`). The results of one request are also limited in total.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from stretto.core.errors import ResultTooLarge
 from stretto.core.state_machine import FAILURE, comparable, encode
 
 LARGE = 1_024
-"""The size of the largest result that is not large, in bytes. Replicas compare what depends on it, also on disk: it never changes."""
+"""The largest result that is logged whole, in bytes. It must never change: replicas compare digests that depend on it, also on disk."""
 
 MOST_TOGETHER = 16_384
-"""The bytes that results of one request may have together. Beyond, all that are larger than a reference are large. It never changes."""
+"""The limit on one request's results together, in bytes. Beyond it, references replace all longer results. It must never change."""
 
 FEW = MOST_TOGETHER // LARGE
-"""The number of results up to which those that are not large alone are not large together either."""
+"""The most results that cannot exceed `MOST_TOGETHER` while each is within `LARGE`."""
 
 _MARK = FAILURE + FAILURE
 _LAYOUT = struct.Struct(">2s?Q16s")
@@ -29,19 +29,19 @@ REFERENCE_BYTES = _LAYOUT.size
 
 
 def reference_to(result: bytes, changed: bool) -> bytes:
-    """What stands for a large result: its size, its digest, and whether the operation has `changed` anything."""
+    """Return the reference to a large result: its size, its digest, and whether the operation has `changed` anything."""
     return _LAYOUT.pack(_MARK, changed, len(result), _digest(result))
 
 
 def are_large(results: Sequence[bytes]) -> bool:
-    """Whether the results of one request, in which those that are large alone are references, are large together."""
+    """Whether the results of one request exceed `MOST_TOGETHER`. Results beyond `LARGE` must be references already."""
     if len(b"".join(results)) <= MOST_TOGETHER:  # adding up the lengths takes three times as long
         return False
     return sum(len(comparable(result)) for result in results) > MOST_TOGETHER  # texts that are not compared do not count
 
 
 def references_to(results: Sequence[bytes], changed: bool) -> list[bytes]:
-    """The results of one request that `are_large`, with references. `changed`: whether any of its operations has changed anything."""
+    """Replace the results of a request that `are_large` by references. `changed`: whether any of its operations changed anything."""
     return [reference_to(result, changed) if len(comparable(result)) > REFERENCE_BYTES else result for result in results]
 
 
@@ -51,7 +51,7 @@ def is_reference(result: bytes) -> bool:
 
 
 def has_changed(reference: bytes) -> bool:
-    """Whether the operation may have changed anything. One that has not can be executed once more."""
+    """Whether the operation may have changed anything. If not, it can be executed once more."""
     return bool(reference[len(_MARK)])
 
 

@@ -1,7 +1,7 @@
-"""What a client may do. Its address says so, which is in every request: so all replicas decide alike, whatever key files they have.
+"""The roles of clients. A client's address, which is in every request, holds its role: so replicas decide alike, whatever their keys.
 
 In a cluster without keys, a client's address is its endpoint, a small number, and every client may do everything. With keys, the address is
-made of the client's role and of a digest that only its own key explains (`stretto.security.seals`):
+made of the client's role and of a digest that is bound to its key (`stretto.security.seals`):
 
     bit 61      1
     bits 59-60  the role
@@ -18,7 +18,7 @@ from stretto.core.state_machine import FAILURE, encode
 
 
 class Role(IntEnum):
-    """What a client may do: an admin everything; a writer call the service; a reader call what changes nothing."""
+    """What a client may do: an admin anything; a writer any call of the service; a reader only calls that change nothing."""
 
     ADMIN = 0
     WRITER = 1
@@ -28,17 +28,17 @@ class Role(IntEnum):
 ROLE_BITS = 2
 DIGEST_BITS = 59
 FIRST_WITH_KEY = 1 << (DIGEST_BITS + ROLE_BITS)
-"""The addresses from here on are those of clients with keys."""
+"""The lowest address of a client with a key."""
 
 FIRST_READER = FIRST_WITH_KEY | Role.READER << DIGEST_BITS
-"""The addresses from here on are those of readers."""
+"""The lowest address of a reader."""
 
 NOT_PERMITTED = FAILURE + encode((NotPermitted.__name__, "a client whose role is reader may call only what changes nothing"))
 """The result of an operation that would change something, called by a reader."""
 
 
 def address_for(role: Role, digest: int) -> Address:
-    """The address of a client with this role. Of the digest, the last bits count."""
+    """The address of a client with this role. Only the lowest `DIGEST_BITS` of the digest are used."""
     return FIRST_WITH_KEY | role << DIGEST_BITS | digest & ((1 << DIGEST_BITS) - 1)
 
 

@@ -40,7 +40,7 @@ class Interrupted(BaseException):
 
 
 def name_in(operation: bytes) -> str:
-    """The name with which an operation begins, if it is the call of a method of a service; else nothing. It has the method's version."""
+    """Return the method name, with its version, that an encoded call of a service begins with; empty for any other operation."""
     try:
         return _decode_name(_decode_array(operation)[0])
     except Exception:
@@ -60,12 +60,12 @@ def comparable(result: bytes) -> bytes:
 
 
 def checksum(results: Sequence[bytes] | None) -> int:
-    """A checksum (CRC-32) of what must be equal in the results of a request; None are those of a request that was refused."""
+    """A checksum (CRC-32) of what must be equal in the results of a request; `results` is None for a refused request."""
     return 0 if results is None else crc32(encode([comparable(result) for result in results]))
 
 
 ENTROPY_STEP, ENTROPY_MASK = 0x9E3779B9, 0xFFFFFFFF
-"""Operations that come together each have their own randomness: the i-th, from 0, has that of the request plus i steps, in 32 bits."""
+"""Each operation of a request has its own entropy: that of the request plus i steps for the i-th (from 0), in 32 bits."""
 
 
 class StateMachine(Protocol):
@@ -97,26 +97,27 @@ class Past(Protocol):
     """The state of a machine at an earlier moment. It is read in pieces, while the machine goes on; nothing was copied at that moment."""
 
     def note(self, undo: Undo) -> None:
-        """An operation has been executed since that moment, and this undoes it.
+        """Note an operation that was executed since that moment, by its undo data.
 
-        From the first call of `read` on, all are noted, in their order: before `read` is called, and before one of them is undone.
+        From the first `read` on, the caller notes all operations in order: before each `read`, and before it undoes one of them.
         """
 
     def forget(self, undo: Undo) -> None:
-        """The operation that was noted last is undone."""
+        """Forget the operation that was noted last, because it is being undone."""
 
     def read(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
         """The piece at a place, of about `room` bytes, and the place of the next one; None if this is the last.
 
-        The first is at b"". Equal states are read as equal pieces, whatever operations led to them. An empty piece means that more work has
-        to be done first: the next place is the same, and the next call goes on. Raises msgspec.DecodeError if there is no such place.
+        The first piece is at b"". Equal states are read as equal pieces, whatever operations led to them. An empty piece means that more
+        work has to be done first: the next place is the same, and the next call goes on. Raises msgspec.DecodeError if there is no such
+        place.
         """
 
     def unread(self) -> Past:
         """The same moment again, as if nothing had been noted or read."""
 
     def free(self) -> bool:
-        """Nothing is read any more: free a part of the memory, since all at once may take long. Returns whether there is more."""
+        """Free part of the memory after the last read, since freeing all at once may take long. Returns whether more remains."""
 
 
 class Refill(Protocol):
@@ -126,7 +127,7 @@ class Refill(Protocol):
         """Take the next piece. The machine does not change. Raises msgspec.DecodeError if it is no piece of such a machine."""
 
     def finish(self) -> None:
-        """All pieces are here: replace the machine's state."""
+        """Replace the machine's state, after the last piece has been added."""
 
 
 @runtime_checkable
@@ -140,7 +141,7 @@ class LargeMachine(StateMachine, Protocol):
         """Begin to receive another state."""
 
     def weight(self, undo: Undo) -> int:
-        """About how many bytes of memory the data takes that undoes an operation. Never slow."""
+        """Estimate the memory that the undo data of an operation takes, in bytes. This must be fast."""
 
 
 class Copy:
@@ -203,7 +204,8 @@ class InterruptibleMachine(StateMachine, Protocol):
     def interrupt(self, frame: FrameType) -> None:
         """End the operation that runs in the calling thread, if there is one: its `execute` raises Interrupted, and it has changed nothing.
 
-        A signal handler calls this with the frame that it has interrupted, and lets pass what it raises. It may have to be called again.
+        A signal handler calls this with the frame that it has interrupted, and lets its exception propagate. It may have to be called
+        again.
         """
 
 
@@ -223,7 +225,8 @@ class QueryableMachine(StateMachine, Protocol):
 class PublishingMachine(StateMachine, Protocol):
     """A state machine whose operations publish events.
 
-    `events`: topic and encoded value of what was published since the list was cleared, in order. `undo` takes back what is still there.
+    `events`: topic and encoded value of what was published since the list was cleared, in order. `undo` removes the undone operation's
+    events if they are still in the list.
     """
 
     events: list[tuple[str, bytes]]
@@ -246,7 +249,7 @@ class VersionedMachine(StateMachine, Protocol):
         """
 
     def signature(self, version: int) -> tuple[str, ...]:
-        """What this code says of a version: lines for people, in order, which must be equal on all replicas that run that version."""
+        """Describe a version as this code has it: ordered, readable lines, which must be equal on all replicas that run that version."""
 
 
 @runtime_checkable
@@ -254,7 +257,9 @@ class RestoredMachine(StateMachine, Protocol):
     """A state machine that wants to know when a cluster begins with a backup."""
 
     def restored(self, time_ns: int) -> None:
-        """The state is that of a backup, whose last entry had this time. This cannot be undone. Raises msgspec.DecodeError if it fails."""
+        """Tell the machine that its state comes from a backup, whose last entry had this time. This cannot be undone. Raises
+        msgspec.DecodeError if it fails.
+        """
 
 
 class SingleVersion:

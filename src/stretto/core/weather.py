@@ -1,4 +1,4 @@
-"""Weather: what production systems meet and no fault ends. The service has to go on in it.
+"""Weather: lasting adverse conditions that production systems meet. The service has to make progress in them.
 
 Faults are healed before progress is demanded; weather is not. `stretto torture` makes it for real processes, `stretto simulate` and
 `stretto fuzz` in virtual time.

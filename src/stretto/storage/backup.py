@@ -31,11 +31,11 @@ _MAGIC = re.compile(rb"stretto backup (\d{1,9})\n")
 _LENGTH_BYTES, _DIGEST_BYTES = 4, 32
 """The sizes of a record's length and of the digest, in bytes."""
 _READ_BYTES = 1 << 20
-"""The size of what is read at a time, in bytes."""
+"""The size of one read, in bytes."""
 
 
 class Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a backup is of. `life`: which life of the cluster, in hexadecimal; `position`: in its log; `written_s`: when, since 1970."""
+    """The origin of a backup. `life`: the cluster's life, in hexadecimal; `position`: in its log; `written_s`: seconds since 1970."""
 
     cluster: str
     service: str
@@ -82,7 +82,7 @@ class BackupWriter:
 
     @contextmanager
     def _failing(self) -> Iterator[None]:
-        """An event loop hides an OSError that is raised while a stream is read."""
+        """Turn OSError into StorageFailure, because an event loop hides an OSError that is raised while a stream is read."""
         try:
             yield
         except OSError as error:
@@ -94,7 +94,7 @@ class BackupWriter:
         self._write(len(encoded).to_bytes(_LENGTH_BYTES, "big") + encoded)
 
     def finish(self) -> None:
-        """The backup is complete: make it durable, and give it its name."""
+        """Make the complete backup durable, and give it its name."""
         self._write(bytes(_LENGTH_BYTES))
         with self._failing():
             self._stream.write(self._digest.digest())
@@ -108,7 +108,7 @@ class BackupWriter:
 
 
 def read_header(file: Path) -> Header:
-    """What a backup is of. Raises ConfigurationError if the file is no backup."""
+    """Read the header of a backup. Raises ConfigurationError if the file is no backup."""
     with _opened(file) as stream:
         return _header_of(stream, file)
 

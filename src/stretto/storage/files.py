@@ -21,9 +21,9 @@ class StorageFailure(StrettoError):
 
 
 class NoRoom(StorageFailure):
-    """There is no room on the disk, and nothing that was promised rests on this write. What was written of it is gone.
+    """The disk is full, and no promise depends on this write. The part that was written has been removed.
 
-    `written_bytes`: how much that was.
+    `written_bytes`: the size of that part.
     """
 
     written_bytes = 0
@@ -59,13 +59,13 @@ class ReadableFiles(Protocol):
 class Files(ReadableFiles, Protocol):
     """A flat directory that one process at a time has for itself. Every method may raise StorageFailure.
 
-    The implementation makes the directory entries that an earlier process left durable when it opens the directory.
+    When it opens the directory, the implementation syncs the directory entries that an earlier process left.
     """
 
     def append(self, name: str, data: bytes | bytearray) -> None:
         """Append to an existing file. A crash before the next `sync` may leave any part of the data.
 
-        If there is no room, this waits for it.
+        If the disk is full, this waits for room.
         """
 
     def sync(self, name: str) -> None:
@@ -74,8 +74,8 @@ class Files(ReadableFiles, Protocol):
     def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
         """Atomically create a file with this content, or replace the file of that name. The file is durable when this returns.
 
-        It may run in its own thread, concurrently with calls about other files. If there is no room, this waits for it if the chunks are a
-        sequence. Others are taken to be many, and it raises NoRoom.
+        It may run in its own thread, concurrently with calls about other files. On a full disk, it waits for room if `chunks` is a
+        sequence; any other iterable may be large, so it raises NoRoom.
         """
 
     def remove(self, name: str) -> None:

@@ -19,7 +19,7 @@ from stretto.storage.files import Files, ReadableFiles, StorageFailure
 from stretto.storage.format import CHECKPOINT, HEADER_BYTES, SEGMENT, Codec, Frame, Header, Identity, file_seed, mark
 
 _END_BITS = 40
-"""The size of the end of a segment in `Store.written`, in bits."""
+"""The width of the segment offset within `Store.written`, in bits."""
 
 _RECORDS_A_FRAME = 16
 """The number of records in a frame of a checkpoint. Between two frames, the thread that encodes them lets other threads run."""
@@ -28,7 +28,7 @@ _RECORDS_A_FRAME = 16
 def decode_records(codec: Codec, files: ReadableFiles, contents: Sequence[File]) -> list[Any]:
     """Decode the records of the files in use, in order.
 
-    Raises ConfigurationError if a frame holds something else. It is as it was written, by its checksum, so that is no damage.
+    Raises ConfigurationError if a frame holds something else. Its checksum is right, so that is no damage.
     """
     records: list[Any] = []
     for file in contents:
@@ -41,7 +41,7 @@ def decode_records(codec: Codec, files: ReadableFiles, contents: Sequence[File])
 
 
 def codec_of(codecs: Sequence[Codec], files: ReadableFiles, contents: Sequence[File]) -> Codec:
-    """The codec whose records these are: the first one that reads all frames up to one that no other reads.
+    """Return the codec that fits these records. Frames are tried in order until one codec remains; if several remain, the first wins.
 
     Raises ConfigurationError if there is none.
     """
@@ -72,7 +72,7 @@ def _unknown(files: ReadableFiles, file: File, frame: Frame, error: Exception) -
 
 
 def rewrite(files: Files, codec: Codec, identity: Identity, contents: Sequence[File], records: Sequence[Message]) -> None:
-    """Let the directory hold these records, as those of `identity`, instead of its `contents`. Raises StorageFailure.
+    """Replace the directory's `contents` by `records`, owned by `identity`. Raises StorageFailure.
 
     The new files appear when all is written, and the former ones are removed then. If that is interrupted, the directory holds the former
     records or the new ones. (With an empty segment after the former ones, if it ends between two renames.)
@@ -80,7 +80,7 @@ def rewrite(files: Files, codec: Codec, identity: Identity, contents: Sequence[F
     last = contents[-1]
     generation = last.header.generation + 1
     segment = Header(SEGMENT, identity, generation, last.end)
-    files.sync(last.name)  # its end is named now
+    files.sync(last.name)  # the new segment's header names this end
     Compaction(files, codec, identity, generation, records, lambda: files.replace(segment_name(generation), [segment.encode()])).run()
 
 
@@ -183,7 +183,7 @@ class Store:
         self.found = last.header.generation << _END_BITS | last.end
         self._files.sync(last.name)  # the next segment's header names this end
         generation = last.header.generation + 1
-        begin = partial(self._open_segment, generation, last.end)  # when the rest is written: there may be no room for that
+        begin = partial(self._open_segment, generation, last.end)  # only after the checkpoint is written, which may find the disk full
         return Compaction(self._files, self._codec, self._identity, generation, self.records, begin).run()
 
     def _open_segment(self, generation: int, former_end: int) -> None:
@@ -205,12 +205,12 @@ class Store:
 
     @property
     def pending(self) -> bool:
-        """Whether anything is not durable yet that a message may wait for."""
+        """Whether messages must wait for a `sync`: a compaction, or a record that is no hint, is not durable yet."""
         return self._compacted is not None or not all(record.is_hint for record in self._burst)
 
     @property
     def has_hints(self) -> bool:
-        """Whether anything at all is not durable yet."""
+        """Whether any record, even a hint, is not durable yet."""
         return bool(self._burst)
 
     def compact(self, records: Sequence[Message]) -> None:
