@@ -1,12 +1,12 @@
 """A checkpoint: the state at a position of the log, which is read in pieces while the log goes on.
 
-Nothing is copied for it. Every entry after it has left what undoes it, and that tells what it has changed. So the state at the position is
-the present one, without these changes. (Only a state machine that is no `LargeMachine` is copied at that moment, as a whole.)
+A checkpoint copies nothing. The undo data of each later entry shows what that entry has changed, so the checkpoint is the present state
+without those changes. (Only a state machine that is not a `LargeMachine` is copied whole.)
 
     data that undoes the entries after it ---> note ---+
     the present sessions and state machine ------------+---> read ---> pieces ---> Arrival ---> another replica's state
 
-Replicas with equal logs read equal pieces, so what one has begun to give, another can continue.
+Replicas with equal logs read equal pieces, so one replica can continue a transfer that another has begun.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from stretto.replication.messages import Configuration
 from stretto.replication.sessions import SessionRecord, SessionTable, SessionUndo
 
 _GROUPS = 256
-"""The number of groups in which sessions are read, by the lowest bits of their names: to sort all of them at once takes too long."""
+"""The number of groups in which sessions are read, by the lowest bits of their names: sorting all at once takes too long."""
 
 _SESSION_BYTES = 64
 """The bytes of an encoded session without its results, roughly."""
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What the first piece says: the time of the last entry, how many operations and bytes the entries had, and the configuration.
+    """The header in the first piece: the time of the last entry, the log's operations and bytes so far, and the configuration.
 
     `attempted`: the highest version that a configuration has asked for; it is not the active one if the upgrade failed. `membership`: the
     members after the last change; None if there was none.
@@ -57,9 +57,9 @@ _decode_place = msgspec.msgpack.Decoder(tuple[Annotated[int, msgspec.Meta(ge=0, 
 
 
 class Cut(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A place in a checkpoint: that of a piece, and how many of its bytes come before. One value may be larger than a message.
+    """A place in a checkpoint: a piece, and a byte offset into it, since one value may be larger than a message.
 
-    `room`: with what room the piece was read of which this is the rest; another one would give another piece.
+    `room`: the size limit with which the piece was first read; another limit would give another piece.
     """
 
     piece: bytes
@@ -75,7 +75,7 @@ class Checkpoint:
 
     `sessions`: the table, at that moment and later; `machine`: the state machine at that moment.
 
-    `noted`: up to this position, what the entries have changed is known. `is_read`: whether all replicas read it as a whole.
+    `noted`: the last entry whose changes the checkpoint knows. `is_read`: whether all replicas read it as a whole.
     """
 
     __slots__ = ("_former_sessions", "_groups", "_last", "_machine", "_sessions", "hash", "head", "is_read", "noted", "outcome", "position")
@@ -92,10 +92,10 @@ class Checkpoint:
         self._sessions = sessions
         self._former_sessions: dict[int, SessionRecord] = {}
         self._groups: list[list[tuple[int, SessionRecord]]] = []
-        self._last: tuple[Cut, bytes, bytes | None] | None = None  # the piece of which the rest comes next
+        self._last: tuple[Cut, bytes, bytes | None] | None = None  # a piece that has been returned only in part
 
     def note(self, session: int, undo: SessionUndo, machine_undos: Sequence[Undo]) -> None:
-        """An entry after the noted ones, of this session, has been executed, and these undo it."""
+        """Note the undo data of the next entry, which belongs to `session`."""
         self.noted += 1
         for machine_undo in machine_undos:
             self._machine.note(machine_undo)
@@ -105,13 +105,13 @@ class Checkpoint:
                 self._former_sessions[name] = record
 
     def forget(self, machine_undos: Sequence[Undo]) -> None:
-        """The entry that was noted last is undone."""
+        """Forget the last noted entry, which is being rolled back."""
         self.noted -= 1
         for machine_undo in reversed(machine_undos):
             self._machine.forget(machine_undo)
 
     def read(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
-        """About `room` bytes, at most twice as many, and the next place, as of `stretto.core.state_machine.Past`.
+        """Return about `room` bytes, at most twice that, and the next place; see `stretto.core.state_machine.Past`.
 
         All entries after the checkpoint must be noted.
         """
@@ -149,7 +149,7 @@ class Checkpoint:
         return _encode(Piece(head, sessions, machine)), None if following is None else _encode((group, following))
 
     def unread(self) -> Checkpoint:
-        """The same checkpoint, which knows of no entry after it."""
+        """Return a copy of this checkpoint that has noted no later entry."""
         machine = self._machine.unread()
         return Checkpoint(self.position, self.hash, self.outcome, self.head, self._sessions, machine, is_read=self.is_read)
 
@@ -158,7 +158,7 @@ class Checkpoint:
         return self._machine.free()
 
     def _group_sessions(self) -> None:
-        """A session that has been used since has a record of a later position."""
+        """Group the sessions as they were at the checkpoint. A session that was used since has a record with a later position."""
         unchanged = {name: record for name, record in self._sessions.records.items() if record.position <= self.position}
         self._groups = [[] for _ in range(_GROUPS)]
         for name, record in (unchanged | self._former_sessions).items():
@@ -166,7 +166,7 @@ class Checkpoint:
 
 
 class Arrival:
-    """A state that comes in the pieces of a checkpoint. `size`: how many bytes have come."""
+    """A state that is being received, in the pieces of a checkpoint. `size`: the bytes received so far."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.head: Head | None = None
@@ -176,7 +176,7 @@ class Arrival:
         self._begun = bytearray()
 
     def add(self, data: bytes, following: bytes | None) -> None:
-        """Take the next bytes; `following`: the place after them. Raises msgspec.DecodeError if they are none of a state like this one."""
+        """Take the next bytes; `following`: the place after them. Raises msgspec.DecodeError if they do not fit this service."""
         self.size += len(data)
         self._begun += data
         if following is not None and _decode_cut(following).offset:

@@ -1,10 +1,10 @@
-"""The checkpoints of a replicated state: when one is due, who reads one, and what of the log is kept for that.
+"""The checkpoints of a replicated state: when one is due, which are being read, and which entries are kept for the readers.
 
 A checkpoint is taken of the speculative state when the log reaches certain positions. It counts once its position is committed, and is
-dropped if its position is rolled back before. The positions depend only on the log, so replicas take equal checkpoints. The entries before
-the last one are dropped.
+dropped if its position is rolled back before. The positions depend only on the log, so replicas take equal checkpoints. The entries up to
+the second newest committed checkpoint are dropped.
 
-The state calls them at three places: an entry is appended, and a checkpoint may be due; entries are rolled back; entries are committed.
+The state calls this module when it appends, rolls back and commits entries.
 """
 
 from __future__ import annotations
@@ -19,28 +19,28 @@ from stretto.replication.effects import Effects
 from stretto.replication.messages import CheckpointChunk
 
 BYTES_PER_OPERATION = 8_192
-"""The bytes of a state for each operation that has to lie between two checkpoints. So the log, and what undoes its entries, take at most
-about a tenth of the memory of a large state, and a replica that was cut off for a while still finds the entries it lacks."""
+"""The bytes of state that add one operation to the interval between checkpoints. So the log and its undo data take at most about a tenth of
+the memory of a large state, and a replica that was cut off for a while still finds the entries it lacks."""
 
 BYTES_PER_OPERATION_READ = 64
-"""The bytes of a state for each operation between two checkpoints that are read as a whole; see `Checkpoint.is_read`."""
+"""The bytes of state that add one operation to the interval between checkpoints that are read whole; see `Checkpoint.is_read`."""
 
 LOG_BYTES = 33_554_432
-"""The bytes by which the log may grow until there is a checkpoint; or half of the state's size and more, if the state is larger."""
+"""The log growth after which a checkpoint is due, in bytes. For a larger state, it is between half and all of the state's size."""
 
 AT_ONCE = 256
-"""The number of operations that are dropped from the log at a time, or looked at for a checkpoint. That is worth moving the rest, and takes
-less than a millisecond. It is more where more are committed at a time, so that there is an end to it."""
+"""The number of operations that one step drops from the log, or notes for a checkpoint. A step is worth moving the remaining entries, and
+takes less than a millisecond. Larger commits make larger steps, so that the work keeps up."""
 
 _BYTES_AT_ONCE = 1_024
-"""The bytes, replaced just now, for which one more operation is dropped at once: memory is given back as fast as it is taken."""
+"""The bytes of newly replaced data for which a step drops one more operation, so that memory is freed as fast as it is taken."""
 
 _PIECE_BYTES = 1 << 20
 """The bytes of a piece of a checkpoint that is read at once."""
 
 
 def doubled(least: int, most: int) -> int:
-    """`least`, doubled as often as it stays within `most`. So each of these numbers divides the greater ones."""
+    """Double `least` as often as it stays within `most`. So each possible result divides the greater ones."""
     while 2 * least <= most:
         least *= 2
     return least
@@ -49,16 +49,16 @@ def doubled(least: int, most: int) -> int:
 class Checkpoints:
     """The checkpoints of one state, whose log has these `effects`.
 
-    - `newest`: the last one that is committed; None before the first. `uncommitted`: those after it.
-    - `due_operations`, `due_bytes`: how many operations or bytes the log has had when the next one is due.
-    - `replaced`: about how many bytes the operations since the last one have left that undo them. It is due, too, at `most_replaced`.
-    - `size`: the bytes of the last one that was read, or received, as a whole.
-    - `readers`: by who reads one, which. `kept_after`: by who needs entries, the position after which none is dropped.
-    - `droppable`: the position up to which entries are not needed but for these. `without_undo`: up to there, what undoes them is gone.
-    - `has_work`: whether something may be dropped, or is read.
-    - `longest_pause_ns`: the longest time that was spent on one at once, by `clock`, which gives nanoseconds.
+    - `newest`: the last committed checkpoint, or None. `uncommitted`: the later ones.
+    - `due_operations`, `due_bytes`: the log's total of operations, or of bytes, at which the next checkpoint is due.
+    - `replaced`: the estimated bytes of undo data since the last checkpoint. At `most_replaced`, the next one is due too.
+    - `size`: the bytes of the last checkpoint that was read or received whole.
+    - `readers`: the checkpoint that each reader reads. `kept_after`: for each reader, the position after which it needs the entries.
+    - `droppable`: up to this position, only readers may still need entries. `without_undo`: up to this one, the undo data is gone.
+    - `has_work`: whether `relieve` has something to drop, or a checkpoint is being read.
+    - `longest_pause_ns`: the longest single step of work on a checkpoint, measured by `clock` in nanoseconds.
 
-    Parameters: `operations` are between two checkpoints of a small state; `bytes_per_operation`: see `BYTES_PER_OPERATION`.
+    Parameters: `operations`, the interval between checkpoints of a small state; `bytes_per_operation`, see `BYTES_PER_OPERATION`.
     """
 
     __slots__ = (
@@ -84,10 +84,10 @@ class Checkpoints:
         self.effects = effects
         self._operations = operations
         self._bytes_per_operation = bytes_per_operation
-        self._freed: list[Checkpoint] = []  # those that were read, and are freed some at a time
+        self._freed: list[Checkpoint] = []  # checkpoints whose reading has ended; they are freed in steps
 
     def begin(self, effects: Effects, checkpoint: Checkpoint, size: int) -> None:
-        """The state has been replaced by one that came as this checkpoint, with `size` bytes; `effects`: of the log after it."""
+        """Start from a received checkpoint of `size` bytes, which has replaced the state. `effects`: those of the log after it."""
         self.release_all()
         self.effects = effects
         self.newest = checkpoint
@@ -95,15 +95,15 @@ class Checkpoints:
         self.measure(size)
         self.schedule(checkpoint.head.operations)
 
-    # When one is due
+    # When a checkpoint is due
 
     def measure(self, size: int) -> None:
-        """A checkpoint has been read as a whole; `size`: its bytes."""
+        """Note the size, in bytes, of a checkpoint that has been read whole."""
         self.size = size
         self.most_replaced = doubled(LOG_BYTES, size)
 
     def schedule(self, operations: int) -> None:
-        """The log has had this number of operations: the next one is due at the next multiple of an interval, on every replica the same."""
+        """Make the next checkpoint due at the next multiple of the interval after `operations`, so that all replicas choose alike."""
         interval = doubled(self._operations, self.size // self._bytes_per_operation)
         self.due_operations = operations - operations % interval + interval
         interval = doubled(LOG_BYTES, self.size)
@@ -116,7 +116,7 @@ class Checkpoints:
         return self.effects.log.size >= self.due_bytes or operations // interval > former // interval
 
     def add(self, checkpoint: Checkpoint, began_ns: int) -> None:
-        """This one has been taken, since then."""
+        """Add a checkpoint that has just been taken. `began_ns`: when taking it began."""
         self.uncommitted.append(checkpoint)
         self.replaced = 0
         self.schedule(checkpoint.head.operations)
@@ -126,7 +126,7 @@ class Checkpoints:
         self.longest_pause_ns = max(self.longest_pause_ns, self.clock() - began_ns)
 
     def roll_back_to(self, position: int, operations: int) -> None:
-        """The log ends at this position again; `operations`: how many it has had up to there."""
+        """Drop the checkpoints after `position`, the log's new end. `operations`: the log's total up to there."""
         while self.uncommitted and self.uncommitted[-1].position > position:
             self.uncommitted.pop()
         self.schedule(operations)
@@ -145,17 +145,17 @@ class Checkpoints:
         self.has_work = True
         return True
 
-    # Reading one
+    # Reading
 
     def at(self, position: int, summary: bytes) -> Checkpoint | None:
-        """The one at a position with this hash, if it can be read; it can be as long as it is the newest, or being read."""
+        """The checkpoint with this position and hash, if it is still readable: the newest one, or one that is being read."""
         checkpoints = [self.newest, *self.readers.values()]
         return next((one for one in checkpoints if one is not None and (one.position, one.hash) == (position, summary)), None)
 
     def read(self, who: Any, checkpoint: Checkpoint, place: bytes, room: int) -> CheckpointChunk | None:
-        """The piece of a checkpoint at a place; None if more work has to be done before, and the next call goes on with that.
+        """Return the piece of a checkpoint at `place`; None if the checkpoint needs more preparation, which the next call continues.
 
-        `who` reads one checkpoint at a time, and calls `release` in the end. Raises msgspec.DecodeError if there is no such place.
+        `who`: the reader, of one checkpoint at a time; it must call `release`. Raises msgspec.DecodeError if there is no such place.
         """
         began_ns = self.clock()
         if self.readers.get(who) is not checkpoint:
@@ -169,7 +169,7 @@ class Checkpoints:
         return CheckpointChunk(checkpoint.position, checkpoint.hash, checkpoint.outcome, place, following, crc32(data), data)
 
     def pieces(self) -> Iterator[CheckpointChunk]:
-        """The whole newest one, if there is any."""
+        """Yield all pieces of the newest checkpoint, if there is one."""
         checkpoint = self.newest
         place: bytes | None = b""
         while checkpoint is not None and place is not None:
@@ -180,17 +180,17 @@ class Checkpoints:
         self.release("pieces")
 
     def release(self, who: Any) -> None:
-        """This one does not read any more, and needs no entries."""
+        """Release the checkpoint and the entries that are kept for the reader `who`."""
         self._stop_reading(who)
         self.kept_after.pop(who, None)
 
     def release_all(self) -> None:
-        """Nobody reads any more, nor needs entries."""
+        """Release all readers."""
         for who in [*self.readers, *self.kept_after]:
             self.release(who)
 
     def _stop_reading(self, who: Any) -> None:
-        """A checkpoint that nobody reads is not told what is executed and rolled back. So what it knows is of no use any more."""
+        """Remove a reader. A checkpoint without readers misses later appends and rollbacks, so its notes are discarded."""
         checkpoint = self.readers.pop(who, None)
         if checkpoint is not None and checkpoint not in self.readers.values():
             self._freed.append(checkpoint)
@@ -199,14 +199,14 @@ class Checkpoints:
                 self.newest = checkpoint.unread()
 
     def followed(self) -> list[Checkpoint]:
-        """Those that are read. They know of all entries now."""
+        """Bring the checkpoints that are being read up to date with the log, and return them."""
         followed = list(dict.fromkeys(self.readers.values()))
         for checkpoint in followed:
             self._follow(checkpoint, sys.maxsize)
         return followed
 
     def _follow(self, checkpoint: Checkpoint, most: int) -> bool:
-        """Tell a checkpoint what has changed since, by about `most` operations. Returns whether it knows all."""
+        """Let a checkpoint note about `most` more operations. Returns whether it has reached the end of the log."""
         last = self.effects.log.last
         for position in range(checkpoint.noted + 1, self._reach(checkpoint.noted, last, most) + 1):
             self.effects.tell(checkpoint, position)
@@ -215,9 +215,9 @@ class Checkpoints:
     # What is kept
 
     def relieve(self, operations: int, replaced: int) -> tuple[range, int]:
-        """What goes now, since nobody needs it: what undoes these entries, and the log up to this position.
+        """Choose what to drop now. Returns the positions whose undo data can go, and the log's new start.
 
-        It is as much as has just been committed, by the number of operations and the bytes that they have replaced, and more.
+        A step may drop more than the last commit has added, which was `operations` operations that replaced `replaced` bytes.
         """
         assert self.newest is not None
         most = max(AT_ONCE, 2 * operations, replaced // _BYTES_AT_ONCE)
@@ -237,7 +237,7 @@ class Checkpoints:
         return range(begin, self.without_undo), end
 
     def _reach(self, position: int, last: int, most: int) -> int:
-        """The position that `most` operations after this one reach, or a few more; not beyond `last`."""
+        """The position about `most` operations after `position`, but not beyond `last`."""
         while position < last and most > 0:
             position += 1
             most -= len(self.effects.log.entry_at(position).operations) or 1

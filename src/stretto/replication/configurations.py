@@ -12,7 +12,7 @@ _decode = msgspec.msgpack.Decoder(Configuration).decode
 
 
 def configuration_in(entry: Request) -> Configuration | None:
-    """The configuration of an entry that has one; None if no replica of ours has made it."""
+    """The configuration in a configuration entry; None if the entry is malformed."""
     try:
         (operation,) = entry.operations
         return _decode(operation)

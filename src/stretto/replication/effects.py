@@ -1,6 +1,6 @@
-"""What the entries of a log have done when they were executed: their results, their times, and what undoes them.
+"""The effects of executed log entries: their results, their times and their undo data.
 
-`ReplicatedState` executes an entry and adds its effects at the end. Other questions about positions are answered here.
+`ReplicatedState` executes an entry and appends its effects. This module looks them up by position.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _encode_results = msgspec.msgpack.Encoder().encode
 
 
 def digest_results(outcome: int, results: Sequence[Results | None]) -> int:
-    """The outcome digest after the results of these entries. One encoded array has the encodings of all of them, after its header."""
+    """Extend an outcome digest by these results. They are encoded as one array, whose header is left out of the checksum."""
     encoded = _encode_results(results)
     if FAILURE in encoded:
         encoded = _encode_results([entry and tuple(map(comparable, entry)) for entry in results])
@@ -37,9 +37,9 @@ class Effects:
     """The effects of the entries of `log`, in lists with one item for each.
 
     - `results`: None for an entry that had no session, or was not executed.
-    - `machine_undos`, `session_undos`: what undoes an entry; nothing as soon as nobody needs that.
-    - `times`: by position, at the log's start, and of each entry that was not executed at its own time.
-    - `outcomes`: positions, the log's start first, and the outcome digests there.
+    - `machine_undos`, `session_undos`: each entry's undo data. The machine's is dropped once it is no longer needed.
+    - `times`: by position, the time at the log's start, and that of each entry that was executed later than its stamp.
+    - `outcomes`: pairs of a position and its outcome digest, beginning at the log's start.
     """
 
     __slots__ = ("log", "machine_undos", "outcomes", "results", "session_undos", "times")
@@ -59,7 +59,7 @@ class Effects:
     def outcome_at(self, position: int) -> int:
         """The outcome digest at a position from the log's start to its last: equal outcomes mean equal results up to there.
 
-        It is a checksum (CRC-32) of the encoded results, one after the other; it is computed when it is asked for, for many at once.
+        It is a checksum (CRC-32) of the encoded results in order, computed on demand for many entries at once.
         """
         known = self.outcomes
         place = bisect_right(known, position, key=itemgetter(0)) - 1
@@ -68,7 +68,7 @@ class Effects:
             outcome = digest_results(outcome, self.results[start - self.log.start : position - self.log.start])
             known.insert(place + 1, (position, outcome))
             if len(known) > _MAX_OUTCOMES:
-                del known[1::2]  # what remains is near any position, also near those of a replica that is behind
+                del known[1::2]  # thin out evenly: a replica that is behind asks about old positions
         return outcome
 
     def tell(self, checkpoint: Checkpoint, position: int) -> None:
@@ -85,7 +85,7 @@ class Effects:
             self.outcomes.pop()
 
     def drop_undos(self, positions: range) -> None:
-        """Nobody needs any more what undoes the operations after these positions."""
+        """Drop the machine's undo data of the entry after each of these positions."""
         start = self.log.start
         self.machine_undos[positions.start - start : positions.stop - start] = [()] * len(positions)
 

@@ -1,4 +1,4 @@
-"""Executing the operations of one request: a function of the machine and the request, which keeps nothing."""
+"""Executing the operations of one request. This module keeps no state."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, Interrupted, 
 from stretto.replication.messages import Configuration, Request, Results
 
 Large = tuple[tuple[bytes, bytes], ...]
-"""Large results, each after the reference that has taken its place."""
+"""Large results, as pairs of a reference and the result that it replaces."""
 
 
 def execute(machine: StateMachine, request: Request, time_ns: int, configuration: Configuration) -> tuple[Results, tuple[Undo, ...], Large]:
     """Execute the operations of a request, one after the other.
 
-    Returns their results, what undoes those that changed something, and the large results. If the machine raises Interrupted, all of them
-    are undone.
+    Returns their results, the undo data of those that changed something, and the large results. If the machine raises Interrupted, all of
+    them are undone.
     """
     run, reads_only = machine.execute, request.client >= FIRST_READER
     entropy = request.entropy
@@ -47,7 +47,7 @@ def execute(machine: StateMachine, request: Request, time_ns: int, configuration
 
 
 def shorten(machine: StateMachine, result: bytes, undo: Undo, most_bytes: int) -> tuple[bytes, Undo, Large]:
-    """Make a reference of a large result; or a failure, without a change, if it has more bytes than this."""
+    """Replace a large result by a reference. If the result exceeds `most_bytes`, undo the operation and return a failure."""
     if len(result) > most_bytes:
         if undo is not None:
             machine.undo(undo)

@@ -1,15 +1,15 @@
-"""Records of the first format, which commit e079fa5 wrote, as records of today. Files of both say version 1; they differ in their records.
+"""Converts records of the first format, which commit e079fa5 wrote. Files of both formats say version 1; only their records differ.
 
-They are converted once, when a replica starts, and not replayed as they are. To replay them, the log, the sessions and the state would need
-former rules beside the present ones for ever: an entry had one operation, a session was named by its position, and a checkpoint was one
-value. Converted, they are a cluster that was stopped and is started again, and nothing else needs to know of them.
+A replica converts them once, when it starts. Replaying them unconverted would keep the former rules in the log, the sessions and the state
+for ever: an entry had one operation, a session was named by its position, and a checkpoint was one value. Converted records look like those
+of a cluster that was stopped, so no other module knows the first format.
 
-Each replica converts alone, and what the replicas have after it must fit. So the same log becomes the same log:
+Each replica converts alone, so equal logs must convert to equal logs:
 
-- The cluster gets a life whose name follows from what the replicas have in common: who they are, and where the log begins, which is at the
-  last checkpoint. Its entries, also those that are not committed, stay entries. The next view merges the logs, as after any restart.
-- Sessions that were opened after the checkpoint get the names that they would have now. No client of that time can speak to the cluster
-  any more, but requests in the log belong to them.
+- The cluster gets a life whose name follows from what the replicas have in common: the cluster's digest, and where the log begins, which is
+  at the last checkpoint. Its entries, also those that are not committed, stay entries. The next view merges the logs, as after any restart.
+- Sessions that were opened after the checkpoint get the names that they would have now. Clients of that release cannot connect any more,
+  but requests in the log belong to these sessions.
 - If a checkpoint had just been taken, one replica may have it and another not. These are of different lives, so their logs do not mix, and
   the majority of one life goes on. It has everything that was answered, since a majority had that, and two majorities share a replica.
 """
@@ -72,7 +72,7 @@ FIRST_RECORDS: tuple[type[Message], ...] = (
     *(FirstRequest, FirstKnown, FirstCheckpoint, FirstStartView),
     *(Bootstrap, RolledBack, Committed, Matched, StartViewChange),
 )
-"""Those of the second line have the fields that they had."""
+"""The records of the first format. The types in the second line have not changed."""
 
 
 class _Opening(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -103,8 +103,8 @@ _decode_containers = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 class FirstCluster(NamedTuple):
     """What the replicas of a cluster had in common.
 
-    `digest`: what their files name; `n`: how many there were; `max_sessions`: the limit of their configuration; `is_service`: whether they
-    ran a `Service`, and not a plain state machine.
+    `digest`: the cluster's digest in their files; `n`: how many there were; `max_sessions`: the limit of their configuration; `is_service`:
+    whether they ran a `Service`, and not a plain state machine.
     """
 
     digest: bytes
@@ -114,7 +114,7 @@ class FirstCluster(NamedTuple):
 
 
 class _Replica:
-    """What the records of a replica leave in the end. `view`: the last that it has entered, -1 for none; `left`: all below are left."""
+    """A replica's state after its records. `view`: the last view that it entered, or -1; `left`: it has left all views below this."""
 
     def __init__(self) -> None:
         self.checkpoint: FirstCheckpoint | None = None
@@ -154,9 +154,9 @@ class _Replica:
 
 
 def converted(records: Iterable[Message], cluster: FirstCluster, index: int) -> list[Message]:
-    """The records of today for those of replica `index`. There are none if it had lost its state, and was not in service again.
+    """Convert the records of replica `index`. Returns none if the replica had lost its state and had not recovered yet.
 
-    Raises msgspec.DecodeError if a checkpoint is none.
+    Raises msgspec.DecodeError if a checkpoint is malformed.
     """
     replica = _Replica()
     for record in records:
@@ -182,7 +182,7 @@ def converted(records: Iterable[Message], cluster: FirstCluster, index: int) -> 
 
 
 def _converted_first_start(replica: _Replica, index: int) -> list[Message]:
-    """The replica was not in service. If it has not lost its state since it began its first start, that goes on."""
+    """The records of a replica that was not in service. Its first start continues, unless it has lost its state since."""
     if replica.known[index] != replica.first_incarnation:
         return []
     own = new_incarnation(FIRST, b"", replica.first_incarnation & (1 << RANDOM_BITS) - 1)

@@ -30,14 +30,14 @@ def chain(previous: bytes, request: Request) -> bytes:
 
 
 def hash_of_former(life: bytes, summary: bytes) -> bytes:
-    """The hash at position 1 of a life that begins with what a former one had; `summary`: the last hash of that one's log."""
+    """The hash at position 1 of a life that is restored from a former life; `summary`: the last hash of the former log."""
     return blake2b(life + summary, digest_size=HASH_BYTES).digest()
 
 
 class Log:
     """Entries at positions `start` + 1 to `last`; positions count from 1.
 
-    `size`: of all entries up to the last, in bytes; those that are not here any more count too.
+    `size`: the bytes of all entries up to the last, including compacted ones.
 
     Invariant: `hash_at(p)` chains `hash_at(p - 1)` with the entry at p.
     The log has parallel lists rather than an object per entry, because objects that the garbage collector tracks cost time.
@@ -76,7 +76,7 @@ class Log:
         return self._hashes[position - self.start]
 
     def size_at(self, position: int) -> int:
-        """What `size` was when the log ended at a position from `start` to `last`."""
+        """The value of `size` when the log ended at `position`, which is from `start` to `last`."""
         return self._sizes[position - self.start]
 
     def entry_at(self, position: int) -> Request:
@@ -108,9 +108,9 @@ class Log:
         return position
 
     def contradicts(self, base: int, base_hash: bytes, entries: Sequence[Request], position: int) -> bool:
-        """Whether a log with this hash at `base`, and these entries after it, lacks what this one has up to `position`.
+        """Whether a log with this hash at `base`, and these entries after it, lacks any of our entries up to `position`.
 
-        False if that cannot be seen: if the log's entries begin after `position`, or ours do.
+        False if the logs cannot be compared: `base` is after `position`, or before our start.
         """
         if not self.start <= base <= position:
             return False

@@ -1,4 +1,4 @@
-"""What a commit has changed for good, for those who are told of it."""
+"""The lasting changes that commits have made, for the parts that act on them."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from stretto.replication.messages import MadeEvents
 
 @dataclass(slots=True)
 class News:
-    """What has changed for good since it was last taken. It cannot be undone, so it may be told later than it happened.
+    """The changes since the news was last taken. They cannot be undone, so the parts may learn of them later.
 
     - `installed`: a checkpoint of another replica has taken the place of the log up to this position; 0 if none has.
     - `events`: what committed entries have published, by position; after `installed`, if that is set.
-    - `newer_version`: a configuration that the machine's code is too old for; 0 if there was none. It was not executed.
+    - `newer_version`: the version of a configuration that was not executed, since the machine's code is too old; else 0.
     - `configured`: the results of the configurations that were executed. `skipped`: the requests that they have skipped.
     - `checkpoint`: whether a checkpoint that was taken here has been committed.
     """

@@ -1,7 +1,7 @@
 """The normal case in one function, for replicas that execute and answer each request as it arrives.
 
-A request passes the gate, `accept`, `place` and `ReplicatedState.append`, which ask a dozen questions about the replica. The answers hardly
-ever change. So after a request, the replica writes them down as `Terms`, and the next requests take a short way:
+A request passes the gate, `accept`, `place` and `ReplicatedState.append`, which check a dozen conditions that hardly ever change. So after
+a request, the replica caches them as `Terms`, and the next requests take a short way:
 
     request ---> fits the terms? --yes--> execute, append, answer
                       | no
@@ -47,7 +47,7 @@ class Answering(NamedTuple):
 
 
 class Terms(NamedTuple):
-    """What holds while the normal case is open. `_normal.c` reads the fields in this order.
+    """The conditions that hold while the normal case is open. `_normal.c` reads the fields in this order.
 
     A request fits if its entry leaves the log below `until` and `until_bytes`, it is stamped `limit_ns` at the latest, and its client has
     an address from `clients_from` on. `columns`: the lists that get an item for each entry, those of the log first.
@@ -81,7 +81,7 @@ class PlainNormalCase:
     def __init__(self) -> None:
         self.terms: Terms | None = None
         self.executing: Request | None = None
-        self.follows_request = False  # opening costs about what one request saves, so a request among other messages does not
+        self.follows_request = False  # opening costs about what one request saves, so a lone request opens nothing
 
     def on_message(self, source: Address, request: Any) -> None:
         """See `stretto.core.node.Node`."""
@@ -141,7 +141,7 @@ else:
 
 
 class SpeculatingReplica(PeerReplica):
-    """A replica with a normal case. Each call of its host but `on_message` has to close that first."""
+    """A replica with a normal case. Every call of its host except `on_message` must close the normal case first."""
 
     @abstractmethod
     def answering_at_once(self) -> Answering | None:
@@ -183,14 +183,14 @@ class SpeculatingReplica(PeerReplica):
         )
 
     def renew_terms(self) -> None:
-        """A test may have changed this replica from outside. If the normal case is open, it goes on with the terms of now."""
+        """Recompute the terms, if the normal case is open. For tests that change the replica from outside."""
         if self.normal_case.terms is not None:
             self.normal_case.terms = self.terms()
 
     # What an operation of the normal case may cause
 
     def on_large(self, result: bytes, undo: Undo) -> tuple[bytes, Undo]:
-        """An operation has given a large result. Returns what the log keeps in its place, and what undoes the operation then."""
+        """Shorten a large result. Returns the result that the log keeps, and the operation's undo data."""
         state = self.state
         result, undo, large = shorten(state.machine, result, undo, state.configuration.max_result_bytes)
         if large and state.on_large_result is not None:
@@ -198,7 +198,7 @@ class SpeculatingReplica(PeerReplica):
         return result, undo
 
     def on_published(self) -> None:
-        """The last entry has published events."""
+        """Keep the events that the last entry has published, and act on the news."""
         self.state.take_events()
         self.advance()
 

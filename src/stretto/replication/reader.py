@@ -1,6 +1,6 @@
 """Reading whole checkpoints: for their digests, by which replicas compare their states, and for the disk.
 
-A checkpoint of a large state takes seconds to read. So it is read piece by piece, while the replica goes on, and takes a part of its time.
+A checkpoint of a large state takes seconds to read. So the replica reads it piece by piece, and serves requests in between.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from stretto.replication.messages import CheckpointChunk
 from stretto.replication.part import Part, Shared
 
 PIECE_BYTES = 65_536
-"""The size of a piece, at most. A checkpoint's digest depends on where its pieces end, so all replicas of a cluster need the same."""
+"""The largest piece, in bytes. A checkpoint's digest depends on where its pieces end, so all replicas of a cluster need the same."""
 
 _SHARE = 5
-"""The time for other things after a piece, as a multiple of what the piece has taken. It is at least _PAUSE_NS."""
+"""The pause after a piece, as a multiple of the time that the piece took. It is at least _PAUSE_NS."""
 
 _PAUSE_NS = 100_000
 
@@ -26,10 +26,10 @@ _PAUSE_NS = 100_000
 class CheckpointReader(Part):
     """The part of a replica that reads whole checkpoints.
 
-    - `checkpoint`: the one that is being read, if any; `place`: as far as that has come; `digest`: the checksum of its pieces so far.
+    - `checkpoint`: the one that is being read, if any; `place`: where its next piece begins; `digest`: the checksum of its pieces so far.
 
-    Parameters: `on_read(checkpoint, digest)` is called when one has been read; `compact(pieces)`, if there is a disk, when these can
-    replace everything that was persisted before.
+    Parameters: `on_read(checkpoint, digest)` is called when a checkpoint has been read; with a disk, so is `compact(pieces)`, whose pieces
+    can replace all earlier records.
     """
 
     def __init__(
@@ -49,12 +49,12 @@ class CheckpointReader(Part):
         self.timers = {"checkpoint": self._go_on, COMPACT_NOW: self._compact_now}
 
     def begin_view(self) -> None:
-        """See `Part`. This replica may have ended before the last checkpoint was read."""
+        """See `Part`. An earlier start may have ended before the last checkpoint was read."""
         if not self._has_begun:
             self.begin()
 
     def begin(self) -> None:
-        """A checkpoint has been committed: read it, if it is one that all replicas read, and if no other is being read."""
+        """Begin to read the newest checkpoint, if it is one that all replicas read and no other is being read."""
         self._has_begun = True
         checkpoint = self.state.checkpoint
         if checkpoint is None or not checkpoint.is_read or self.checkpoint is not None or self.state.arrival is not None:

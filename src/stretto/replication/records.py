@@ -1,8 +1,7 @@
 """The records that a replica of any protocol persists, so that it can go on when it is started again. Their tags begin at 200.
 
-The log itself is persisted as it grows: each entry is the record of its own appending (`stretto.replication.messages.Request`). Replaying
-the records in order gives back log, sessions and state machine. A checkpoint is the pieces in which it is read, and in which it comes from
-another replica. A first start is recorded by its `Bootstrap`.
+The log itself is persisted as it grows: each entry is its own record (`stretto.replication.messages.Request`). Replaying the records in
+order gives back log, sessions and state machine. A checkpoint is persisted as its pieces. A first start is recorded by its `Bootstrap`.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ class RolledBack(Message, frozen=True, array_like=True, tag=200, gc=False):
 class Committed(Message, frozen=True, array_like=True, tag=201, gc=False):
     """The entries up to `position` are committed; up to `in_view`, in views that this replica has entered (see `ReplicatedState`).
 
-    That rests on what a quorum has on its disks. A replica that has lost this record learns it again.
+    The record is only a hint: a quorum has the entries on disk, so a replica that loses it learns of the commit again.
     """
 
     is_hint: ClassVar[bool] = True
@@ -44,13 +43,13 @@ class Matched(Message, frozen=True, array_like=True, tag=204, gc=False):
 
 
 class CopiedFrom(Message, frozen=True, array_like=True, tag=205, gc=False):
-    """From which replica the checkpoint was copied on which the state rests; from none if it is the replica itself."""
+    """The replica whose checkpoint our state was copied from; our own index if the state is not a copy."""
 
     replica: int
 
 
 class EpochBegan(Message, frozen=True, array_like=True, tag=206, gc=False):
-    """The replica takes part in this epoch from here on. Of the records before, only those of the state count; none if that was lost."""
+    """The replica takes part in this epoch from here on. Of the records before, only those of the state count; none without `has_state`."""
 
     epoch: int
     has_state: bool

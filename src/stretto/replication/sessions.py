@@ -7,8 +7,8 @@ sessions than configured, opening one drops the least recently used. A request w
 client, is refused at its position in the log and opens no session. So a late copy of a dropped session's request cannot run again.
 
 An earlier copy of a refused request may have been executed. But sessions are dropped in the order of their last use: had the request been
-executed, every session that is left would have been used after it. So if one was last used before the client first sent the request, the
-request was not executed, and the client may send its operations in another session.
+executed, every session that is left would have been used after it. So if a remaining session was last used before the client first sent the
+request, the request was not executed, and the client may send its operations in another session.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class SessionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 SessionUndo: TypeAlias = "SessionRecord | list[tuple[int, SessionRecord]] | None"
-"""What undoes one entry's change: the record that it replaced; for an opening, the sessions that it dropped; None if nothing changed."""
+"""The undo data of one entry: the record that it replaced; for an opening, the sessions that it dropped; None if nothing changed."""
 
 
 def session_from_results(results: Results) -> int:
@@ -92,7 +92,7 @@ class SessionTable:
     of each session's opening to the session.
 
     `refused`: by client, session and number, the positions of the last requests that the log has refused, since their clients did not have
-    these sessions. Clients ask for the answer again, and no session's record knows it.
+    these sessions. A retransmission is answered from here, since no session has a record of it.
     """
 
     def __init__(self, max_sessions: int) -> None:
@@ -120,7 +120,7 @@ class SessionTable:
         return self._oldest[1].position
 
     def record_for(self, request: Request) -> SessionRecord | None:
-        """The record of the request's session, if the session belongs to its client. For a request that opens one, once it was executed."""
+        """The record of the request's session, if the session belongs to its client. An opening has one once it was executed."""
         if request.session == OPEN_SESSION:
             session = self._by_nonce.get(request.number)
             if session is None:

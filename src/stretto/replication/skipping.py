@@ -1,18 +1,18 @@
 """Skipping: an operator gives up an operation that does not end.
 
-The hosts of the replicas that are in an operation interrupt it (`stretto.runtime.watchdog`). That is as if its request had been lost, so it
-may be done at any time, at each replica by itself. Only the log decides about the outcome: the leader starts the next view, whose log ends
-with a configuration that skips the request.
+The hosts of the replicas that are stuck in the operation interrupt it (`stretto.runtime.watchdog`). The effect is that of a lost request,
+so each replica may do it alone, at any time. Only the log decides the outcome: the leader starts the next view, whose log ends with a
+configuration that skips the request.
 
 If the operation may have completed, the logs of a majority have it. The view then starts with it before the configuration, which changes
-nothing. Else the session counts the request as executed from there on, with a failure as its result. When it arrives again, that is the
-answer, as for every request that arrives twice.
+nothing. Else the session counts the request as executed from there on, with a failure as its result. A retransmission gets that failure as
+its answer.
 
-None of the request's operations has happened then. The replicas that were interrupted have told the client which one did not end, so it
-sends the others again. That is a hint outside the log: if it is lost, all calls of the request fail.
+None of the request's operations has happened then. The replicas that were interrupted have told the client which operation did not end, so
+the client sends the others again. That is a hint outside the log: if it is lost, all calls of the request fail.
 
-Only a request that is placed as it arrives can be interrupted. An entry from another replica's log cannot, since it has ended there; so
-one that ends in one order and not in the order of a merge cannot be skipped. Neither can an upgrade of the service.
+Only a request that is placed as it arrives can be interrupted. An entry from another replica's log is not, since it has finished there. So
+an operation that finishes in one order, but not in the order of a merge, cannot be skipped. Neither can an upgrade of the service.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Skipping(Part):
     """The part of a replica that skips requests.
 
     - `interrupted`: the session and number of the request for which an operation was interrupted here last.
-    - `settled`: of the last requests that operators have given up, by session and number, why each was not skipped; None if it was.
+    - `settled`: for the last requests that operators gave up, by session and number: None if skipped, else the reason why not.
 
     Parameters: `on_end` is called at the end of the burst in which an operation was interrupted.
     """
@@ -58,19 +58,19 @@ class Skipping(Part):
         return None
 
     def on_timer(self) -> None:
-        """The burst in which an operation was interrupted ends. Requests have been pending since, or the next one could keep us again."""
+        """Skip the interrupted request at the end of its burst. Later requests were kept pending, since one could have blocked us again."""
         self._on_end()
         self.skip(*self.interrupted)
-        if self.group.accepting and self.shared.wish is None:  # if there is to be another view, they wait for it
+        if self.group.accepting and self.shared.wish is None:  # otherwise they wait for the new view
             self.pending.accept_all()
 
     def tell(self, news: News) -> None:
-        """It is committed that requests were skipped, or that they had ended before."""
+        """Settle the requests that committed configurations have skipped."""
         for session, number in news.skipped:
             self._settle(session, number)
 
     def _settle(self, session: int, number: int) -> None:
-        """It is committed how this request ended, or that it will not be executed."""
+        """Record whether a request was skipped, now that its outcome is committed."""
         record = self.state.sessions.records.get(session)
         if record is None:
             reason: str | None = "its session does not exist any more: it has ended, or will not be executed"

@@ -1,8 +1,7 @@
 """The replicated state: log, sessions and state machine. They change together: executing moves them forward, undoing moves them back.
 
-A configuration, which decides outcomes and is part of the state, changes by an entry of its own. That is executed when it is committed and
-not before, without undo: it may change the whole state. So nothing is appended behind it until then, and an entry behind it shows that it
-is committed.
+A configuration, which decides outcomes and is part of the state, changes by an entry of its own. That entry may change the whole state, so
+it is executed only when it is committed, and has no undo data. Nothing is appended until then, so a later entry shows that it is committed.
 """
 
 from __future__ import annotations
@@ -41,14 +40,14 @@ from stretto.replication.records import Committed, RolledBack
 from stretto.replication.sessions import SessionRecord, SessionTable, SessionUndo, session_name
 
 _FEW_ENTRIES = 16
-"""The number of entries that may always be executed before any of them is committed, whatever they replace."""
+"""The number of entries that may always be executed before any of them is committed, however large their undo data."""
 
 NEVER = 1 << 62
 """A position that no log reaches."""
 
 
 def _of(part: str, name: str) -> Any:
-    """An attribute of a part of the state that the state has too, for programs that use it without a replica."""
+    """A property that forwards to an attribute of a part of the state, for programs that use the state without a replica."""
     return property(lambda state: getattr(getattr(state, part), name), lambda state, value: setattr(getattr(state, part), name, value))
 
 
@@ -59,18 +58,17 @@ class ReplicatedState:
       committed.
     - `time_ns`: the time that the last entry was executed at. It never goes back along the log, whatever clocks the clients have: an entry
       with an earlier time is executed at the time of the one before, and an entry advances the time whatever its operation results in.
-    - `committed_in_view`: up to this position, this replica knows that the entries were committed in views that it has entered. (What it
-      has fetched may have been committed in later views.) So the log of every later view has them.
+    - `committed_in_view`: up to this position, this replica knows that the entries were committed in views that it has entered. (Fetched
+      entries may have been committed in later views.) So the log of every later view has them.
     - `operations`: how many operations the log has had up to its last entry; an entry without any counts as one.
     - `configuration`: the present one; it begins with version 1 and the given `max_sessions` and `max_result_bytes`. `is_sealed`: whether
       the last entry is a configuration that is not committed yet.
     - `membership`: the members after the last change that is committed; None if there was none.
-    - `events`: what uncommitted entries have published, by their positions. `keeps_events`: whether they are news once they are committed.
-      A program that takes no news leaves it False, and they are forgotten then.
-    - `has_news`: whether to look what is committed now, and to `take_news`. It is set whenever there is any, and by the next commit after
-      `watch`.
+    - `events`: the events of uncommitted entries, by position. `keeps_events`: whether they become news when they are committed. A program
+      that takes no news leaves it False; committed events are then dropped.
+    - `has_news`: whether the caller should `take_news`. It is set whenever there is news, and by the next commit after `watch`.
     - `on_large_result(reference, result)`: called with each large result; the log has only references (`stretto.core.results`).
-    - `effects`: what the entries have left. `checkpoints`: those that were taken here. `arrival`: the state that is being received.
+    - `effects`: the entries' results and undo data. `checkpoints`: those taken here. `arrival`: the state that is being received.
 
     Parameter `repeats`: whether the log may have a request twice, or after a later one of its session; it then has no result at that
     position, and changes nothing.
@@ -80,7 +78,7 @@ class ReplicatedState:
     both are of one version.
     """
 
-    # CPython keeps at most thirty attributes of an object where they are reached fast; slots have no limit.
+    # CPython's fast attribute access covers at most thirty attributes of an object; slots have no limit.
     __slots__ = (
         *("_due", "_is_large", "made_events", "_news", "_parameters", "_repeats", "agreement", "arrival", "attempted", "checkpoints"),
         *("committed", "committed_in_view", "configuration", "effects", "events", "has_news", "is_sealed", "keeps_events", "life", "log"),
@@ -115,7 +113,7 @@ class ReplicatedState:
         self.keeps_events = False
         self.has_news = False
         self._news = News()
-        self._due = NEVER  # the first position whose commit has consequences; there may be none yet
+        self._due = NEVER  # the first position whose commit calls `_settle`
         made = machine.events if isinstance(machine, PublishingMachine) else []
         self.made_events: list[tuple[str, bytes]] = made
         self.configuration = Configuration(1, max_sessions, max_result_bytes=max_result_bytes)
@@ -134,27 +132,27 @@ class ReplicatedState:
 
     @classmethod
     def at_first(cls, machine: StateMachine, limits: Limits, repeats: bool = False) -> ReplicatedState:
-        """The state of who has executed nothing yet. If the machine has versions, the limits that decide outcomes come by the log."""
+        """Return an empty state. If the machine has versions, the limits that decide outcomes come from the log, not from `limits`."""
         decisive = Limits() if isinstance(machine, VersionedMachine) else limits
         return cls(machine, decisive.max_sessions, limits.checkpoint_operations, repeats, decisive.max_result_bytes)
 
     def begin_life(self, life: bytes) -> None:
-        """The life of the cluster is known: it is the hash at position 0 of this empty log, so logs of two lives have no hash in common."""
+        """Set the cluster's life as the hash at position 0 of this empty log, so that logs of two lives have no hash in common."""
         assert self.log.last == 0
         self.life = life
         self.log = Log(0, life)
         self.effects = self.checkpoints.effects = Effects(self.log)
 
     def pass_on(self, membership: Membership | None) -> None:
-        """The replica of the next epoch, with these members, takes over what is committed. The readers of checkpoints are released."""
+        """Hand the committed state to the replica of the next epoch, which has these members. Release the readers of checkpoints."""
         self.on_checkpoint = None
         self.end_epoch(membership)
         self.checkpoints.release_all()
 
     def end_epoch(self, successor: Membership | None) -> None:
-        """An epoch is over, and these are the next members. What was committed in it stays.
+        """End the epoch: keep the committed entries, and roll back the rest. `successor`: the next members.
 
-        If the last entry names these members, it is committed, or there were no next epoch.
+        A last entry that names these members counts as committed: otherwise there would be no next epoch.
         """
         if self.is_sealed and self.proposed_membership() == successor:
             self.commit_up_to(self.log.last, in_view=False)
@@ -221,7 +219,7 @@ class ReplicatedState:
         return self.sessions.lacks(request)
 
     def take_events(self) -> None:
-        """The last entry has published something."""
+        """Keep the events that the last entry has published."""
         events = tuple((number, topic, value) for number, (topic, value) in enumerate(self.made_events))
         self.made_events.clear()
         self.events.append((self.log.last, events))
@@ -236,7 +234,7 @@ class ReplicatedState:
         self.operations -= len(request.operations)
 
     def append_all(self, requests: Sequence[Request]) -> None:
-        """Append and execute requests of the group's log. One behind a configuration shows that this is committed."""
+        """Append and execute requests of the group's log. A request after a configuration shows that the configuration is committed."""
         for request in requests:
             if self.is_sealed:
                 self.commit_up_to(self.log.last, in_view=False)
@@ -255,8 +253,8 @@ class ReplicatedState:
     def _configure(self, former: int) -> None:
         """Execute the configuration that is the last entry. It is committed, so this is not undone.
 
-        If another version is active now, the checkpoint here takes the place of what came before, for all replicas and on disk: later code
-        may have forgotten how to execute that. `former`: what had been committed before; clients may wait for the answers to the rest.
+        After an upgrade, the checkpoint here replaces the earlier log, for all replicas and on disk: later code may be unable to execute
+        those entries. `former`: the previous committed position; clients may still wait for the answers to later entries.
         """
         request = self.log.entry_at(self.log.last)
         self.is_sealed = False
@@ -286,7 +284,7 @@ class ReplicatedState:
             self.sessions.skip(*wanted.skipped, self.log.last, (SKIPPED,))
             self._news.skipped.append(wanted.skipped)
         self.effects.results[-1] = (result,)
-        self.checkpoints.release_all()  # the state before cannot be read any more, since this is not undone
+        self.checkpoints.release_all()  # earlier checkpoints become unreadable, since a configuration has no undo data
         was_to_be_read = self.checkpoint is not None and self.checkpoint.is_read  # and perhaps has not been yet
         self.take_checkpoint(is_read=is_upgrade or was_to_be_read)
 
@@ -350,7 +348,7 @@ class ReplicatedState:
     def affordable(self, count: int) -> int:
         """How many of the next `count` entries to execute before any of them is committed, if they are like the last ones.
 
-        What undoes them is kept as long, and takes no more than `LOG_BYTES` by this. A replica may have a lot to catch up on.
+        The limit keeps their undo data within about `LOG_BYTES`, even when a replica has a lot to catch up on.
         """
         if count <= _FEW_ENTRIES or not self._is_large:
             return count
@@ -386,7 +384,7 @@ class ReplicatedState:
             self.effects.machine_undos[former - self.log.start : position - self.log.start] = [()] * (position - former)
         else:
             undos = self.effects.machine_undos[-1]
-            if undos:  # one operation stands for all, and not always the first one
+            if undos:  # estimate from one operation, a different one each time
                 weight = cast(LargeMachine, self.machine).weight(undos[position % len(undos)])
                 replaced = weight * len(undos) * (position - former)
                 checkpoints.replaced += replaced
@@ -401,7 +399,7 @@ class ReplicatedState:
             self._relieve(former, replaced)
 
     def _settle(self, former: int) -> None:
-        """What is committed now has consequences: events, a configuration, checkpoints; or somebody watches whatever is committed."""
+        """Turn newly committed events, a configuration and checkpoints into news. The commit after `watch` also comes here."""
         self.has_news = True
         self._commit_events()
         if self.is_sealed and self.committed == self.log.last:
@@ -420,11 +418,11 @@ class ReplicatedState:
         del self.events[:count]
 
     def watch(self) -> None:
-        """Somebody wants to know when more is committed: the next commit sets `has_news`."""
+        """Make the next commit set `has_news`."""
         self._due = 0
 
     def take_news(self) -> News:
-        """What has changed for good since the last call."""
+        """Return and clear the news since the last call."""
         news, self._news, self.has_news = self._news, News(), False
         return news
 
@@ -432,7 +430,7 @@ class ReplicatedState:
 
     @property
     def checkpoint(self) -> Checkpoint | None:
-        """The newest committed one."""
+        """The newest committed checkpoint."""
         return self.checkpoints.newest
 
     def checkpoint_at(self, position: int, summary: bytes) -> Checkpoint | None:
@@ -448,7 +446,7 @@ class ReplicatedState:
         self.checkpoints.release(who)
 
     def take_checkpoint(self, *, is_read: bool = False) -> None:
-        """Take one at the end of the log. With `is_read`, it is read as a whole even if that is not due."""
+        """Take a checkpoint at the end of the log. With `is_read`, it is read whole even if that is not due."""
         began_ns, log, operations = self.checkpoints.clock(), self.log, self.operations
         head = Head(self.time_ns, operations, log.size, self.configuration, self.attempted, self.membership)
         is_read |= self.checkpoints.is_read_at(operations)
@@ -457,7 +455,7 @@ class ReplicatedState:
         self._due = min(self._due, log.last)
 
     def _relieve(self, former: int, replaced: int) -> None:
-        """Drop some of what nobody needs any more: as much as has been committed since `former`, and more if that has replaced much."""
+        """Drop some old entries and undo data: more than was committed since `former`, and more still if `replaced` is large."""
         log = self.log
         operations = sum(len(entry.operations) for entry in log.entries(max(former, log.start) + 1, self.committed))
         undone, end = self.checkpoints.relieve(operations, replaced)
@@ -466,7 +464,7 @@ class ReplicatedState:
             self.effects.compact_to(end)
 
     def receive(self, piece: CheckpointChunk) -> None:
-        """Take the next piece of another replica's checkpoint; the first one begins it. Raises msgspec.DecodeError if it is none."""
+        """Take the next piece of another replica's checkpoint; a first piece starts anew. Raises msgspec.DecodeError if it is malformed."""
         if not piece.place or self.arrival is None:
             self.arrival = Arrival(self.machine)
         self.arrival.add(piece.data, piece.following)
@@ -492,7 +490,7 @@ class ReplicatedState:
         return removed
 
     def _begin_after(self, position: int, summary: bytes, outcome: int, head: Head, size: int) -> None:
-        """The log has no entries, and begins after this position. Sessions and machine are the state there."""
+        """Start an empty log after this position. The sessions and the machine already have the state there."""
         self.configuration = head.configuration
         self.sessions.limit(head.configuration.max_sessions)
         self.attempted = head.attempted
@@ -509,7 +507,7 @@ class ReplicatedState:
         self.has_news = True
 
     def begin_with(self, life: bytes, records: Iterable[Message]) -> None:
-        """Begin this life with the state that a former one had, by its records. Position 1 stands for it; there are no sessions.
+        """Begin this life with the state in a former life's records. Position 1 stands for that state, which has no sessions.
 
         Raises msgspec.DecodeError if the state machine does not accept the state, or if its code is older.
         """
@@ -537,7 +535,7 @@ class ReplicatedState:
         return [*self.pieces(), *self.records_after(self.log.start if self.checkpoint is None else self.checkpoint.position)]
 
     def records_after(self, position: int) -> list[Message]:
-        """The same after a checkpoint at this position."""
+        """The records that follow a checkpoint at this position: the later entries, and the committed position."""
         return [*self.log.entries(position + 1), Committed(self.committed, self.committed_in_view)]
 
     def replay(self, record: Message) -> None:

@@ -3,9 +3,9 @@
     each replica ---CodeVersion---> all others        when it enters a view, and from time to time
     the leader, when all members have said so in their present incarnation: the next view, whose log ends with the configuration
 
-So replicas with newer code can be started one by one, beside those with older code: they behave as the active version until the last one
-is there. The same entry carries those settings of the file that decide outcomes. What two replicas' code says of the active version is
-compared: one that f+1 others contradict stops.
+So replicas with newer code can be started one by one, beside those with older code: they behave as the active version until the last
+replica is updated. The same entry carries those settings of the file that decide outcomes. Replicas compare their signatures of the active
+version, and a replica stops if f+1 others contradict it.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from stretto.replication.news import News
 from stretto.replication.part import Part, Shared
 
 INTERVAL_NS = 1_000_000_000
-"""The nanoseconds after which a replica repeats what its code and its file say."""
+"""The time between two CodeVersion messages of a replica, in nanoseconds."""
 
 _SETTINGS = ("max_sessions", "max_result_bytes")
-"""The limits of the file that the configuration has."""
+"""The limits in the configuration file that are part of the replicated configuration."""
 
 _SHOWN = 200
 """The number of characters that are shown of a failure, and of a line of a signature."""
@@ -35,9 +35,9 @@ _SHOWN = 200
 class Versions(Part):
     """The part of a replica that compares the replicas' code, and changes the active version.
 
-    - `told`: by member, what it said last; and in `spoken`, the incarnation in which it said so.
+    - `told`: each member's last CodeVersion; `spoken`: the incarnation that sent it.
 
-    A machine without versions has the configuration of its file, for good, and nothing is said or compared.
+    A machine without versions keeps the configuration from its file, and its replica sends and compares nothing.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -57,11 +57,11 @@ class Versions(Part):
         return self._machine is not None and self._known(self._machine) != self.state.configuration
 
     def _known(self, machine: VersionedMachine) -> Configuration:
-        """What our code and our file say."""
+        """The configuration that our code and our file ask for."""
         return Configuration(machine.code_version, **{name: getattr(self._limits, name) for name in _SETTINGS})
 
     def enter_view(self) -> None:
-        """See `Part`. Tell the others soon what our code is."""
+        """See `Part`. Send our CodeVersion soon."""
         self._hasten()
 
     def begin_view(self) -> None:
@@ -86,7 +86,7 @@ class Versions(Part):
         return CodeVersion(self.group.incarnations, self._known(machine), version, machine.signature(version), asks)
 
     def on_code_version(self, source: Address, message: CodeVersion) -> None:
-        """Keep what a member says of its code; compare it with ours."""
+        """Keep a member's CodeVersion, and compare it with ours."""
         if self._machine is None:
             return self.group.ignore("versions of another machine")
         if message.asks:
@@ -102,7 +102,7 @@ class Versions(Part):
     # Comparing
 
     def _compare(self) -> None:
-        """Stop if f+1 others say something else of the active version than our code does."""
+        """Stop if f+1 others have another signature of the active version than ours."""
         own = self.told.get(self.group.index)
         if own is None:
             return
@@ -142,7 +142,7 @@ class Versions(Part):
             self.shared.want_view("no other configuration")
 
     def _wanted(self, told: list[CodeVersion]) -> Configuration:
-        """The newest version that all know, unless it has failed before; and of the settings, those that all files have alike."""
+        """The newest version that all members know, unless it has failed before, with the settings on which all files agree."""
         present = self.state.configuration
         version = max(present.version, min(said.known.version for said in told))
         if version <= self.state.attempted:
@@ -181,7 +181,7 @@ class Versions(Part):
         return version, ""
 
     def tell(self, news: News) -> None:
-        """Report what was configured. Stop if our code is too old for it."""
+        """Report the committed configurations. Stop if our code is too old for one."""
         if news.newer_version:
             assert self._machine is not None
             code_version = self._machine.code_version
