@@ -15,7 +15,7 @@ Reply = TypeVar("Reply", UpgradeReply, HandOverReply, ReconfigureReply)
 
 
 class OperatorRequest(Generic[Reply]):
-    """A node that asks all replicas, again and again, until the leader has answered. Then `on_answer` is called, once.
+    """A node that retransmits a question to all replicas until the leader answers. Then it calls `on_answer`, once.
 
     `ask` makes the question with a nonce; `reply` is the type of its answer.
     """
@@ -62,5 +62,5 @@ class OperatorRequest(Generic[Reply]):
         """See `stretto.core.node.Node`."""
 
     def metrics(self) -> dict[str, Any]:
-        """None."""
+        """This node has no metrics."""
         return {}

@@ -1,4 +1,4 @@
-"""A new leader announces itself to the clients that have called last, so that they need not wait for their retransmission timeout.
+"""A new leader announces itself to the most recent clients, so that they need not wait for their retransmission timeout.
 
 That matters where clients send a request to one node only: the leader, or its sequencer. A client that gets the announcement sends its
 outstanding requests again (`SessionClient.on_other_answer`).
@@ -22,14 +22,14 @@ _MOST_SESSIONS = 256
 
 
 def announce(shared: Shared, announcement: Message) -> None:
-    """Send the announcement to the clients that have called last."""
+    """Send the announcement to the most recent clients."""
     records = nlargest(_MOST_SESSIONS, shared.state.sessions.records.values(), key=attrgetter("position"))
     for client in dict.fromkeys(record.opening.client for record in records):
         shared.port.send(client, announcement)
 
 
 class Announcing(Part):
-    """The part of a replica that announces a view that it leads, unless it has led the one before. `announcement()` makes the message."""
+    """The part of a new leader that announces its view, unless it also led the previous one. `announcement()` makes the message."""
 
     def __init__(self, shared: Shared, announcement: Callable[[], Message]) -> None:
         super().__init__(shared)
@@ -38,7 +38,7 @@ class Announcing(Part):
         self.timers = {"announce": self.on_timer}
 
     def begin_view(self) -> None:
-        """See `Part`. The announcement follows the view's first answers, so clients send again only what those leave open."""
+        """See `Part`. The announcement follows the view's first answers, so clients retransmit only the requests that are still open."""
         self._has_led &= self.group.is_leader
         if self.group.is_leader and not self._has_led:
             self.port.set_timer("announce", 0)

@@ -13,11 +13,11 @@ from stretto.replication.messages import Results
 from stretto.replication.sent_requests import OPERATION_BYTES, SentRequest, size_of_calls
 
 _REQUEST_BYTES = HEADER_BYTES + 64
-"""The size of a datagram with a request, or with an answer, without operations and results, in bytes."""
+"""The overhead of a datagram with a request or an answer, in bytes: all but the operations and results."""
 
 
 class Batching:
-    """Fills a request with as many calls as fit a datagram, and whose results probably fit one too.
+    """Fills a request with as many calls as fit one datagram, if their results are likely to fit one too.
 
     `has_order`: whether any call of this client has had an `order`. Until then, no call waits for another.
     """
@@ -27,10 +27,10 @@ class Batching:
         self._max_operations = limits.operations_per_request
         self._datagram_room = limits.max_datagram_bytes - _REQUEST_BYTES
         self._result_room = min(self._datagram_room, MOST_TOGETHER)
-        self._result_bytes = 0  # the mean size of a result in the last answer, or somewhat less than it was before
+        self._result_bytes = 0  # the mean size of a result in the last answer; this estimate falls only slowly
 
     def take(self, waiting: deque[Call], outstanding: Iterable[SentRequest]) -> list[Call]:
-        """Remove the calls for the next request from `waiting`. A call stays while an `outstanding` request has one of its order."""
+        """Remove the calls for the next request from `waiting`. A call stays while a call of its order is `outstanding`."""
         room, most = self._datagram_room, max(1, min(self._max_operations, self._result_room // (self._result_bytes + OPERATION_BYTES)))
         if not self.has_order and (len(waiting) == 1 or (len(waiting) <= most and size_of_calls(waiting) <= room)):
             calls = list(waiting)
@@ -41,7 +41,7 @@ class Batching:
         passed_over: list[Call] = []
         while waiting:
             call = waiting[0]
-            if call.order in busy:  # a request has those before it, and might be executed after this one
+            if call.order in busy:  # an outstanding request has earlier calls of this order, and might be overtaken
                 passed_over.append(waiting.popleft())
                 continue
             room -= len(call.operation) + OPERATION_BYTES
@@ -52,7 +52,7 @@ class Batching:
         return calls
 
     def note_results(self, results: Results) -> None:
-        """A request has these results. The next ones probably have similar sizes."""
+        """Estimate the size of the next results from these."""
         self._result_bytes = max(sum(map(len, results)) // len(results), self._result_bytes * 7 // 8)
 
     def note_fetched(self, size: int) -> None:

@@ -1,4 +1,4 @@
-"""A call of a client: an operation, and who waits for its result."""
+"""A call of a client: an operation, and the callback for its result."""
 
 from __future__ import annotations
 

@@ -70,8 +70,7 @@ class SessionClient(ABC):
     """Makes an empty tally for the view of the given reply. For a protocol that counts replies."""
 
     remembered_delays: ClassVar[int] = 128
-    """The number of delays of which a deadline allows for the slowest. The more there are, the fewer requests are late, and the longer all
-    are held."""
+    """The number of recent delays whose maximum sets a deadline. With more, fewer requests are late, but all are held longer."""
 
     def __init__(self, port: Port, config: ClusterConfig) -> None:
         limits = config.limits
@@ -94,8 +93,8 @@ class SessionClient(ABC):
         self._queries = QueryCalls(port, config, self.completes_query, self._place)
         self._waiting: deque[Call] = deque()
         self._idle: list[tuple[int, int]] = []  # session and its last request number; the most recently used is the next to go
-        self._sent: dict[int, SentRequest] = {}  # by session; those that open one by the nonce's complement, which is negative
-        self._opening = 0  # how many of these open one
+        self._sent: dict[int, SentRequest] = {}  # by session; a request that opens one has the key ~nonce, which is negative
+        self._opening = 0  # the number of outstanding requests that open a session
         self._next_deadline_ns = _NEVER  # no call ends before this time
         self._fetcher: ResultFetcher = ResultFetcher(port, config.n, pacing.patience, self._call_again, self._end)
         self._completed = 0
@@ -114,15 +113,15 @@ class SessionClient(ABC):
         """Count an answer, and `finish` the request when it is decided."""
 
     def dated(self, sent: SentRequest, bound: Bound) -> Message:
-        """The request as it goes to all replicas: with a deadline, if it has one now. A copy is taken as it arrives: it is late anyway."""
+        """The request to multicast: with a deadline, if deadlines are in use. A retransmission gets none: it is late anyway."""
         if not bound.in_use or sent.transmissions > 1 or not self._clock.is_known:
             return sent.request
         return bound.date(sent.request, self._clock.median_ns)
 
     def completes_query(self, votes: int, has_leader: bool) -> bool:
-        """Whether `votes` equal answers, with or without the leader's, say what is committed or will be.
+        """Whether `votes` equal answers, with or without the leader's, complete a query.
 
-        That is so for as many as would complete an operation at its first transmission. By default no number is enough: then all calls are
+        A query needs the quorum that completes an operation at its first transmission. By default no quorum is enough, and all calls are
         operations.
         """
         return False
@@ -173,7 +172,7 @@ class SessionClient(ABC):
             self._send_soon()
 
     def _send_soon(self) -> None:
-        """Send what waits at the end of the burst, so that all calls which are made in it travel together."""
+        """Send the waiting calls at the end of the burst, so that all calls of the burst travel together."""
         if self._waiting and not self._sends_soon:
             self._sends_soon = True
             self.port.set_timer("send", 0)
@@ -199,7 +198,7 @@ class SessionClient(ABC):
             self._open()
 
     def _needs_session(self) -> bool:
-        """Whether to open a session: more calls wait than can leave in those that are being opened, and there are not too many already."""
+        """Whether to open a session: more calls wait than the sessions being opened can carry, and the limit is not reached."""
         return self._opening * self._max_operations < len(self._waiting) and len(self._sent) < self._max_sessions
 
     def _open(self) -> None:
@@ -235,7 +234,7 @@ class SessionClient(ABC):
         return sent
 
     def on_other_answer(self, message: Any) -> None:
-        """An answer to no outstanding request. If it announces a view, send again what the leader of that view has not answered."""
+        """Handle an answer to no outstanding request. If it announces a view, retransmit the requests that its leader has not answered."""
         if message.session != ANNOUNCEMENT:
             return self.ignore("answer to a finished request")
         for sent in self._sent.values():
@@ -244,7 +243,7 @@ class SessionClient(ABC):
         return None
 
     def finish(self, sent: SentRequest, results: Results | None, oldest_use: int = 0) -> None:
-        """The request is decided: the result of each operation; or None, and `oldest_use`, if the replicas do not have its session."""
+        """End a decided request. `results`: one for each operation; None, with `oldest_use`, if the replicas do not have the session."""
         request, calls = sent.request, sent.calls
         session = request.session
         if session == OPEN_SESSION:
@@ -279,7 +278,7 @@ class SessionClient(ABC):
         return None
 
     def _finish_skipped(self, sent: SentRequest) -> None:
-        """An operator has skipped a request of several calls. The one that did not end fails, and so do equal ones; the others go again."""
+        """End a request of several calls that an operator has skipped. The endless call and equal ones fail; the others are sent again."""
         if sent.endless is not None:
             others = [call for call in open_calls(sent.calls) if call.operation != sent.endless]
             sent.calls = [call for call in sent.calls if call.operation == sent.endless]
@@ -287,19 +286,19 @@ class SessionClient(ABC):
         self.finish(sent, (SKIPPED,) * len(sent.calls))
 
     def _note_interrupted(self, session: int, number: int, operation: int) -> None:
-        """A replica was interrupted in this operation of a request. The first one that says so has been in it for long."""
+        """Note in which operation of a request a replica was interrupted. Only the first report counts: that operation ran for long."""
         sent = self.find(session, number)
         if sent is not None and sent.endless is None and 0 <= operation < len(sent.calls):
             sent.endless = sent.calls[operation].operation
 
     def _fetch(self, reference: bytes, call: Call) -> None:
-        """The result of this call is large, or those of its request were so together."""
+        """Fetch a result that was replaced by a reference, because it was large, alone or with the others of its request."""
         self._batching.note_fetched(size_of(reference))
         if call.done is not ended:
             self._fetcher.fetch(reference, call)
 
     def _call_again(self, call: Call) -> None:
-        """The operation has changed nothing, and its result is lost: execute it once more, unless later ones of its order may have been."""
+        """Repeat a call that changed nothing and whose result is lost. A call with an order fails instead: later ones may have run."""
         if call.order:
             self._end(call, RequestTimeout("the operation has happened and changed nothing; its result is lost"))
         else:
@@ -309,7 +308,7 @@ class SessionClient(ABC):
 
     @staticmethod
     def plain_results(answer: Any) -> Results | None:
-        """The results in an answer to a request that says nothing else which a client should know. By default all do."""
+        """The results in an answer, or None if the answer also has news that the client's node must see. By default always None."""
         return None
 
     @property
@@ -318,8 +317,8 @@ class SessionClient(ABC):
         return not self._sent and not self._waiting and not self._queries.outstanding and not self._fetcher.fetches
 
     def lend(self) -> Loan | None:
-        """Lend a session, if enough replicas probably answer at once and alike: those that have answered one of the
-        last two questions for the time."""
+        """Lend a session, if a quorum is likely to answer at once and alike. A replica counts if it has answered one of the last two
+        questions for the time."""
         may = self._idle and self.is_idle and self.on_sent is None and (self._bound is None or not self._bound.in_use)
         if not may or not self._clock.is_known or not self.may_query() or not self.completes_query(self._clock.answering, True):
             return None
@@ -330,7 +329,7 @@ class SessionClient(ABC):
         return Loan(*self._idle.pop(), self._address, clock.offset_ns, clock.until_ns, self.n, completing, self.plain_results)
 
     def take_back(self, session: int, number: int, completed: int, queries: int) -> None:
-        """A loan ends. `session`: 0 if it is not to be used again; `number`: of its last request; and how many calls it has completed."""
+        """End a loan. `session`: 0 if it is not to be reused; `number`: its last request; `completed`, `queries`: the borrower's counts."""
         self._is_lent = False
         if session:
             self._idle.append((session, number))
@@ -353,7 +352,7 @@ class SessionClient(ABC):
         self._pacing.note_departure()
 
     def _take_session(self, session: int) -> None:
-        """A session was opened."""
+        """Take a newly opened session into use."""
         if session in self._sent:
             self._end_session(session)  # this name belongs to another session now, so the cluster was started anew
         self._idle.append((session, 0))
@@ -375,9 +374,9 @@ class SessionClient(ABC):
     # A cluster that was started anew
 
     def on_other_message(self, source: int, message: Any) -> None:
-        """Handle what is no reply to a request: an answer to a query, a clock, or that a session is of another life of the cluster.
+        """Handle any message but a reply to a request: a query's answer, a time, a delay, a large result, a new epoch or `OtherLife`.
 
-        f+1 replicas are believed that say the last.
+        The client believes `OtherLife` once f+1 replicas have sent it.
         """
         if type(message) is NewEpoch and source < self.n:
             return self.port.succeed(message.membership)
@@ -404,7 +403,7 @@ class SessionClient(ABC):
         return None
 
     def _forget_other_life(self, session: int) -> None:
-        """The cluster was started anew, empty, since this session was opened: so was every other session whose name shows the same life."""
+        """Drop this session, and all idle ones of the same life: the cluster was started anew, empty, since they were opened."""
         self._end_session(session)
         self._idle = [(idle, number) for idle, number in self._idle if not share_life(idle, session)]
         for sent in self._sent.values():
@@ -421,7 +420,7 @@ class SessionClient(ABC):
             self._end(call, ClusterReset(reason))
 
     def _end(self, call: Call, error: StrettoError) -> None:
-        """End a call alone, unless it has ended. Its request goes on for the others."""
+        """End one call with an error, unless it has ended. Its request goes on for the other calls."""
         done, call.done = call.done, ended
         if done is not ended:
             self._fail(done, error)
@@ -470,7 +469,7 @@ class SessionClient(ABC):
         self.transmit(sent)
 
     def _end_late_calls(self) -> None:
-        """End the calls whose deadline has passed. A request of which no call waits any more is given up."""
+        """End the calls whose deadline has passed. Give up a request once all its calls have ended."""
         now_ns = self.port.now_ns
         is_answered = any(sent.answered for sent in self._sent.values()) or (self._clock.answering > 0 and not self._clock.is_known)
         late = [(call, is_answered, "the operation was not sent") for call in self._waiting if now_ns >= call.deadline_ns]

@@ -18,20 +18,20 @@ _LONGEST_PATIENCE_NS = 250_000_000
 """The longest wait before a client that does not know the time asks again, in nanoseconds."""
 
 _VAIN_QUESTIONS = 5
-"""The number of questions after which a client makes do with the answers of a minority: the others may hear no client."""
+"""The number of questions after which a client accepts the answers of a minority: the other replicas may be deaf to clients."""
 
 _NEVER = 1 << 63
 
 
 class ClientClock:
-    """Asks the replicas for the time once a second. Without a wall clock at its host, it asks nobody: all nodes have one time.
+    """Asks the replicas for the time once a second. If the host has no wall clock, all nodes share one time, and it never asks.
 
     - `offset_ns`: how far the cluster's time is ahead of the boot clock. It is the highest that f+1 replicas have told, since a replica
       whose machine was paused is behind. `until_ns`: when these answers are too old, by the boot clock;
     - `samples`: the median of the wall clocks, for deadlines;
-    - `progress`: the latest that a replica has told.
+    - `progress`: the highest committed position that a replica has reported.
 
-    Parameters: `bound`, of the client's deadlines, if it has any. It must know when the median or the members change.
+    Parameters: `bound`, the client's deadline bound, if any. It is told when the median or the members change.
     """
 
     def __init__(self, port: Port, n: int, bound: Bound | None) -> None:
@@ -102,7 +102,7 @@ class ClientClock:
         return {replica: reading for replica, reading in self._readings.items() if now_ns - reading.asked_ns < _USABLE_NS}
 
     def _choose(self, usable: dict[Address, Reading]) -> None:
-        """Stamp by these answers, if they are enough."""
+        """Set the offset from these readings, if there are enough of them."""
         needed = self.n // 2 + 1
         if len(usable) >= needed:
             self._vain_questions = 0

@@ -1,4 +1,4 @@
-"""The node of a backup: it fetches a cluster's state from one replica after another, as a replica does that has lost its own."""
+"""The node of a backup: it fetches a cluster's state from the replicas, as a recovering replica does."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _ROOM = 262_144
 class Copying:
     """Fetches the records of the state at position `target`, which is committed.
 
-    - `begin()`: the records so far do not count; `add(record)`: the next one; `done()`: that was the last.
+    - `begin()`: discard the records so far; `add(record)`: take the next record; `done()`: all records have come.
     - `rescues`: `source` alone has the state. No other replica is asked, and `target` need not be committed.
     """
 
@@ -43,7 +43,7 @@ class Copying:
         self._done = done
         self._rescues = rescues
         self._interval_ns = _PATIENCE * config.timeouts.ns("retransmit")
-        self._position = 0  # up to here, the records are here
+        self._position = 0  # the records up to this position have arrived
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
         self._ask()
 
@@ -52,7 +52,7 @@ class Copying:
         self._port.set_timer("ask", self._interval_ns)
 
     def on_timer(self, name: str) -> None:
-        """Nothing came: ask another replica. Replicas have equal checkpoints."""
+        """Ask the next replica after a timeout. Replicas have equal checkpoints."""
         if not self._rescues:
             self._source = (self._source + 1) % self._n
         self._ask()
@@ -73,7 +73,7 @@ class Copying:
                 self._ask()
 
     def _is_next(self, chunk: CheckpointChunk) -> bool:
-        """Whether this is the next piece. The first one of a newer checkpoint is too, if ours is gone."""
+        """Whether this is the next piece, or the first piece of a newer checkpoint, which then replaces ours."""
         if crc32(chunk.data) != chunk.checksum:
             return False
         if self._next is not None and (chunk.position, chunk.hash, chunk.place) == (self._next.position, self._next.hash, self._next.place):
@@ -99,5 +99,5 @@ class Copying:
         """See `stretto.core.node.Node`."""
 
     def metrics(self) -> dict[str, Any]:
-        """None."""
+        """This node has no metrics."""
         return {}

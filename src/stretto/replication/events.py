@@ -3,8 +3,8 @@
     subscriber ---Subscribe(after, topics)---> one replica      again from time to time, and for the next events
     subscriber <---Published(last, events)---                   at once, and when more is committed
 
-Committed entries never change, so one replica is enough. Each keeps the events of the entries that it has executed lately, outside the
-replicated state. A subscriber that asks for older ones is told so, and asks another replica.
+Committed entries never change, so one replica is enough. Each replica keeps the events of the entries that it has executed lately, outside
+the replicated state. A subscriber that asks for older ones is told so, and asks another replica.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ _EVENT_BYTES = 200
 """The bytes that an event takes besides its value."""
 
 _MESSAGE_BYTES = 65_536
-"""The bytes of events after which an answer takes no more. The events of one position are never parted."""
+"""The bytes of events after which an answer takes no more. The events of one position are never split."""
 
 _MOST_SUBSCRIBERS = 1_024
 
 
 class Events(Part):
-    """The part of a replica that keeps events and tells them.
+    """The part of a replica that keeps events and sends them to subscribers.
 
-    - `start`: of the positions after this one, all events are known. `history`: those that are committed, by position.
-    - `subscribers`: the clients that wait for events, and for which.
+    - `start`: all events after this position are known. `history`: the committed events, by position.
+    - `subscribers`: the waiting clients, each with its subscription.
 
-    Parameters: `hasten` asks for a commit of what the log has, if we lead; it is called after an interval in which events were made that
-    somebody waits for.
+    Parameters: `hasten` asks the leader's protocol to commit the log soon. It is called after a short interval if there are subscribers and
+    uncommitted events.
     """
 
     def __init__(self, shared: Shared, hasten: Callable[[], None]) -> None:
@@ -59,7 +59,7 @@ class Events(Part):
         self.start, self.history, self._bytes = former.start, former.history, former._bytes
 
     def tell(self, news: News) -> None:
-        """Keep events that are committed now, and tell who waits for them. See that those that are not will be soon."""
+        """Keep and send newly committed events. If there are subscribers, hasten the commit of the other events."""
         if news.installed:
             self.forget(news.installed)
         if news.events:
@@ -69,12 +69,12 @@ class Events(Part):
             self.port.set_timer("events", self._interval_ns)
 
     def on_timer(self) -> None:
-        """Somebody waits for events that were made meanwhile."""
+        """Ask for a commit, since subscribers wait for uncommitted events."""
         self._hastens = False
         self._hasten()
 
     def take(self, events: Sequence[tuple[int, MadeEvents]]) -> None:
-        """Keep events that are committed now, and tell who waits for them."""
+        """Keep newly committed events, and send them to the waiting subscribers."""
         self.history += events
         self._bytes += sum(map(_size, events))
         for subscriber, wanted in list(self.subscribers.items()):
@@ -83,7 +83,7 @@ class Events(Part):
             self._drop_oldest()
 
     def _drop_oldest(self) -> None:
-        """Keep three quarters, so that this is rare."""
+        """Drop the oldest events down to three quarters of the limit, so that dropping is rare."""
         dropped = 0
         while self._bytes > _KEPT_BYTES * 3 // 4:
             self._bytes -= _size(self.history[dropped])
@@ -100,18 +100,18 @@ class Events(Part):
             self.on_subscribe(subscriber, wanted)
 
     def on_subscribe(self, source: Address, message: Subscribe) -> None:
-        """Tell of events after a position; if there are none, also when there are."""
+        """Send the events after a position. If there are none yet, say so, and send them when they are committed."""
         if self.group.successor is not None:
             return self.group.redirect(source)
         self.subscribers.pop(source, None)
         if len(self.subscribers) >= _MOST_SUBSCRIBERS:
-            del self.subscribers[next(iter(self.subscribers))]  # it asks again
+            del self.subscribers[next(iter(self.subscribers))]  # the oldest subscriber; it will ask again
         after = self.state.committed if message.after is None else message.after
         if after < self.start:
             return self.port.send(source, Published(message.number, self.group.life, self.group.leader, None, ()))
         self.subscribers[source] = wanted = Subscribe(message.number, after, message.topics)
         if not self._tell(source, wanted):
-            last = max(after, self.state.committed)  # it has missed nothing up to here, and need not ask for that again
+            last = max(after, self.state.committed)  # the subscriber has missed nothing up to here
             self.subscribers[source] = Subscribe(message.number, last, message.topics)
             self.port.send(source, Published(message.number, self.group.life, self.group.leader, last, ()))
         return None

@@ -14,7 +14,7 @@ from stretto.replication.messages import GetResult, ResultReply
 from stretto.replication.patience import BYTES_A_TICK, Patience
 
 _WINDOW_BYTES = 4_194_304
-"""How many bytes a client asks for at a time; or one result, if that is larger."""
+"""The bytes of results that a client asks for at a time. A larger result is fetched alone."""
 
 
 class Fetch:
@@ -39,8 +39,8 @@ class ResultFetcher:
 
     `fetches`: by reference, in the order in which they began. `waiting`: those of them that no replica was asked for yet.
 
-    Parameters: `patience`, the client's; `again(call)` makes a call once more that has changed nothing, when no replica has its result any
-    more; `fail(call, error)` ends a call.
+    Parameters: `patience`, the client's; `again(call)` repeats a call that changed nothing and whose result no replica has any more;
+    `fail(call, error)` ends a call.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class ResultFetcher:
         self._tick = 0
 
     def follow(self, n: int) -> None:
-        """There are other members now, `n` of them: ask them for what was asked for."""
+        """Repeat the outstanding questions to the `n` members of a new epoch."""
         self._n = n
         self._giver %= n
         for fetch in self.fetches.values():
@@ -67,7 +67,7 @@ class ResultFetcher:
                 self._ask(fetch, self._giver)
 
     def fetch(self, reference: bytes, call: Call) -> None:
-        """A call has ended with this reference: end it with the result."""
+        """Fetch the result that this reference stands for, and end the call with it."""
         fetch = self.fetches.get(reference)
         if fetch is None:
             self.fetches[reference] = fetch = Fetch(reference, call)
@@ -116,7 +116,7 @@ class ResultFetcher:
         self._ask_for_next()
 
     def on_tick(self) -> None:
-        """Ask another replica for what has not come in time, and end calls whose deadline has passed."""
+        """Ask another replica for overdue results, and end calls whose deadline has passed."""
         self._tick += 1
         now_ns = self._port.now_ns
         for fetch in list(self.fetches.values()):

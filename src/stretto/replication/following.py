@@ -1,11 +1,11 @@
-"""Following: processes that are no members get what is committed, as soon as it is.
+"""Following: observers get the log's entries as soon as they are committed.
 
     observer ---Follow(position, hash)---> one replica        again when it has answered, or if it has not
     observer <---Entries, or a checkpoint---                  at once, or when more is committed
     observer <---Origin(life)---                              its log is not a part of ours
 
-Nobody waits for an observer, and nothing that it says is counted. Committed entries are the same in every view, so any replica will do.
-Each question has the hash of what the observer has. So it finds out if the cluster was started anew, or if it got wrong entries.
+No replica waits for an observer, and no quorum counts one. Committed entries are the same in every view, so any replica will do. Each
+Follow has the hash of the observer's log, so the observer finds out if the cluster was started anew, or if it got wrong entries.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _MOST_FOLLOWERS = 256
 
 
 class Following(Part):
-    """The part of a replica that tells observers what is committed. `followers`: what those have who wait for more."""
+    """The part of a replica that sends committed entries to observers. `followers`: the last Follow of each waiting observer."""
 
     def __init__(self, shared: Shared, transfer: StateTransfer) -> None:
         super().__init__(shared)
@@ -42,17 +42,17 @@ class Following(Part):
             self.transfer.on_fetch(source, Fetch(position + 1, committed))
         else:
             if len(self.followers) >= _MOST_FOLLOWERS:
-                del self.followers[next(iter(self.followers))]  # it asks again
+                del self.followers[next(iter(self.followers))]  # the oldest observer; it will ask again
             self.followers[source] = message
             self.state.watch()
 
     def tell(self) -> None:
-        """More may be committed: tell the observers at the end of the burst, when it may be more still."""
+        """Answer the observers at the end of the burst, so that one message carries all its commits."""
         if self.followers:
             self.port.set_timer("follow", 0)
 
     def on_timer(self) -> None:
-        """Answer all who have waited."""
+        """Answer all waiting observers."""
         for source, message in list(self.followers.items()):
             self.on_follow(source, message)
 

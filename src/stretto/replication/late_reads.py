@@ -32,9 +32,9 @@ class LateReader:
         self._reads: dict[int, _Read] = {}
 
     def read(self, operation: bytes, max_age_ns: int, timeout_ns: int, on_end: OnLate) -> None:
-        """Call `on_end` once: with the answer, whose age is that at this moment, or with ClusterUnavailable.
+        """Call `on_end` once: with the answer and its present age, or with ClusterUnavailable.
 
-        The answer knows of all that had completed `max_age_ns` before this call.
+        The answer reflects every operation that had completed `max_age_ns` before this call.
         """
         now_ns = self._port.now_ns
         self._number += 1
@@ -45,7 +45,7 @@ class LateReader:
         self._port.send(0, question)
 
     def on_timer(self, name: str) -> None:
-        """Ask again, or give up. An observer that has got a question already does not begin anew with it."""
+        """Retransmit questions, or give up. A repeated question does not restart the observer's wait."""
         now_ns = self._port.now_ns
         for number, read in list(self._reads.items()):
             if now_ns >= read.deadline_ns:
@@ -63,7 +63,7 @@ class LateReader:
             read.on_end(ClusterUnavailable("another observer is asked"))
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Take an answer. It has grown older on its way, at most by the time since the question was sent."""
+        """Take an answer, and add the round trip to its age: it may have aged that much on its way."""
         read = self._reads.pop(message.number, None) if type(message) is LateReply and source == 0 else None
         if read is not None:
             age_ns = message.age_ns + self._port.now_ns - read.sent_ns
@@ -77,5 +77,5 @@ class LateReader:
         """See `stretto.core.node.Node`."""
 
     def metrics(self) -> dict[str, Any]:
-        """None."""
+        """This node has no metrics."""
         return {}

@@ -1,4 +1,4 @@
-"""A loan: what a client's node tells another thread that makes calls with one of its sessions.
+"""A loan: the data that another thread needs to make calls with one of a client's sessions.
 
     node                                        borrower
     lend() -> Loan  ------------------------->  sends requests, one at a time, and counts equal answers
@@ -6,7 +6,7 @@
     resume(request, done)       <-------------  or hands over a request that did not complete at once
 
 The borrower completes a call only as the node would at the first transmission of its request: with the equal answers that `completes`
-names. It has only what is here, and never calls the node.
+names. The borrower uses only the loan, and never calls the node.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ class Loan(msgspec.Struct, frozen=True):
     """A session, with the `number` of its last request.
 
     - `client`: the address for answers;
-    - `offset_ns`: how far the cluster's time is ahead of the boot clock; `until_ns`: when that is too old for a stamp, by that clock;
-    - `n`: how many replicas there are; the leader of a view is its remainder by `n`;
+    - `offset_ns`: how far the cluster's time is ahead of the boot clock; `until_ns`: the boot time at which that offset expires;
+    - `n`: how many replicas there are; replica `view % n` leads a view;
     - `completes`: which equal answers complete a call, as (number of replicas, whether the leader is one of them);
     - `plain_results(answer)`: see `SessionClient.plain_results`.
     """

@@ -2,15 +2,15 @@
 
     observer ---Join(place, position)---> all                                        from time to time
     observer ---Follow, as in `stretto.replication.following`---> one replica
-    observer ---a call that changes nothing, its *mark*---> the cluster              when somebody wants to know how old its state is
+    observer ---a call that changes nothing, its *mark*---> the cluster              to find out how old its state is
     program  ---LateQuery(max_age), Subscribe, Fetch---> observer ---> program
 
-An observer has no vote by construction: no message that counts in a quorum is ever made here. And it answers no ordinary call: to
-programs it is the only member of another cluster (`ClusterConfig.observed_at`), in which there are none.
+An observer has no vote by construction: this module makes no message that counts in a quorum. It answers no ordinary call either: programs
+see it as the only member of another cluster (`ClusterConfig.observed_at`), which takes no calls.
 
-How old its state is, no replica can tell: one that was cut off knows nothing of what the others do. But a call that has taken effect after
-another one's end stands behind it in the log. So once the mark is in the observer's log, that has everything that had completed before the
-mark was made. The boot clock measures the time since then, so neither wrong clocks nor a machine's sleep matter.
+No replica can tell an observer how old its state is, since that replica may be cut off itself. But a call that begins after another has
+completed comes later in the log. So once the observer's log has the mark, it has every call that had completed before the mark was made.
+The boot clock measures the time since then, so neither wrong clocks nor a machine's sleep matter.
 
 An observer that becomes a member keeps its state. If its port has a disk, it persists that state as a replica does, so a Join names only a
 position that is durable.
@@ -59,7 +59,7 @@ from stretto.replication.state import ReplicatedState
 from stretto.replication.transfer import StateTransfer
 
 _PATIENCE = 5
-"""The longest wait for a piece of a checkpoint, as a multiple of JOIN_INTERVAL_NS. Then it asks another replica."""
+"""The longest wait for a piece of a checkpoint, as a multiple of JOIN_INTERVAL_NS. Then the observer asks another replica."""
 
 _CHUNK_BYTES = 262_144
 
@@ -70,7 +70,7 @@ _MOST_WAITING = 16_384
 
 
 class _Mark(NamedTuple):
-    """A call, when it was made, and the request in which it was sent, if it was."""
+    """A mark: when its call was made, and the session and number of its request, once that is sent."""
 
     made_ns: int
     session: int = 0
@@ -78,11 +78,11 @@ class _Mark(NamedTuple):
 
 
 class Observer:
-    """Follows a cluster, and says to its members that a process at `place` could become one. When it is one, `on_joined(membership,
-    incarnation)` is called, once: in that incarnation it takes part.
+    """Follows a cluster, and tells its members that the process at `place` could join. Once the process is a member,
+    `on_joined(membership, incarnation)` is called, once, with the incarnation in which it takes part.
 
-    - `state` is that after some committed position. `fresh_ns`: it has everything that had completed at this time; None before the first
-      mark. `reads`: the node that answers programs.
+    - `state`: the state at some committed position. `fresh_ns`: the state has every call that had completed at this time; None before the
+      first mark. `reads`: the node that answers programs.
 
     Parameters: `own_port`, of the node at `place`; `client`, which makes no other calls.
     """
@@ -154,7 +154,7 @@ class Observer:
             self._port.set_timer("join", JOIN_INTERVAL_NS)
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Take what is committed, until this process is a member: then the state is the replica's."""
+        """Take committed entries and checkpoints, until this process is a member and its replica owns the state."""
         if source >= self._n or self._on_joined is None:
             return
         if type(message) is Entries and self._next is None and message.first == self.state.log.last + 1:
@@ -170,7 +170,7 @@ class Observer:
             self._tell(self.state.take_news())
 
     def _tell(self, news: News) -> None:
-        """Do what follows from what is committed now."""
+        """Act on the news of the latest commits."""
         if news.newer_version:
             self._port.stop(f"version {news.newer_version} of the service is active; update the code here")
         if self.state.membership is not None and (news.configured or news.installed):
@@ -180,11 +180,11 @@ class Observer:
             self._reader.begin()
 
     def _compact(self, pieces: Sequence[CheckpointChunk]) -> None:
-        """Replace what was persisted by this checkpoint and what came after it."""
+        """Replace the persisted records by this checkpoint and the records after it."""
         self._port.compact([*pieces, *self.state.records_after(pieces[-1].position)])
 
     def _append(self, entries: Sequence[Request]) -> None:
-        """Take committed entries: each part of them is committed here before the next is executed."""
+        """Execute and commit fetched entries in batches, to limit the undo data."""
         state = self.state
         while entries:
             part, entries = entries[: (most := state.affordable(len(entries)))], entries[most:]
@@ -192,7 +192,7 @@ class Observer:
             state.commit_up_to(state.log.last, in_view=False)
 
     def _begin(self, life: bytes) -> None:
-        """This is the life of the cluster, and we have nothing of it."""
+        """Adopt the cluster's life. Stop if we have entries already: they are not in the cluster's log."""
         if self.state.log.last:
             self._port.stop("the cluster was started anew, or has lost what this observer has; start it again")
         elif life != self._life:
@@ -202,7 +202,7 @@ class Observer:
             self._ask()
 
     def _is_next(self, chunk: CheckpointChunk) -> bool:
-        """Whether this is the next piece. The first one of another checkpoint is too, if ours is gone."""
+        """Whether this is the next piece, or the first piece of another checkpoint, which then replaces ours."""
         if not self._life or crc32(chunk.data) != chunk.checksum:
             return False
         wanted = self._next
@@ -239,7 +239,7 @@ class Observer:
     # Marks
 
     def refresh(self) -> None:
-        """Find out how old the state is, unless that is being done."""
+        """Make a mark to find out how old the state is, unless one is outstanding."""
         if self._mark is None:
             self._mark = _Mark(self._port.boot_ns)
             self._client.call(b"", self._on_mark_ended)  # no service has an operation without a name, so this changes nothing
@@ -288,7 +288,7 @@ class Observer:
 class Reads:
     """The node that answers programs at an observer's place: late reads, events, and the state as a whole.
 
-    `waiting`: by who asks, and the number of its question, that, and what time the state must know of.
+    `waiting`: by sender and number, each waiting query and the time up to which the state must be fresh for it.
     """
 
     def __init__(self, port: Port, config: ClusterConfig, observer: Observer) -> None:
@@ -320,7 +320,7 @@ class Reads:
             handler(source, message)
 
     def tell(self, news: News) -> None:
-        """Tell who has subscribed; keep nothing for those who have not asked for long."""
+        """Send events to the subscribers. After a checkpoint, stop keeping entries for fetchers that have gone silent."""
         self._events.tell(news)
         if news.checkpoint:
             self._transfer.release()
@@ -330,9 +330,9 @@ class Reads:
         self._timers[name]()
 
     def on_late_query(self, source: Address, message: LateQuery) -> None:
-        """Answer as soon as the state is as new as is wanted."""
+        """Answer as soon as the state is fresh enough."""
         if len(self.waiting) >= _MOST_WAITING:
-            return self._group.ignore("late query beyond what may wait")  # it comes again
+            return self._group.ignore("late query beyond what may wait")  # the sender retransmits
         key = source, message.number
         self.waiting.setdefault(key, (message, self._port.boot_ns - message.max_age_ns))
         if not self._answers(key):
@@ -347,7 +347,7 @@ class Reads:
             self._observer.refresh()
 
     def _answers(self, key: tuple[Address, int]) -> bool:
-        """Answer who waits, if the state is as new as is wanted. Returns whether it is."""
+        """Answer a waiting query if the state is fresh enough. Returns whether it was answered."""
         question, needed_ns = self.waiting[key]
         fresh_ns = self._observer.fresh_ns
         if fresh_ns is None or fresh_ns < needed_ns:
@@ -375,7 +375,7 @@ class Reads:
     def metrics(self) -> dict[str, Any]:
         """See `stretto.core.node.Node`.
 
-        - `age_s`: how old the state may be, in seconds; all that had completed before is in it.
+        - `age_s`: the state's greatest possible age, in seconds: it has every call that had completed before then.
         - `fetched_bytes`: how much has come of the checkpoint that is being fetched; None if none is.
         """
         state, fresh_ns = self._state, self._observer.fresh_ns

@@ -18,8 +18,8 @@ from stretto.replication.sent_requests import SentRequest
 
 _TICKS_PER_RETRANSMIT = 4
 _MOST_PATIENCE = 128
-"""The longest time between two transmissions of a request, in retransmission intervals. It is half the time that a call has, at most: else
-a call could end before its request was sent again, and so could all calls after it."""
+"""The longest time between two transmissions of a request, in retransmission intervals. It is also at most half a call's timeout: otherwise
+this call, and every later one, could end without a retransmission."""
 
 
 class Pacing:
@@ -38,7 +38,7 @@ class Pacing:
         self._round_trip: int | None = None  # of one request that has ended since the last tick, in ticks
         self._may_double = 0  # the first tick in which the patience may double again
         self._departures = port.departures
-        self._last_departure = 0  # the last tick before which something has left
+        self._last_departure = 0  # the last tick before which a message left the machine
 
     @property
     def timeout_ns(self) -> int:
@@ -66,7 +66,7 @@ class Pacing:
     def begin(self, request: Request, calls: Sequence[Call]) -> SentRequest:
         """The record of a request that leaves now."""
         if not self.is_ticking:
-            self._departures = self._port.departures  # what left before is not taken for this request
+            self._departures = self._port.departures  # earlier departures do not count for this request
             self.tick_on()
         tick = self.tick
         return SentRequest(request, calls, tick, tick + self.patience.timeout)
@@ -75,7 +75,7 @@ class Pacing:
         """Learn from the time that a request has taken."""
         if sent.transmissions > 1:
             if self.tick - sent.repeated > self.patience.timeout // 4:
-                self._double_patience()  # an earlier copy was probably answered; a lost one would have been made good at once
+                self._double_patience()  # probably an earlier copy was answered: after a loss, the answer comes at once
         elif self._round_trip is None:
             self._round_trip = self.tick - sent.began
 
@@ -90,7 +90,7 @@ class Pacing:
         return True
 
     def _double_patience(self) -> None:
-        """Answers take longer than we wait for them. Requests that were sent at one time say this only once."""
+        """Double the timeout, since answers take longer. Requests that were sent together double it only once."""
         if self.tick >= self._may_double:
             self.patience.double()
             self._may_double = self.tick + self.patience.timeout

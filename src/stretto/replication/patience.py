@@ -1,5 +1,5 @@
-"""Patience: how long to wait for an answer before the question is sent again. It is learned from the answers, as TCP learns it. Where there
-is too little to learn from, `Backoff` doubles it.
+"""Retransmission timeouts. `Patience` learns one from round trips, as TCP does. Where there are too few round trips to learn from,
+`Backoff` doubles a fixed one.
 
 Sources: Jacobson and Karels, "Congestion Avoidance and Control", 1988; RFC 6298.
 """
@@ -16,14 +16,14 @@ BYTES_A_TICK = 65_536
 
 
 class Patience:
-    """The retransmission time-out of one who asks: the smoothed round trip, and four times its mean deviation.
+    """A retransmission timeout: the smoothed round trip plus four times its mean deviation.
 
-    It is twice the round trip at least, since an answer that has just missed a disk's sync, or a full queue, takes as long again.
+    It is at least twice the round trip, since an answer that has just missed a disk's sync, or a full queue, takes as long again.
 
-    `timeout`: how long to wait for an answer now, from `shortest` to `longest`. All times are integers in the unit of these.
+    `timeout`: how long to wait for an answer now, from `shortest` to `longest`. All times are integers in one unit.
 
-    An answer to a repeated question says nothing about the round trip, since nobody knows which copy it answers. So when there are only
-    such answers, or none, the time-out has to `double`, and what was known of the round trip counts no more (Karn's algorithm).
+    An answer to a retransmission says nothing about the round trip, since it may answer any copy. So when only such answers come, or none,
+    the caller must `double` the timeout, which also discards the estimate (Karn's algorithm).
     """
 
     __slots__ = ("_deviation", "_longest", "_mean", "_shortest", "timeout")
@@ -36,7 +36,7 @@ class Patience:
         self._deviation = 0  # times _DEVIATION_SCALE
 
     def learn(self, round_trip: int) -> None:
-        """A question that was sent once was answered after that time."""
+        """Learn from the round trip of a question that was sent only once."""
         if self._mean is None:
             self._mean = round_trip * _MEAN_SCALE
             self._deviation = round_trip * _DEVIATION_SCALE // 2
@@ -48,12 +48,12 @@ class Patience:
         self.timeout = min(max(mean + max(self._deviation, mean), self._shortest), self._longest)
 
     def double(self) -> None:
-        """Nothing that was sent once was answered in time."""
+        """Double the timeout and discard the estimate: no first transmission was answered in time."""
         self._mean = None
         self.timeout = min(2 * self.timeout, self._longest)
 
     def after(self, attempts: int, random: Random) -> int:
-        """How long to wait after sending a question for this time: at most twice as long as before, and at least a quarter of that."""
+        """How long to wait after transmission number `attempts`: the limit doubles each time, and the wait is 25 to 100% of it."""
         longest = min(self.timeout << attempts - 1, self._longest)
         return longest - random.randrange(3 * longest // 4 + 1)
 
@@ -63,10 +63,10 @@ class Patience:
 
 
 class Backoff:
-    """How long to wait before the same is said or asked again: twice as long each time, as it may still wait in a queue.
+    """Exponential backoff: each wait before repeating the same message is twice as long, since the last copy may still be queued.
 
-    Parameters: `shortest_ns`, the first time; `doublings`, how often it doubles at most. What is lost is made good only after that time,
-    so few are right.
+    Parameters: `shortest_ns`, the first wait; `doublings`, how often it doubles at most. Keep that small: a lost message is repeated only
+    after the wait.
     """
 
     __slots__ = ("_about", "_doublings", "_shortest_ns", "_times")
@@ -78,7 +78,7 @@ class Backoff:
         self._times = 0
 
     def after(self, about: object) -> int:
-        """How long to wait now, in nanoseconds. `about`: what is said; it is not the same any more once there was progress."""
+        """The next wait, in nanoseconds. `about` identifies the message; when it changes, the wait starts at the shortest again."""
         self._times = min(self._times + 1, self._doublings) if about == self._about else 0
         self._about = about
         return self._shortest_ns << self._times

@@ -1,15 +1,15 @@
-"""Queries: operations that only read are answered after the log as it is, without a place in it.
+"""Queries: a replica answers operations that only read from its present state, and appends nothing to the log.
 
     client          r0              r1              r2
       |----Query----->|-------------->|-------------->|   execute; append nothing
       |<--------------|<--------------|<--------------|   QueryReply(view, position, hash, results)
       done, with a quorum of equal answers
 
-An answer says no more than what the entry at that position would be answered if it were sent again. So the quorum that completes an
-operation on its first transmission completes a query as well, and no smaller one does: the log of a single replica may lack what has
-completed elsewhere.
+An answer carries the same evidence as the answer to the log's last entry: a position and a hash. So the quorum that completes an operation
+on its first transmission completes a query as well, and no smaller one does: a single replica's log may lack operations that have completed
+elsewhere.
 
-When that fails, the client makes an operation of the query. That is no sign of disorder: queries alone never lead to a slow path.
+Without such a quorum, the client sends the query as an operation. Failed queries alone never lead to the slow path.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ REPLY_BYTES = HEADER_BYTES + 64
 """The size of a datagram with an answer, without results."""
 
 RESULT_BYTES = 5
-"""The bytes that a result adds to its own in a message, at most."""
+"""The most bytes of overhead for one result in a message."""
 
 
 class Queries(Part):
-    """The part of a replica that answers queries. Its machine may be none that can: then every operation needs a place in the log.
+    """The part of a replica that answers queries. If the machine has no `query`, every operation needs a place in the log.
 
     `answering`: the operations of the query that is being answered, if there is one.
 
@@ -47,7 +47,7 @@ class Queries(Part):
         self.handlers = {Query: self.on_query}
 
     def on_query(self, source: Address, message: Query) -> None:
-        """Execute the operations after our log, and answer."""
+        """Execute the operations on our present state, and answer."""
         log = self.state.log
         self.answering = message.operations
         try:
@@ -74,4 +74,4 @@ class Queries(Part):
 
 
 def _needs_log(operation: bytes) -> None:
-    """What a machine answers that cannot tell queries from other operations."""
+    """The `query` of a machine that has none: every operation needs a place in the log."""

@@ -18,7 +18,7 @@ _MOST_DOUBLINGS = 10
 """After a failure, all calls are operations for a millisecond; twice as long after each further one, up to a second."""
 
 IN_A_ROW = 1_000
-"""Queries after which one call is an operation, or the session of a client that only reads would look unused."""
+"""The number of queries after which one call is sent as an operation; otherwise a reading client's session would look unused."""
 
 
 class SentQuery(msgspec.Struct, eq=False):
@@ -36,7 +36,7 @@ class QueryCalls:
     Parameters:
 
     - `completes(votes, has_leader)`: whether `votes` equal answers, with or without the leader's, complete a query;
-    - `place(calls)` makes operations of calls that need a place in the log.
+    - `place(calls)` sends calls as operations, because they need a place in the log.
 
     `on_answered`: for observers; see `stretto.core.node.Client`.
     """
@@ -61,11 +61,11 @@ class QueryCalls:
         self._sent: dict[int, SentQuery] = {}  # by number
         self._number = 0
         self._since_operation = 0
-        self._failures = 0  # since a query has completed
+        self._failures = 0  # since the last query that completed
         self._resumes_ns = 0  # until then, all calls are operations
 
     def follow(self, n: int) -> None:
-        """There are other members now, `n` of them. Those before do not answer any more."""
+        """Switch to the `n` members of a new epoch. Outstanding queries become operations: the former members no longer answer."""
         self._n = n
         self._fail(list(self._sent.values()))
 
@@ -83,7 +83,7 @@ class QueryCalls:
         return True
 
     def _send(self) -> None:
-        """Send what waits, as far as not too much is outstanding."""
+        """Send the waiting calls, up to the limit on outstanding queries."""
         while self._waiting and len(self._sent) < self._most_sent:
             calls = self._next()
             self._number += 1
@@ -94,7 +94,7 @@ class QueryCalls:
             self._port.multicast(query)
 
     def _next(self) -> list[Call]:
-        """The first calls that wait: as many as fit a datagram, and whose results probably do."""
+        """Take the first waiting calls: as many as fit one datagram, if their results are likely to fit one too."""
         waiting, room = self._waiting, self._room
         count, most = 0, max(1, min(self._most_operations, room // (self._result_bytes + RESULT_BYTES)))
         for call in waiting[:most]:
@@ -129,7 +129,7 @@ class QueryCalls:
         )
 
     def _finish(self, sent: SentQuery, reply: QueryReply) -> None:
-        """The replicas agree. Some operations may need a place in the log all the same."""
+        """End a query on which a quorum agrees. Some of its operations may still need a place in the log."""
         del self._sent[reply.number]
         self._failures = 0
         results = reply.results
@@ -146,7 +146,7 @@ class QueryCalls:
             self._port.set_timer("queries", 0)
 
     def _fail(self, failed: Sequence[SentQuery]) -> None:
-        """Make operations of queries on which the replicas do not agree in time, and of all other calls for a while."""
+        """Send failed queries as operations, and all other calls too for a while."""
         self._resumes_ns = self._port.now_ns + (_SHORTEST_BREAK_NS << min(self._failures, _MOST_DOUBLINGS))
         self._failures += 1
         for sent in failed:
@@ -156,7 +156,7 @@ class QueryCalls:
         self._place(waiting)
 
     def _give_up_late(self) -> None:
-        """Some replica has not answered in time."""
+        """Give up the queries that no quorum has answered in time."""
         now_ns = self._port.now_ns
         if late := [sent for sent in self._sent.values() if now_ns >= sent.late_ns]:
             self._fail(late)

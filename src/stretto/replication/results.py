@@ -3,9 +3,9 @@
     each replica ---answer(reference)---> client            as always: equal answers decide
     client ---GetResult(reference)---> one replica ---ResultReply(result)---> client
 
-So a large result travels once, when it is known to be right, and as fast as the client takes it. Replicas keep it for a while, outside the
-replicated state: any replica may send a result that fits its reference. If no replica has the result any more, an operation that changed
-nothing is executed again.
+So a large result travels once, after a quorum has agreed on it, and as fast as the client takes it. Replicas keep it for a while, outside
+the replicated state: any replica may send a result that fits its reference. If no replica has the result any more, an operation that
+changed nothing is executed again.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from stretto.replication.messages import GetResult, ResultReply
 from stretto.replication.part import Part, Shared
 
 _KEPT_BYTES = 33_554_432
-"""The bytes of results that a replica keeps, or two of the largest; once for operations that changed something, and once for the others."""
+"""The bytes of results that a replica keeps; at least two of the largest. Operations that changed something have a separate budget."""
 
 
 class LargeResults(Part):
-    """The part of a replica that keeps large results until clients have fetched them, and longer.
+    """The part of a replica that keeps recent large results for clients to fetch.
 
-    `_kept`: by reference, the oldest first; those of operations that changed something apart, since these cannot be executed again.
+    `_kept`: by reference, the oldest first. Results of operations that changed something are kept apart: those cannot run again.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -36,7 +36,7 @@ class LargeResults(Part):
         shared.state.on_large_result = self.keep
 
     def take_over(self, former: LargeResults) -> None:
-        """See `Part`. Clients may not have fetched them yet."""
+        """See `Part`. Clients may not have fetched the results yet."""
         self._kept, self._bytes = former._kept, former._bytes
 
     def keep(self, reference: bytes, result: bytes) -> None:

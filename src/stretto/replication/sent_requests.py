@@ -13,7 +13,7 @@ from stretto.replication.messages import Request
 from stretto.replication.sessions import is_of_life
 
 OPERATION_BYTES = 3
-"""What an operation or a result adds to its own size in a message; more if it is larger than 255 bytes."""
+"""The overhead of an operation or a result in a message, in bytes; more if it is larger than 255 bytes."""
 
 
 class Tally(Protocol):
@@ -39,12 +39,12 @@ def ended(outcome: bytes | StrettoError) -> None:
 
 
 def open_calls(calls: Sequence[Call]) -> list[Call]:
-    """Those that have not ended."""
+    """The calls that have not ended."""
     return [call for call in calls if call.done is not ended]
 
 
 def size_of_calls(calls: Collection[Call]) -> int:
-    """What the operations of these calls take in a request."""
+    """The bytes that the operations of these calls take in a request."""
     return sum([len(call.operation) for call in calls]) + OPERATION_BYTES * len(calls)
 
 
@@ -53,9 +53,9 @@ class SentRequest(msgspec.Struct, eq=False):
 
     `began`, `repeated`, `next_transmission`: the ticks in which it was sent first and last, and will be sent again; `transmissions`: how
     often it was sent; `tally`: the protocol's record of the replies, None before the first; `answered`: whether some replica has answered;
-    `other_life`: the replicas, as bits, that have said that the session is of another life of the cluster; `endless`: the
-    operation in which a replica was interrupted, since an operator skips the request; `after`: what was known to be committed before the
-    first transmission.
+    `other_life`: the replicas, as bits, that have said that the session is of another life of the cluster; `endless`: the operation in
+    which a replica was interrupted, since an operator skips the request; `after`: the committed position that was known before the first
+    transmission.
     """
 
     request: Request

@@ -12,14 +12,14 @@ from stretto.core.node import Address, Port
 from stretto.replication.messages import MadeEvents, NewEpoch, Published, Subscribe
 
 _INTERVALS = 10
-"""The time after which it asks again, as a multiple of `client_retransmit_ms`. A replica that has not answered since then is given up."""
+"""The time after which a subscriber asks again, as a multiple of `client_retransmit_ms`. If no answer came, it asks another replica."""
 
 
 class Subscriber:
     """Asks for the events after position `after` (None: those that are committed from now on), of these topics, or of all.
 
     - `on_events(events)`: takes events, each position once and in order. Returns whether to go on; if not, call `go_on` later.
-    - `on_begun()`: called once: everything that is committed from now on will be told.
+    - `on_begun()`: called once: every event that is committed from now on will be delivered.
     - `on_end(error)`: there will be no more events. EventsMissed: no replica that answers keeps the next ones any more; ClusterReset: the
       cluster was started anew; ClusterUnavailable: no replica has answered for `request_timeout_ms`.
 
@@ -80,7 +80,7 @@ class Subscriber:
         """Ask again; another replica, if this one has not answered."""
         if self._waits:
             return
-        self._heard_ns += self._port.late_ns  # this process stood still, and could hear nobody
+        self._heard_ns += self._port.late_ns  # this process was paused, and could not receive
         silent_ns = self._port.now_ns - self._heard_ns
         if self._missing and silent_ns >= max(self._timeout_ns // 2, self._n * self._interval_ns):  # the others may be down for good
             self._end_as_missed()
@@ -93,7 +93,7 @@ class Subscriber:
         self._ask()
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Take events, and ask for the next ones: the leader, who learns first what is committed."""
+        """Take events, and ask for the next ones. While there are none, switch to the leader, which learns of commits first."""
         if type(message) is NewEpoch and source < self._n:
             return self._port.succeed(message.membership)
         if type(message) is not Published or message.number != self._number or source != self._source or self._waits:
@@ -120,7 +120,7 @@ class Subscriber:
         return None if self._waits else self._ask()
 
     def _ask_another(self, source: Address) -> None:
-        """This replica does not have the events any more."""
+        """Ask another replica, since this one no longer has the events."""
         self._missing.add(source)
         if len(self._missing) == self._n:
             self._end_as_missed()
@@ -145,5 +145,5 @@ class Subscriber:
         """See `stretto.core.node.Node`."""
 
     def metrics(self) -> dict[str, Any]:
-        """None."""
+        """This node has no metrics."""
         return {}
