@@ -25,13 +25,13 @@ _SOON_NS, _SOON = 20_000_000, 16
 """The interval, in nanoseconds, and the number of the questions of a replica that has just started, or needs the time."""
 
 _LONGEST_ROUND_TRIP_NS = 10 * INTERVAL_NS
-"""A clock whose answer took longer tells nothing."""
+"""The longest round trip that still gives a clock sample, in nanoseconds."""
 
 _DRIFT = 50_000
-"""The nanoseconds in which clocks drift apart by one. A sample may be wrong by that, and by half of its round trip."""
+"""The time in which clocks drift apart by one nanosecond, in nanoseconds. A sample's error is this drift plus half its round trip."""
 
 _AVERAGED = 32
-"""The number of round trips, about, whose mean says how long a message takes."""
+"""The number of round trips, roughly, that are averaged to estimate a message's delay."""
 
 _NEVER = 1 << 63
 
@@ -52,10 +52,10 @@ def median_and_p99_ms(times_ns: Sequence[int]) -> dict[str, float]:
 
 
 class ClockSamples:
-    """The offsets of the replicas' wall clocks from the boot clock: of each, the most exact sample since it was set last.
+    """The offset of each replica's wall clock from our boot clock, by the most exact sample since that wall clock was last set.
 
-    `offset_ns` is their median; of two in the middle, the lower. `message_ns`: how long a message takes in the mean, which is half a round
-    trip, whatever the clocks say; 0 if that is not known.
+    `offset_ns` is their median; of two in the middle, the lower. `message_ns`: a message's mean delay, which is half a round trip; 0 if
+    that is not known.
 
     Parameters: `majority`, how many replicas must have answered before the time is known.
     """
@@ -65,14 +65,14 @@ class ClockSamples:
         self.message_ns = 0
         self._round_trips = 0
         self._needed = majority
-        self._samples: dict[int, tuple[int, int, int]] = {}  # by replica: by how much it may be wrong, offset, when it was taken
+        self._samples: dict[int, tuple[int, int, int]] = {}  # by replica: largest error, offset, time of the sample
 
     def add(self, replica: int, sent_ns: int, wall_ns: int, now_ns: int) -> None:
-        """A replica's wall clock was at `wall_ns` between `sent_ns` and now. Round trips that cannot be are ignored."""
+        """A replica's wall clock was at `wall_ns` between `sent_ns` and now. Impossible round trips are ignored."""
         round_trip_ns = now_ns - sent_ns
         if not 0 <= round_trip_ns <= _LONGEST_ROUND_TRIP_NS:
             return
-        if round_trip_ns:  # to oneself it is none
+        if round_trip_ns:  # our own clock has no round trip
             self._round_trips = min(self._round_trips + 1, _AVERAGED)
             self.message_ns += (round_trip_ns // 2 - self.message_ns) // self._round_trips
         error_ns, offset_ns = round_trip_ns // 2, wall_ns - (sent_ns + now_ns) // 2
@@ -99,12 +99,12 @@ class ClockSamples:
 
 
 class ClusterClock(Part):
-    """The part of a replica that tells the time, asks for that of the others, and judges stamps.
+    """The part of a replica that tells the time, asks the other replicas for theirs, and checks the stamps of requests.
 
     - `samples`: the wall clocks; `keeper`: the cluster's time;
-    - `limit_ns`: requests stamped up to here were allowed when this was computed, so they still are.
+    - `limit_ns`: the latest stamp that was allowed at the last check. Stamps up to it need no new check.
 
-    Without a wall clock at its host, a replica asks nobody and allows every stamp.
+    Without a wall clock at its host, a replica never asks, and allows every stamp.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -204,7 +204,7 @@ class ClusterClock(Part):
         return self.samples.offsets_ns()[self.group.index] - self.samples.offset_ns
 
     def allows(self, time_ns: int) -> bool:
-        """Whether a client's request may be stamped so: at most twice `max_clock_skew_ms` ahead of the cluster's time, if that is known."""
+        """Whether a request's stamp is at most twice `max_clock_skew_ms` ahead of the cluster's time. True if that time is not known."""
         if self.keeper.offset_ns is None:
             return True
         self.limit_ns = self.port.boot_ns + self.keeper.offset_ns + 2 * self._skew_ns

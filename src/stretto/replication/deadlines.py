@@ -3,8 +3,8 @@
     client ---DatedRequest(deadline)---> each replica    holds it until the deadline, then takes the earliest first
     client <---Delay------------------- each replica    how long it was on its way; only now and then
 
-The client sets the deadline so late that the request has nearly always arrived everywhere by then. Nothing rests on that: a request that
-comes too late is taken at once, as without deadlines, and the protocol deals with the other order as ever. So clocks may do what they want.
+The client sets the deadline so late that the request has nearly always reached all replicas by then. Safety depends on neither deadlines
+nor clocks: a replica takes a late request at once, and the protocol handles the different order as usual.
 
 A deadline is a point on the median of the replicas' wall clocks (`stretto.replication.clock`), which each node estimates by itself. If its
 estimate is wrong, delays seem longer or shorter by as much, and the client's bound contains that. The cluster's time would not do: while
@@ -28,7 +28,7 @@ from stretto.replication.part import Part, Shared
 from stretto.replication.sessions import identity
 
 _FIRST_BOUND_NS = 200_000
-"""The bound of a client that does not know the delays yet."""
+"""The bound of a client that does not know the delays yet, in nanoseconds."""
 
 _FEWEST_DELAYS = 8
 """The number of requests whose delays to each replica a client must know before it sets deadlines."""
@@ -38,22 +38,22 @@ _ASKS_AT_FIRST, _ASKS_EVERY, _PROBES_EVERY = 128, 16, 128
 While requests go to the leader alone, one in `_PROBES_EVERY` still goes to all."""
 
 _IN_USE_NS = 200_000_000
-"""Requests have deadlines if one of them had in this time: while most go to the leader alone, few do."""
+"""The time for which deadlines count as in use after a request with one, in nanoseconds. On the slow path, few requests have one."""
 
 _MOST_HELD_NS = 1_000_000
-"""A request whose deadline is farther ahead than that is not held: some clock is wrong."""
+"""The longest time for which a request is held, in nanoseconds. A deadline farther ahead means that some clock is wrong."""
 
 _REMEMBERED = 256
-"""The number of the last requests that may have to change places with one that is late."""
+"""The number of recently released requests among which a late request's place is looked for."""
 
 _SMOOTHING = 64
-"""The weight of all earlier delays, where the newest that a client asks for has the weight 1."""
+"""The divisor of the moving average of holding times: each new sample has the weight 1 / this number."""
 
 
 class Bound:
-    """How long a client's requests take until they have nearly always reached all replicas.
+    """The time within which a client's requests nearly always reach all replicas.
 
-    `ns`: that time, which is that of the slowest of the last `remembered` ones; `in_use`: whether requests get deadlines.
+    `ns`: the longest of the last `remembered` delays to any replica; `in_use`: whether requests get deadlines.
     """
 
     def __init__(self, replicas: int, remembered: int, *, in_use: bool) -> None:
@@ -66,7 +66,7 @@ class Bound:
         self.follow(replicas)
 
     def use(self, in_use: bool) -> None:
-        """Begin or end to give requests deadlines. What was known of the delays may be old."""
+        """Turn deadlines on or off. When they are turned on, the delays are measured anew."""
         if in_use and not self.in_use:
             self.follow(len(self._delays_ns))
         self.in_use = in_use
@@ -78,7 +78,7 @@ class Bound:
         return DatedRequest(time_ns + self.ns, time_ns, asks, request)
 
     def probes(self, request: Request) -> bool:
-        """Whether a request goes to all replicas though others go to the leader alone: the answers tell whether deadlines would do."""
+        """Whether to multicast this request although others go only to the leader. The answers show whether deadlines would work."""
         return self.in_use and request.number % _PROBES_EVERY == 0
 
     def follow(self, replicas: int) -> None:
@@ -87,13 +87,13 @@ class Bound:
         self._delays_ns = [deque[int](maxlen=self._remembered) for _ in range(replicas)]
 
     def set_time(self, before_ns: int, now_ns: int) -> None:
-        """What the client takes for the median has changed. If that is much, the delays that it has seen mean nothing."""
+        """Note that the client's estimate of the median has changed. After a large change, the delays are measured anew."""
         if abs(now_ns - before_ns) > _FIRST_BOUND_NS:
             self._since_ns = now_ns
             self.follow(len(self._delays_ns))
 
     def add(self, replica: Address, delay_ns: int, sent_ns: int, time_ns: int) -> None:
-        """A request took that long to this replica. It left at `sent_ns`, and now it is `time_ns`, unless the time was set meanwhile."""
+        """Note a request's delay to a replica, unless the time was set since `sent_ns`. `time_ns`: the time now."""
         if not self._since_ns <= sent_ns <= time_ns:
             return
         self._delays_ns[replica].append(delay_ns)
@@ -106,9 +106,9 @@ class Bound:
 
 
 class _Held(NamedTuple):
-    """A request that waits for its deadline. Requests are ordered by the first three fields, so by the same ones everywhere.
+    """A request that waits for its deadline. Requests are ordered by the first three fields, so all replicas order them alike.
 
-    `arrival`: the number of its arrival here, so that a copy is never compared by its request.
+    `arrival`: a local counter, which breaks the tie between two copies of a request.
     """
 
     deadline_ns: int
@@ -119,7 +119,7 @@ class _Held(NamedTuple):
 
 
 _NOTHING = _Held(0, 0, 0, 0, Request(0, 0, 0, 0, 0, ()))
-"""Earlier than any request."""
+"""A placeholder that sorts before every request."""
 
 
 class Deadlines(Part):
@@ -128,7 +128,7 @@ class Deadlines(Part):
     - `held`: a heap, the earliest deadline first; `released`: the last ones that were taken from it;
     - `late`: how many requests came after a later one was taken, or with a deadline that is too far ahead.
 
-    Parameters: `samples` tell the clocks' median; `on_late(position)`: a late one has been taken, and belongs before the request at this
+    Parameters: `samples` give the clocks' median; `on_late(position)` is called when a late request has been taken that belongs at this
     position of our log.
     """
 
@@ -181,7 +181,7 @@ class Deadlines(Part):
         self.port.send(client, Delay(time_ns - sent_ns, sent_ns))
         bound_ns, holding_ns = deadline_ns - sent_ns, deadline_ns - time_ns
         excess_ns = bound_ns if bound_ns > _MOST_HELD_NS else holding_ns - 5 * self.samples.message_ns // 4
-        excess_ns = max(-_MOST_HELD_NS, min(excess_ns, _MOST_HELD_NS))  # one that was on its way for long must not decide for all
+        excess_ns = max(-_MOST_HELD_NS, min(excess_ns, _MOST_HELD_NS))  # one very slow request must not dominate the average
         self._excess_ns += (excess_ns - self._excess_ns) // _SMOOTHING
 
     @property
@@ -191,10 +191,10 @@ class Deadlines(Part):
 
     @property
     def pays(self) -> bool:
-        """Whether holding requests costs less than the order of a leader, which takes a message more, and two machines' work for it.
+        """Whether holding requests costs less than letting the leader order them, which takes one more message and work at two machines.
 
-        This counts as one and a quarter times what a message needs. That is known from round trips: what a
-        request seems to need contains the errors of two clocks. Deadlines beyond `_MOST_HELD_NS` are of no use at all.
+        The leader's order counts as 1.25 message delays. That delay comes from round trips, because a one-way delay contains the errors of
+        two clocks. Deadlines beyond `_MOST_HELD_NS` never pay.
         """
         return self._excess_ns <= 0
 
@@ -234,7 +234,7 @@ class Deadlines(Part):
         return {"held_requests": len(self.held), "late_requests": self.late}
 
     def snapshot(self) -> Any:
-        """See `Part`. Times are relative, as equal states at different times are equal. Copies of what is held change nothing."""
+        """See `Part`. Times are relative, so that states compare equal at different times. Duplicate requests are left out."""
         time_ns = self._time_ns()
         return [
             list(dict.fromkeys((held.deadline_ns - time_ns, held.request) for held in sorted(self.held))),

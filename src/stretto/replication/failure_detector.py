@@ -6,13 +6,13 @@
 A suspicion alone changes no view. A majority must suspect, so a replica that only fails to receive does not force a view change.
 
 Suspicion asks whether a process is gone or cut off, not whether it is slow. While a node is busy with one long operation, or waits for its
-disk, its host says so to the others (`Busy`), up to `max_operation_ms`. And time in which a replica did not run itself is no silence of
-others: what they have sent meanwhile is still unread.
+disk, its host says so to the others (`Busy`), up to `max_operation_ms`. A replica that was paused itself does not count that time as its
+peers' silence: their messages are still unread.
 
 A notice that a process has ended (`Ended`) takes the place of the timeout. A follower suspects that leader at once, and a leader stops
 waiting for that follower. The notice holds until the member is heard again.
 
-A leader whose disk is full suspects itself, if a majority has room. So a follower whose disk is full says that it is busy.
+A leader whose disk is full suspects itself if a majority has room. To show that it has no room, a follower says that it is busy.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class FailureDetector(Part):
       `Group.current_voters`.
     - `unresponsive`: followers that the leader no longer waits for, because they are silent or have ended. Empty at a follower.
 
-    Parameters: `on_busy` is called when a member's host has said that its node is busy; `on_look` whenever this replica looks who is alive,
+    Parameters: `on_busy` is called when a member's host has said that its node is busy; `on_look` whenever this replica checks its peers,
     several times within the timeout.
     """
 
@@ -47,7 +47,7 @@ class FailureDetector(Part):
         self._longest_busy_ms = config.timeouts.max_operation_ms
         self._timeout_ns = config.timeouts.ns("leader_timeout")
         self._heard_ns: dict[int, int] = {}
-        self._busy_ns: dict[int, int] = {}  # when a member has said last that it is busy
+        self._busy_ns: dict[int, int] = {}  # when each member last said that it is busy
         self._leader_heard_ns = self._began_ns = 0
         self.handlers = {Suspect: self.on_suspect, Busy: self.on_busy, Ended: self.on_notice}
         self.timers = {"leader": self.on_leader_timer}
@@ -116,11 +116,11 @@ class FailureDetector(Part):
         return None
 
     def is_busy(self, peer: Address) -> bool:
-        """Whether a member has said within the timeout that it is busy: it will answer when it has finished that."""
+        """Whether a member has said within the timeout that it is busy: it will answer later."""
         return peer in self._busy_ns and self.port.now_ns - self._busy_ns[peer] < self._timeout_ns
 
     def _excuse(self) -> None:
-        """If the timer that fires now is late, this replica has stood still, and could hear nobody: do not count that time."""
+        """If this timer is late, this replica was paused and could not receive: do not count that time as silence."""
         late_ns = self.port.late_ns
         if late_ns > self._timeout_ns // 4:
             self._leader_heard_ns += late_ns
@@ -141,7 +141,7 @@ class FailureDetector(Part):
         return 1 + sum(self.heard_since(peer, since) for peer in self.group.peers) >= self.group.quorums.majority
 
     def _lacks_room(self) -> bool:
-        """Whether this leader has no room for all requests, and a majority has. The others have had time to say that they have none."""
+        """Whether this leader's disk is full while a majority has room. False early in a view, before followers could report full disks."""
         since = self.port.now_ns - self._timeout_ns
         if self.port.room_bytes is None or self._began_ns > since:
             return False
@@ -183,7 +183,7 @@ class FailureDetector(Part):
             self.suspect()
 
     def suspect(self) -> None:
-        """Say that the leader of this view has to be replaced, and count who says so."""
+        """Tell all peers that we suspect the leader of this view, and count the suspicions."""
         group = self.group
         self.suspects[group.index] = group.incarnation
         group.send_to_peers(Suspect(group.incarnations, group.view))

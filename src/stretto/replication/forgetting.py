@@ -1,10 +1,10 @@
 """Replicas that have forgotten what was committed, since their data was restored from an old copy.
 
-    a replica to whom a view, or its leader, shows a log without what is committed     ---Remember(position, hash)---> all
+    a replica that sees a view, or a leader, whose log lacks committed entries     ---Remember(position, hash)---> all
 
-A replica that loses its state takes a new incarnation and recovers. One whose data is exchanged for an older copy does not know that it
-has lost anything: it votes and leads with less than it has promised. If a majority does, a view starts without what was committed. What is
-committed stays, so a replica that still has it is believed: one in a later view whose log lacks it has forgotten, and stops.
+A replica that loses its state takes a new incarnation and recovers. A replica whose data is replaced by an older copy does not notice the
+loss: it votes and leads with less than it has promised. If a majority does so, a view starts without committed entries. A replica that
+still has those entries tells the others. A replica in a later view whose log lacks them believes it, and stops.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from stretto.replication.part import Part, Shared
 
 
 class Forgetting(Part):
-    """The part of a replica that tells others what they have forgotten, and believes them.
+    """The part of a replica that tells peers of committed entries that they lack, and stops if a peer tells it the same.
 
     `leader_has_all`: whether the log of a view's leader has everything that is committed in the view; set by `LeaderLog`.
     """
@@ -30,9 +30,9 @@ class Forgetting(Part):
         self.handlers = {Remember: self.on_remember}
 
     def refuses(self, base: int, base_hash: bytes, entries: Sequence[Request]) -> bool:
-        """Whether the log with which a later view starts lacks what is committed here. If others have forgotten that, tell them.
+        """Whether the log with which a later view starts lacks entries that are committed here. If peers have forgotten them, say so.
 
-        What was fetched may have been committed in a view after that one; then the view is over, and nobody has forgotten anything.
+        Fetched entries may have been committed after that view; then the view is merely over, and no replica has forgotten anything.
         """
         state = self.state
         if not state.contradicts(base, base_hash, entries, state.committed):
@@ -42,7 +42,7 @@ class Forgetting(Part):
         return True
 
     def tell(self) -> None:
-        """Tell all others what was committed in a view that we have entered, but not all the time."""
+        """Tell all peers our last position that was committed in a view that we entered; at most once per retransmission interval."""
         group, state, now = self.group, self.state, self.port.now_ns
         position = state.committed_in_view
         if now - self._last_told_ns >= self._interval_ns and position >= state.log.start:
@@ -51,9 +51,9 @@ class Forgetting(Part):
             group.send_to_peers(Remember(group.incarnations, group.last_normal_view, position, state.log.hash_at(position)))
 
     def on_remember(self, source: Address, message: Remember) -> None:
-        """Stop if our log must have what the sender says, and does not.
+        """Stop if our log must have the sender's committed position, and does not.
 
-        The log of a later view than the sender's has it, and so has the log of the leader of the same view if it has everything.
+        A log must have it if it is of a later view than the sender's, or, with `leader_has_all`, is the leader's of the same view.
         """
         group, log, view = self.group, self.state.log, message.view
         leads = self.leader_has_all and group.last_normal_view == view and group.led_last_view

@@ -4,7 +4,7 @@
              r0 ---sign of life---> r1  twice without the request
              r1 ---Forward---> r0       r0 appends it as if it had come from the client
 
-A leader whose log grows in this way alone hears no client. It lets the follower lead that does.
+A leader whose log grows only in this way is deaf to clients. It lets the forwarding follower lead.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from stretto.replication.pending import PendingRequests
 from stretto.replication.sessions import identity
 
 MAX_WATCHED = 100
-"""Of how many requests a follower watches at a time whether the leader lacks them.
+"""The number of requests that a follower watches at a time, to see whether the leader lacks them.
 
-At each sign of life, it forwards at most one datagram of them, and the same ones less and less often: a leader that is overloaded is late
-with everything, and must not get all of it twice.
+At each sign of life, the follower forwards at most one datagram of them, and backs off for the same ones: an overloaded leader is late with
+every request, and must not get each twice.
 """
 
 _REQUEST_BYTES = 48
@@ -45,7 +45,7 @@ class Forwarding(Part):
     """The part of a replica by which requests reach a leader that has not heard them.
 
     - `lacking`: at a follower, its requests that the leader's log lacked at the last sign of life;
-    - `kept`: at a follower that appends nothing of its own, requests that came to it;
+    - `kept`: at a follower that appends nothing of its own, the requests that it has received;
     - `relayed`: see `Relayed`; None if our log has grown by something else since the last Forward, or there was none.
     """
 
@@ -71,12 +71,12 @@ class Forwarding(Part):
     # The follower's part
 
     def keep(self, request: Request) -> None:
-        """A request has come that only the leader appends. A client sends it to all if it gets no answer: see that the leader has it."""
+        """Keep a request that only the leader may append, to forward it if need be. A client that gets no answer sends it to all."""
         if not self.kept.add(request):
             self.group.ignore("request for the leader")
 
     def compare(self, matched: int) -> None:
-        """The leader has given a sign of life, and our log is its log up to `matched`: forward what it has lacked since the last one."""
+        """At a sign of life, forward the requests that the leader has lacked since the last one. Our log is its log up to `matched`."""
         log, state = self.state.log, self.state
         first = max(matched, log.start) + 1
         own = [request for request in log.entries(first, first + MAX_WATCHED - 1) if request.session != CONFIGURATION]
@@ -101,7 +101,7 @@ class Forwarding(Part):
     # The leader's part
 
     def on_forward(self, source: Address, message: Forward) -> None:
-        """Accept the forwarded requests that our log lacks. If it grows by nothing else, let the sender lead."""
+        """Accept the forwarded requests that our log lacks. If the log grows only by these, let the sender lead."""
         log, now_ns = self.state.log, self.port.now_ns
         first = log.last
         count, since_ns, _ = self.relayed if self.relayed is not None and self.relayed.last == first else (0, now_ns, 0)

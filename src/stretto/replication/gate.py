@@ -81,7 +81,7 @@ class Sender(Enum):
 
 
 class Action(Enum):
-    """What is done with a message."""
+    """The gate's action for a message."""
 
     COUNT = "counts"
     IGNORE = "ignored"
@@ -95,9 +95,9 @@ class Action(Enum):
 class Rule:
     """When a message counts.
 
-    - `senders`: who may send it; `to_leader`: whether only the leader of the message's view takes it (of our view, if it has none).
-    - `statuses`: the statuses in which it counts; `otherwise`: what is done with it in another status.
-    - `older`, `higher`: what is done with a message about an older or a higher view than ours; None if it is not compared with our view.
+    - `senders`: the allowed senders; `to_leader`: whether only the leader of the message's view takes it (of our view, if it has none).
+    - `statuses`: the statuses in which it counts; `otherwise`: the action in another status.
+    - `older`, `higher`: the action for a message about an older or a higher view than ours; None if it is not compared with our view.
     """
 
     senders: tuple[Sender, ...]
@@ -128,7 +128,7 @@ def in_view(
 
 
 def in_view_change(*, to_leader: bool = False) -> Rule:
-    """The rule of what leads to a view. A sender that is late is told that the view has started."""
+    """The rule of a view change's messages. A sender that is late is told that the view has started."""
     leaving = (Status.VIEW_CHANGE,)
     return Rule(FROM_REPLICA, leaving, to_leader, otherwise=Action.ANSWER, older=Action.ANSWER, higher=Action.JOIN)
 
@@ -147,8 +147,8 @@ COMMON_RULES: Rules = {
     Subscribe: Rule(FROM_CLIENT, IN_SERVICE),
     Begin: Rule((Sender.ADMIN,), ANY_STATUS),
 }
-"""For every protocol: the replicas' wall clocks, large results, queries, events, and the beginning of a cluster. A client whose query is
-ignored makes an operation of it."""
+"""For every protocol: the replicas' wall clocks, large results, queries, events, and the beginning of a cluster. If a query is ignored, the
+client sends it as an operation."""
 
 PEER_RULES: Rules = {
     **COMMON_RULES,
@@ -210,7 +210,7 @@ class Actions:
     - `ask` a sender for the StartView of its view, `answer` a sender with ours, `join` a view;
     - `learn` the incarnations that a peer knows; `hear`: a peer takes part in our view.
     - `stir`: a message has come while the replica rests.
-    - `advance`: do what follows from the message, once it has been handled and there is any news.
+    - `advance`: act on the state's news, if there is any, after the message has been handled.
     """
 
     accept: Callable[[Request], None]
@@ -256,7 +256,7 @@ class Gate:
         self._entries = {kind: (rule, handlers[kind], issubclass(kind, PeerMessage)) for kind, rule in rules.items() if kind is not Request}
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Give a message to its handler, or treat it as its rule says; then do what follows. Never raises, whatever is in the message."""
+        """Give a message to its handler, or treat it as its rule says; then act on any news. Never raises, whatever is in the message."""
         if self._group.rests:
             self._do.stir(message)
         if type(message) is Request:
@@ -270,7 +270,7 @@ class Gate:
             self._do.advance()
 
     def take(self, request: Request) -> None:
-        """Take a request that was kept or held as if it arrived now. The call goes on: what follows from it is done at its end."""
+        """Take a request that was kept or held as if it arrived now. The caller acts on any news at its end."""
         if self._group.status in self._request_statuses and request.client >= self._clients_from:
             self.accept(request)
         else:

@@ -23,8 +23,8 @@ class Status(Enum):
 
     - BOOTSTRAPPING: it starts for the first time, and not all members know of that yet;
     - LOST_STATE: it was started again without its state, and has no incarnation yet;
-    - RECOVERING: it was started again without its state, and has an incarnation that no earlier start has used;
-    - RESUMING: it was started again with its data, and asks the others whether that is its newest;
+    - RECOVERING: it was started again without its state, and has a fresh incarnation;
+    - RESUMING: it was started again with its data, and asks the others whether that data is an old copy;
     - VIEW_CHANGE: it has left its view and tries to enter a higher one;
     - SEALED: it has entered its view, whose log ends with a configuration that is not committed yet; it appends nothing until then, and
       nothing at all if the configuration ends the epoch;
@@ -50,10 +50,10 @@ HAS_STATE = (*IN_SERVICE, Status.BOOTSTRAPPING)
 ANY_STATUS = tuple(Status)
 
 RANDOM_BITS = 24
-"""The number of random bits in an incarnation, in case two starts have come to one number."""
+"""The number of random bits in an incarnation, in case two starts take the same number."""
 
 LIFE_BITS = 16
-"""The number of bits of the cluster's life in an incarnation, so that what an earlier life knew is not taken for knowledge of this one."""
+"""The number of bits of the cluster's life in an incarnation, which tell it from the incarnations of an earlier life."""
 
 FIRST = 1
 """The number of a replica's first start."""
@@ -87,8 +87,8 @@ class Group:
       Each time a replica starts without its state, it takes a higher incarnation.
     - `first`: the first incarnation of each member; 0 if it is not known. Once it is full, it never changes. It names the life of the
       cluster: a cluster that is started anew, empty, has another one. `life` is that name, empty until then.
-    - `epoch`: how often the members have changed. A replica is of one epoch. `begins_after`: the position with whose state it begins;
-      `first_view`: the view.
+    - `epoch`: how often the members have changed. A replica belongs to one epoch, which begins with the state at position `begins_after`,
+      in the view `first_view`.
     - `ended`: the other replicas and the sequencers whose processes have ended, by a notice, and that have not taken part in a view since.
       Each has the time until which its messages do not disprove the notice: a process that is leaving still serves.
     - `rests`: whether this replica rests; see `stretto.replication.resting`.
@@ -165,7 +165,7 @@ class Group:
         self.status = Status.SEALED if sealed else Status.NORMAL
 
     def restore_view(self, view: int, was_entered: bool) -> None:
-        """Restore what an earlier start of this replica has persisted: it entered that view, or left all lower ones."""
+        """Restore the persisted view: an earlier start of this replica entered it, or left all lower views."""
         self.view = view
         if was_entered:
             self.last_normal_view = view
@@ -178,7 +178,7 @@ class Group:
         return self.incarnations[self.index]
 
     def learn(self, incarnations: Sequence[int]) -> None:
-        """Learn what another replica knows: of each member, keep the higher incarnation."""
+        """Merge another replica's incarnations into ours: for each member, keep the higher one."""
         joined = tuple(map(max, self.incarnations, incarnations))
         if joined != self.incarnations:
             self.incarnations = joined
@@ -207,7 +207,7 @@ class Group:
             self._persist()
 
     def begin_life(self, life: bytes) -> None:
-        """Take over the life of a cluster, of which this process is no member."""
+        """Set the life of the cluster at an observer, which is not a member."""
         self.life = life
 
     def is_of_this_life(self, incarnations: Sequence[int]) -> bool:
@@ -236,7 +236,7 @@ class Group:
         return members if members is not None and members.epoch > self.epoch else None
 
     def redirect(self, client: Address) -> None:
-        """Tell somebody that this epoch is over, and who the members are now."""
+        """Tell a client that this epoch is over, and who the members are now."""
         successor = self.successor
         assert successor is not None
         self.port.send(client, NewEpoch(successor))
@@ -253,7 +253,7 @@ class Group:
         return [member for member, incarnation in spoken.items() if incarnation == self.incarnations[member]]
 
     def has_majority(self, spoken: Mapping[int, int]) -> bool:
-        """Whether the current voters among them are a majority."""
+        """Whether the current voters in `spoken` are a majority."""
         return len(self.current_voters(spoken)) >= self.quorums.majority
 
     def note_alive(self, member: Address) -> None:

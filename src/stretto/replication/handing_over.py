@@ -10,7 +10,7 @@ from stretto.replication.view_change import ViewChange
 
 
 class HandingOver(Part):
-    """The part of a leader that answers an operator who wants another one."""
+    """The part of a leader that hands the lead to another replica at an operator's request."""
 
     def __init__(self, shared: Shared, view_change: ViewChange) -> None:
         super().__init__(shared)

@@ -2,11 +2,11 @@
 
     each replica ---Heard(multicasts)---> all others         from time to time
 
-A replica to which none came while many came to another has fallen out of the multicast group: its interface was made again, or a switch has
-forgotten it. It joins the group again, and as long as that does not help, it leaves leading to one that hears.
+A replica that receives no multicast while a peer receives many has fallen out of the multicast group: its interface was recreated, or a
+switch has forgotten it. It joins the group again and, if it leads, lets that peer lead.
 
-A process that stood still, or whose machine slept, finds old messages, or lacks what the others got meanwhile. So it goes by what comes in
-two intervals after that.
+A process that was paused, or whose machine slept, finds old messages, or has missed multicasts meanwhile. So a replica decides only after
+two further intervals.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ INTERVAL_NS = 1_000_000_000
 """The nanoseconds after which a replica tells the others again how many multicasts have come to it."""
 
 MANY = 10
-"""The number of multicasts to another replica, while none came to this one, that is no chance loss."""
+"""The number of multicasts that a peer must receive, while this replica receives none, to rule out chance loss."""
 
 
 class Told(NamedTuple):
-    """What a member told last that changed our comparison with it.
+    """The last report of a member that changed our comparison with it.
 
-    - `theirs`, `own`: how many multicasts had come to it, and to us;
-    - `at_ns`: when it told that;
-    - `is_doubted`: whether many had come to it since it told something before, and none to us.
+    - `theirs`, `own`: how many multicasts the member, and we, had received;
+    - `at_ns`: when the report came;
+    - `is_doubted`: whether the member had received many since its previous report, and we none.
     """
 
     theirs: int
@@ -41,10 +41,10 @@ class Told(NamedTuple):
 class Hearing(Part):
     """The part of a replica that notices that it hears no multicast.
 
-    - `told`: by member, what ours is compared with;
-    - `deaf_at`: our number when we noticed that none come. Once it has changed, we hear again.
+    - `told`: by member, the report with which our count is compared;
+    - `deaf_at`: our count when we noticed that no multicast comes. Once the count changes, we hear again.
 
-    Without a multicast group at its host, a replica tells nothing and hears as well as any.
+    If its host has no multicast group, a replica reports nothing and never counts as deaf.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -60,7 +60,7 @@ class Hearing(Part):
             self.port.set_timer("hearing", INTERVAL_NS)
 
     def on_timer(self) -> None:
-        """Tell the others how many have come to us. If none come, join the group again."""
+        """Tell the peers how many multicasts we have received. If we are deaf, join the group again."""
         multicasts = self.port.multicasts
         assert multicasts is not None
         self.port.set_timer("hearing", INTERVAL_NS)
@@ -70,13 +70,13 @@ class Hearing(Part):
             self.group.send_to_peers(Heard(self.group.incarnations, multicasts))
 
     def on_heard(self, source: Address, message: Heard) -> None:
-        """Compare what has come to a member with what has come to us. If only we are deaf, let that member lead."""
+        """Compare a member's count of multicasts with ours. If only we are deaf, let that member lead."""
         own, theirs = self.port.multicasts, message.multicasts
         if own is None:
             return self.group.ignore("multicasts, which we do not count")
         now_ns, former = self.port.now_ns, self.told.get(source)
         was_started_again = former is not None and theirs < former.theirs
-        has_waited = former is not None and now_ns - former.at_ns < INTERVAL_NS // 2  # it came sooner than it was sent: we stood still
+        has_waited = former is not None and now_ns - former.at_ns < INTERVAL_NS // 2  # reports queued up while we were paused
         if former is None or own != former.own or was_started_again or has_waited:
             self.told[source] = Told(theirs, own, now_ns)
         elif theirs - former.theirs >= MANY:

@@ -50,7 +50,7 @@ class LogEvents:
       sent them because not all replicas had them, so clients may be waiting for our answers.
     - `acknowledged(diverged)`: we lead, and a follower has our log; `diverged`: it had another order before.
     - `log_requested()`: we lead, and a follower's log differs from ours or lacks entries.
-    - `differs()`: we follow, and our log has all that the leader has announced, but in another order.
+    - `differs()`: we follow, and our log reaches the position that the leader has announced, but in another order.
     """
 
     committed: Callable[[int, int], None]
@@ -204,7 +204,7 @@ class LeaderLog(Part):
         return None
 
     def _commit_alone(self) -> None:
-        """The only member of a group is a majority: no follower will ever say that it has the log."""
+        """In a group of one, commit without acknowledgements: the leader alone is a majority."""
         if not self.group.peers:
             self.commit(self.prepared)
 
@@ -214,7 +214,7 @@ class LeaderLog(Part):
         self.commit(reached_by(self.group.quorums.f, [acknowledged[member] for member in voters]))
 
     def commit(self, position: int) -> None:
-        """Commit the entries up to `position`: enough followers have them."""
+        """Commit the entries up to `position`, which enough followers have."""
         first = self.state.committed + 1
         if position >= first:
             self.state.commit_up_to(position)
@@ -257,7 +257,7 @@ class LeaderLog(Part):
         """Take over entries, if we have those before them; commit what the leader has committed."""
         if message.slow_path:
             self.slow_path = True
-            if message.first <= self.matched:  # a heartbeat matched these, and no client was answered for that
+            if message.first <= self.matched:  # a heartbeat matched these without answering their clients
                 last = message.first + len(message.entries) - 1
                 self.events.matched(message.first, min(last, self.matched), True)
         self._compare(message.first - 1, message.previous_hash, is_awaited=message.slow_path)
@@ -272,13 +272,13 @@ class LeaderLog(Part):
         self._acknowledge()
 
     def _compare(self, position: int, summary: bytes, is_awaited: bool) -> None:
-        """The leader's log has this hash at that position. If ours has it too, they match, and Prepares out of order may follow."""
+        """Match our log up to `position` if it has the leader's hash there. Prepares that came out of order may then follow."""
         if position > self.matched and self.state.log.matches(position, summary):
             self._match(position, is_awaited)
             self._take_over_what_follows()
 
     def _take_over(self, message: Prepare) -> None:
-        """Take over the entries that we lack. If they are many, commit each part of them before the next, as far as it is committed."""
+        """Take over the entries that we lack. If they are many, execute and commit them in batches, to limit the undo data."""
         while True:
             new = message.entries[self.matched + 1 - message.first :]
             part = new[: self.state.affordable(len(new))]
@@ -329,12 +329,12 @@ class LeaderLog(Part):
             self.state.commit_up_to(position)
 
     def on_heartbeat(self, source: Address, message: Heartbeat) -> None:
-        """The leader's sign of life. Acknowledge what we have, and notice what has not arrived."""
+        """Take the leader's sign of life: acknowledge our matched entries, and notice missing ones."""
         self.detector.hear_leader()
         if message.prepared < self.state.committed_in_view:
-            self.view_change.forgetting.tell()  # a late message says so too: the leader compares with its present log
+            self.view_change.forgetting.tell()  # the message may just be late: the leader checks its present log
         if not self.group.accepting:
-            return self._acknowledge()  # a repair goes on, but both of us are alive
+            return self._acknowledge()  # we are repairing, but the leader must see that we are alive
         if self.slow_path and not message.slow_path:
             self.slow_path = False
             self.pending.accept_all()

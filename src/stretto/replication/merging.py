@@ -122,8 +122,7 @@ def merge_matched(votes: Mapping[int, DoViewChange], numbers: Mapping[tuple[int,
 
     Two kinds of entries must survive: those that f+1 replicas matched with the leader's log, and those that a superquorum, including the
     leader, has. Of any f+1 logs, at least one has all of the former, and at least ⌈f/2⌉+1 of the last view's have the latter. A log that
-    has other entries in place of matched ones gives no support after them: the leader never had those. Parameters as of
-    `merge_supported`.
+    has other entries in place of matched ones gives no support after them: the leader never had those. Parameters: see `merge_supported`.
     """
     _, base, base_hash = commit_base(votes)
     candidates = latest(votes)
@@ -136,8 +135,8 @@ def merge_matched(votes: Mapping[int, DoViewChange], numbers: Mapping[tuple[int,
 def merge_longest(votes: Mapping[int, DoViewChange]) -> list[Request]:
     """The entries after the commit base, if followers append only what their leader sends.
 
-    The logs of one view are prefixes of one log, and the longest of f+1 has what a majority had. Parameter: exactly f+1 votes by replica
-    index.
+    The logs of one view are prefixes of one log, and the longest of f+1 has every entry that a majority had. Parameter: exactly f+1 votes
+    by replica index.
     """
     _, base, base_hash = commit_base(votes)
     return supported(latest(votes), base, base_hash, needed=1)

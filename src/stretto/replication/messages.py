@@ -18,8 +18,8 @@ OPEN_SESSION = 0
 """The `session` of a request that opens one. Its `number` is then a random nonce, so that a retransmission opens no second session."""
 
 CONFIGURATION = (1 << 62) - 1
-"""The `session` of entries that a leader makes itself; those of clients have greater names. Each changes the configuration: its only
-operation is an encoded `Configuration`."""
+"""The `session` of entries that a leader makes itself; clients' sessions have greater names. Each such entry changes the configuration: its
+only operation is an encoded `Configuration`."""
 
 ANNOUNCEMENT = CONFIGURATION - 1
 """The `session` of an answer to no request, which announces a view to a client; see `stretto.replication.announcing`."""
@@ -58,11 +58,11 @@ class Request(Message, frozen=True, array_like=True, tag=1, gc=False):
 
 
 class Configuration(Struct, frozen=True, array_like=True, gc=False):
-    """What decides the outcomes of operations and is not in the operations themselves. It is part of the replicated state.
+    """The settings, besides the operations themselves, that decide their outcomes. They are part of the replicated state.
 
     `version`: the active version of the service; `max_sessions`: how many sessions the replicas keep. `skipped`, only in an entry of the
     log: the session and number of a request that is not executed any more. `max_result_bytes`: the size of the largest result.
-    `membership`, only in an entry of the log too: the members of the next epoch. This one ends with that entry.
+    `membership`, only in an entry of the log too: the members of the next epoch. The present epoch ends with that entry.
     """
 
     version: Annotated[int, Meta(ge=1, lt=1 << 31)]
@@ -183,7 +183,7 @@ class ViewMessage(PeerMessage, frozen=True, array_like=True, gc=False):
 
 
 class Suspect(ViewMessage, frozen=True, array_like=True, tag=11, gc=False):
-    """A replica to all: I do not hear the leader of `view` (or, from the leader: nobody answers me)."""
+    """A replica to all: I do not hear the leader of `view` (or, from the leader: I hear no majority, or my disk is full)."""
 
 
 class StartViewChange(ViewMessage, frozen=True, array_like=True, tag=12, gc=False):
@@ -222,22 +222,22 @@ class GetStartView(ViewMessage, frozen=True, array_like=True, tag=15, gc=False):
 
 
 class ViewEntered(ViewMessage, frozen=True, array_like=True, tag=16, gc=False):
-    """A follower to the leader: I am in the view, with the log it started with. `outcome`: mine at this position of it."""
+    """A follower to the leader: I am in the view, with the log it started with. `outcome`: my outcome at `position`."""
 
     position: Position
     outcome: int
 
 
 class ViewBegins(ViewMessage, frozen=True, array_like=True, tag=73, gc=False):
-    """The leader to all, in a view whose log ended with a configuration: a majority has entered the view, so that is committed."""
+    """The leader to all, in a view whose log ended with a configuration: a majority has entered the view, so the entry is committed."""
 
 
 class CodeVersion(PeerMessage, frozen=True, array_like=True, tag=74, gc=False):
-    """A replica to all, from time to time: what my code and my file say.
+    """A replica to all, from time to time: the version of my code, and the settings in my configuration file.
 
-    - `known`: the newest version that this replica's code knows, and what its file says;
-    - `version`: the version that is active here; `signature`: what this replica's code says of it;
-    - `asks`: whether the sender has not heard this of all others yet.
+    - `known`: the newest version that this replica's code knows, with the settings in its file;
+    - `version`: the version that is active here; `signature`: that version's signature in this replica's code;
+    - `asks`: whether the sender still lacks this message from some member.
     """
 
     known: Configuration
@@ -278,10 +278,10 @@ class HandOverReply(Message, frozen=True, array_like=True, tag=89, gc=False):
 
 
 class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
-    """A process that wants to become a member, to all replicas, from time to time: I am there, in this incarnation.
+    """A process that wants to become a member, to all replicas, from time to time: I am waiting, in this incarnation.
 
-    `position`: up to there it has the committed log; None from a release that does not keep it as a member. `fetched_bytes`: how much it
-    has of the last checkpoint that it began to fetch.
+    `position`: the end of its committed log; None from a release that discards that log when it becomes a member. `fetched_bytes`: how much
+    it has of the last checkpoint that it began to fetch.
     """
 
     place: Place
@@ -329,7 +329,7 @@ class Origin(Message, frozen=True, array_like=True, tag=105, gc=False):
 
 
 class NewEpoch(Message, frozen=True, array_like=True, tag=95, gc=False):
-    """A replica, in an epoch that has ended, to anybody who still speaks to that: these are the members now."""
+    """A replica of an epoch that has ended, to a node that still addresses that epoch: these are the members now."""
 
     membership: Membership
 
@@ -346,9 +346,9 @@ class Commit(ViewMessage, frozen=True, array_like=True, tag=17, gc=False):
 
 
 class DatedRequest(Message, frozen=True, array_like=True, tag=90, gc=False):
-    """A client to the replicas: take this request when the cluster's time is `deadline_ns`, after those with earlier deadlines.
+    """A client to the replicas: take this request when the clocks' median is `deadline_ns`, after those with earlier deadlines.
 
-    `sent_ns`: the cluster's time when it was sent; `asks`: answer with the `Delay`.
+    `sent_ns`: that median when the request was sent; `asks`: answer with the `Delay`.
     """
 
     deadline_ns: int
@@ -358,7 +358,7 @@ class DatedRequest(Message, frozen=True, array_like=True, tag=90, gc=False):
 
 
 class Delay(Message, frozen=True, array_like=True, tag=91, gc=False):
-    """A replica to a client: how long a request was under way, by the cluster's clock. `sent_ns`: as in the request."""
+    """A replica to a client: how long a request was under way, by the clocks' median. `sent_ns`: as in the request."""
 
     tells_time_only: ClassVar[bool] = True
     delay_ns: int
@@ -370,7 +370,7 @@ DEADLINE_MESSAGES: tuple[type[Message], ...] = (DatedRequest, Delay)
 
 
 class Reply(Message, frozen=True, array_like=True, tag=18, gc=False):
-    """A replica to a client: the final results of its request; None if the replicas do not have the session. `view`: the replica's.
+    """A replica to a client: the final results of its request; None if the replicas do not have the session. `view`: the replica's view.
 
     `oldest_use`, without results: see `SessionTable.oldest_use`.
     """
@@ -432,7 +432,7 @@ class EntriesCompacted(ViewMessage, frozen=True, array_like=True, tag=23, gc=Fal
 
 
 class OtherLife(Message, frozen=True, array_like=True, tag=72, gc=False):
-    """A replica to a client: the session of this request was opened in another life of the cluster; this one was started anew, empty."""
+    """A replica to a client: the cluster was started anew, empty, since the session of this request was opened."""
 
     session: int
     number: int
@@ -445,10 +445,10 @@ class GetTime(Message, frozen=True, array_like=True, tag=64, gc=False):
 
 
 class TimeQuality(IntEnum):
-    """What the cluster's time that a replica tells is worth; see `stretto.replication.timekeeping`.
+    """How reliable a replica's cluster time is; see `stretto.replication.timekeeping`.
 
     - MEDIAN: it is the median of the wall clocks, since the replica does not know timekeeping;
-    - STALE: the replica has none, or has not heard of the leader's for seconds;
+    - STALE: the replica has no time, or has not heard the leader's time for seconds;
     - FRESH: it is the leader's; KEPT: the replica is the leader.
     """
 
@@ -462,7 +462,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     """The answer. Times are nanoseconds since 1970, and 0 if the sender does not know them.
 
     - `wall_ns`: the sender's wall clock; `median_ns`: the median of all replicas' wall clocks;
-    - `cluster_ns`, `quality`: the cluster's time, and what it is worth;
+    - `cluster_ns`, `quality`: the cluster's time, and how reliable it is;
     - `life`, `committed`: in this life of the cluster, the log is committed up to this position.
     """
 
@@ -520,7 +520,7 @@ MadeEvents: TypeAlias = tuple[tuple[int, str, bytes], ...]
 class Subscribe(Message, frozen=True, array_like=True, tag=86, gc=False):
     """A subscriber to a replica: which events were committed after this position (None: from now on), of these topics, or of all?
 
-    `number`: of the question; it is in the answers.
+    `number`: the question's number, which the answers repeat.
     """
 
     number: Annotated[int, Meta(ge=0)]
@@ -551,8 +551,8 @@ class LateQuery(Message, frozen=True, array_like=True, tag=106, gc=False):
 
 
 class LateReply(Message, frozen=True, array_like=True, tag=107, gc=False):
-    """The answer, after the log up to `position`. That has all that had completed `age_ns` ago. `result`: None if the operation needs a
-    place in the log."""
+    """The answer, from the log up to `position`, which has every operation that had completed `age_ns` ago. `result`: None if the operation
+    needs a place in the log."""
 
     number: int
     position: Position
@@ -567,9 +567,9 @@ COMMON_MESSAGES: tuple[type[Message], ...] = (
 
 
 class CompareOutcomes(PeerMessage, frozen=True, array_like=True, tag=68, gc=False):
-    """A replica that has another outcome than another one, to all: what are your outcomes at these positions, in ascending order?
+    """A replica whose outcome differs from a peer's, to all: what are your outcomes at these ascending positions?
 
-    `hash`: at the last of them. Only replicas with this hash there can be compared.
+    `hash`: the log's hash at the last position. Only replicas with this hash there can be compared.
     """
 
     positions: tuple[Position, ...]
@@ -577,7 +577,7 @@ class CompareOutcomes(PeerMessage, frozen=True, array_like=True, tag=68, gc=Fals
 
 
 SEVERAL: Address = -1
-"""Instead of one replica: several."""
+"""In place of a replica's address: more than one replica."""
 
 
 class Outcomes(PeerMessage, frozen=True, array_like=True, tag=69, gc=False):
@@ -615,7 +615,7 @@ class Remember(PeerMessage, frozen=True, array_like=True, tag=77, gc=False):
 
 
 class Written(PeerMessage, frozen=True, array_like=True, tag=78, gc=False):
-    """A replica with a disk to all, from time to time: how much was ever written into my directory, as a number that only rises.
+    """A replica with a disk to all, from time to time: my write counter, which rises with everything written to my directory.
 
     `committed`, `hash`: the last committed position of its log, and the hash there.
     """
@@ -642,14 +642,14 @@ class Wake(ViewMessage, frozen=True, array_like=True, tag=28, gc=False):
 
 
 class GetWritten(Message, frozen=True, array_like=True, tag=79, gc=False):
-    """A replica that starts again with its data, to all: which number have I told, in this incarnation?"""
+    """A replica that restarts with its data, to all: which write counter did I last report, in this incarnation?"""
 
     nonce: int
     incarnation: Incarnation
 
 
 class WrittenReply(Message, frozen=True, array_like=True, tag=80, gc=False):
-    """The answer: the highest such number, 0 if none, with the position and hash that came with it; and the incarnation of the asking
+    """The answer: the highest such counter, 0 if none, with the position and hash that came with it; and the incarnation of the asking
     replica that the sender knows."""
 
     nonce: int
@@ -672,7 +672,7 @@ PEER_MESSAGES: tuple[type[Message], ...] = (
 OBSERVER_MESSAGES: tuple[type[Message], ...] = (
     LateQuery, LateReply, Subscribe, Published, Fetch, Entries, FetchCheckpoint, CheckpointChunk,
 )  # fmt: skip
-"""What an observer and those who ask it say to each other: no call is among it."""
+"""The messages between an observer and its clients. None of them is a call."""
 
 
 class Forward(ViewMessage, frozen=True, array_like=True, tag=24, gc=False):

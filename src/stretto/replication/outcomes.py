@@ -7,8 +7,8 @@ may be damaged. So each replica has an *outcome digest* beside the hash: at ever
     on another outcome at an equal position and hash:     r ---CompareOutcomes---> all ---Outcomes---> all
 
 The log commits by hashes alone: unequal outcomes begin no view and no repair. But no single answer completes a client's call unless f+1
-replicas, the one that answers among them, agree about its outcome. Replicas that differ look for the first position at which they do. One
-that f+1 others contradict stops; without such a majority nobody stops, since nobody knows who is right.
+replicas, the one that answers among them, agree about its outcome. Replicas that differ look for the first position at which they do. A
+replica stops if f+1 others contradict it. Without such a majority none stops, since any of them may be right.
 """
 
 from __future__ import annotations
@@ -42,16 +42,16 @@ _SHOWN_BYTES = 48
 """The bytes of an operation, and of its results, that are shown."""
 
 _KEPT_DIGESTS = 4
-"""The number of checkpoints whose digests by other replicas are kept."""
+"""The number of checkpoints for which the replicas' digests are kept."""
 
 
 class OutcomeComparison(Part):
     """The part of a replica that compares its outcomes with those of the others.
 
     - `heard`: by member, the incarnation in which it spoke, and the position, with our hash there, up to which its outcomes are ours.
-    - `question`, `answers`: the positions that are being compared, and what each member has there, this one included.
-    - `patience`: how long no comparison begins after one that decided nothing, in retransmission times. It doubles each time, so that
-      replicas that wait for a third one do not ask without end.
+    - `question`, `answers`: the positions that are being compared, and each member's outcomes there, this one included.
+    - `patience`: the pause after a comparison that decided nothing, in retransmission intervals. It doubles each time, so that replicas
+      that wait for a third one do not ask without end.
     - `undecided`: the last position at which all outcomes differed, so that no majority agreed; 0 if there was none;
     - `differing`: members that f+1 replicas, this one among them, have contradicted, each with its incarnation then.
     - `told`: by position, the digests of the other replicas' checkpoints there.
@@ -108,7 +108,7 @@ class OutcomeComparison(Part):
         return None
 
     def agreed_outcome(self, position: int) -> int | None:
-        """Our outcome at a position, if f+1 replicas agree about it; what a leader tells its followers."""
+        """Our outcome at a position, if f+1 replicas agree on it. The leader sends this to its followers."""
         return self.state.outcome_at(position) if self.state.log.start <= position <= self.state.agreed else None
 
     def learn(self, position: int, outcome: int | None) -> None:
@@ -124,7 +124,7 @@ class OutcomeComparison(Part):
     # Finding the first difference
 
     def compare(self, position: int) -> None:
-        """Another replica has another outcome at this position: ask all for theirs, unless that goes on already."""
+        """Ask all replicas for their outcomes, since one differs from ours at `position`; unless a comparison is running or paused."""
         if self.question is None and self.port.now_ns >= self._resting_until_ns:
             self._ask(max(self.state.log.start, min(self.state.agreed, position - 1)), position)
 
@@ -178,7 +178,7 @@ class OutcomeComparison(Part):
         return None
 
     def on_timer(self) -> None:
-        """Ask again those that have not answered. After some time, decide without them."""
+        """Repeat the question to the members that have not answered. After some attempts, decide without them."""
         question = self.question
         if question is None:
             return self._suspect_leader_that_differs()
@@ -214,7 +214,7 @@ class OutcomeComparison(Part):
         return {value for value in values if value is not None}
 
     def _decide(self, position: int, step: int) -> None:
-        """Stop if f+1 others agree against us; if we are among f+1 that agree, note who differs; otherwise nobody knows who is right."""
+        """Stop if f+1 others agree against us. If we are among f+1 that agree, note the members that differ. Otherwise pause."""
         group, index = self.group, self.group.index
         values = {member: value for member, answer in self.answers.items() if (value := answer.values[step]) is not None}
         self.question = None
@@ -286,7 +286,7 @@ class OutcomeComparison(Part):
         votes = independent_votes({peer: theirs.digest for peer, theirs in known.items()}, copied_from)
         others = any(theirs.digest == own.digest and _origin(peer, copied_from) != origin for peer, theirs in known.items())
         if votes[own.digest] >= group.quorums.majority if origin == SEVERAL else others:
-            self.transfer.rest_on(group.index)  # somebody else has come to the same state
+            self.transfer.rest_on(group.index)  # another replica has reached the same state independently
         winner, count = max(votes.items(), key=itemgetter(1), default=(own.digest, 0))
         if count >= group.quorums.majority and winner != own.digest:
             agreeing = [peer for peer, theirs in known.items() if theirs.digest == winner]
@@ -318,16 +318,16 @@ class OutcomeComparison(Part):
 
 
 def independent_votes(values: Mapping[int, Value], copied_from: Mapping[int, int]) -> Counter[Value]:
-    """How many voters each value has. Replicas with one value whose states go back to one replica's are one voter.
+    """Count the votes for each value. Replicas with the same value count once if their states were copied from the same origin.
 
-    One whose state goes back to several is none: any of them may have given it the damaged part.
+    A replica whose state came from several others has no vote: any of them may have given it the damaged part.
     """
     origins = {(value, _origin(member, copied_from)) for member, value in values.items()}
     return Counter(value for value, origin in origins if origin != SEVERAL)
 
 
 def _origin(member: int, copied_from: Mapping[int, int]) -> int:
-    """The replica whose state a member's goes back to; of replicas that have copied from each other in turn, the first."""
+    """The replica from which a member's state was originally copied; in a cycle of copies, the lowest replica on the way."""
     passed: list[int] = []
     while member not in passed and copied_from.get(member, member) != member:
         passed.append(member)

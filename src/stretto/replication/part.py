@@ -21,11 +21,11 @@ def ignore_event(*_: object) -> None:
 
 
 class Wish(NamedTuple):
-    """A part wants another view than `view`, in which it was when it said so.
+    """A part's request for a new view. `view`: the view in which the part asked.
 
     - `reason`: why, for the report.
-    - `leader`: the replica that is to lead it; None for the present leader.
-    - `configuration`: what the log with which it starts is to end with; None if there is no other one.
+    - `leader`: the replica that is to lead the new view; None for the present leader.
+    - `configuration`: the configuration with which the new view's log is to end; None for no change.
     """
 
     view: int
@@ -38,7 +38,7 @@ class Shared:
     """What the parts of a replica share.
 
     - `parts`: all of them, in the order in which they are informed of events.
-    - `wish`: the first one of the present call; None if there is none.
+    - `wish`: the first request for a new view in the present call, or None.
     - `skipped`: the session and number of a request that the next view is to skip, if we lead it.
     """
 
@@ -55,9 +55,9 @@ class Shared:
         self.skipped: tuple[int, int] | None = None
 
     def want_view(self, reason: str, leader: int | None = None, configuration: Configuration | None = None) -> None:
-        """Ask for another view. It starts at the end of the call, unless this one has been left by then.
+        """Ask for a new view. It starts at the end of the call, unless the replica has left the present view by then.
 
-        Only the first wish of a call counts. So a part wishes again if nothing comes of it, or is alone in its call.
+        Only the first wish of a call counts. So a part must repeat its wish, unless no other part can wish in the same call.
         """
         if self.wish is None:
             self.wish = Wish(self.group.view, reason, leader, configuration)
@@ -65,7 +65,7 @@ class Shared:
 
 
 class Part:
-    """The base of a replica's parts. It is built with what all share, and with the parts that it asks something; it never sees the replica.
+    """The base of a replica's parts. A part gets the `Shared` data and the parts that it calls; it never sees the replica.
 
     `handlers`: by message type, the method that is called for messages that count. `timers`: by name, the method that is called when the
     timer fires.
@@ -80,13 +80,13 @@ class Part:
         self.timers: dict[str, Timer] = {}
 
     def take_over(self, former: Any) -> None:
-        """An epoch begins. `former`: this part of the replica of the epoch before, in this process. Keep what is still worth something."""
+        """Keep what is still useful from `former`, the same part of this process's replica in the previous epoch."""
 
     def enter_view(self) -> None:
         """The view has been entered. It begins now, or, if it is sealed, once its configuration is committed."""
 
     def begin_view(self) -> None:
-        """The view has been entered: begin its normal operation."""
+        """Begin the view's normal operation: the view has been entered, and is not sealed."""
 
     def leave_view(self) -> None:
         """The view has been left: forget its work in progress, and cancel the timers."""
@@ -101,14 +101,14 @@ class Part:
         """The process of a replica or sequencer has ended, and is in `Group.ended` now: wait for it no longer."""
 
     def on_resting(self) -> None:
-        """The replica begins to rest, or goes on with it after an offer; see `stretto.replication.resting`."""
+        """The replica begins to rest, or a further offer prolongs its rest; see `stretto.replication.resting`."""
 
     def may_rest_on(self) -> bool:
         """At a resting leader, whether this part has heard all that it expects since the last offer."""
         return True
 
     def on_woken(self, rested_ns: int) -> None:
-        """A rest of this length is over. It does not count as anybody's silence."""
+        """A rest of this length is over. That time does not count as a member's silence."""
 
     def replay(self, record: Message) -> None:
         """Redo the change that an earlier start of this replica persisted as `record`."""

@@ -33,7 +33,7 @@ from stretto.replication.transfer import StateTransfer
 from stretto.replication.view_change import ViewChange, ViewHooks
 
 _SYNCHRONISATIONS, _LEAST_UNCOMMITTED = 4, 100
-"""The number of uncommitted entries at which a replica takes no more requests: as a multiple of `sync_operations`, and at least."""
+"""The limit on uncommitted entries, beyond which a replica takes no requests: as a multiple of `sync_operations`, and its minimum."""
 
 _UNCOMMITTED_BYTES = 33_554_432
 """The bytes of uncommitted entries at which a replica takes no more requests. It is at most half of what a stream carries besides one
@@ -41,7 +41,7 @@ request, since the votes of a view change have all of them."""
 
 
 class PeerReplica(Replica):
-    """The base of the replica of every protocol with several of them.
+    """The base of a replica in every protocol that has several replicas.
 
     `view_change`, `transfer`, `detector` and others: the parts by which they agree. None of them sees the replica.
     """
@@ -85,7 +85,7 @@ class PeerReplica(Replica):
         if not (self.group.rests and self.resting.postpones(name)):
             super().on_timer(name)
 
-    # What follows from a call
+    # Acting on news
 
     def tell(self, news: News) -> None:
         """See `Replica`."""
@@ -129,7 +129,7 @@ class PeerReplica(Replica):
         if start.membership is None and not self.view_change.has_entered:
             self.startup.begin(start)
         elif start.written is None or not self.group.peers or not (self.view_change.has_entered or start.incarnation):
-            self._resume()  # in the last case it recovers, since it has lost its state
+            self._resume()  # without an entered view or an incarnation, it has lost its state and recovers
         else:
             self.resumption.begin(start.written)
 
@@ -142,11 +142,11 @@ class PeerReplica(Replica):
             for record in (EpochBegan(self.group.epoch, self.state.log.last > 0), *self.startup.records()):
                 self.port.persist(record)
         if self._is_copy:
-            self.transfer.rest_on(SEVERAL)  # an observer does not note who gave it a checkpoint
+            self.transfer.rest_on(SEVERAL)  # an observer does not note which replica sent its checkpoint
         return self.startup.begin_epoch(self._remembered)
 
     def records_that_count(self, records: Sequence[Message]) -> Sequence[Message]:
-        """The records that count. What a replica has persisted in earlier epochs, besides the state, means nothing to this group."""
+        """See `Replica`. Of the records from earlier epochs, only those of the state count."""
         if not self.group.epoch:
             return records
         counting: list[Message] = []
@@ -176,8 +176,8 @@ class PeerReplica(Replica):
     def limit_uncommitted(self) -> None:
         """Take no request while too many entries are not committed, as if it were lost.
 
-        They cost memory, and each view change sends them. Under overload, this limit makes clients wait longer. A replica that only
-        clients reach gets the entries from the others when it hears them again.
+        Uncommitted entries cost memory, and each view change sends them. Under overload, this limit makes clients wait longer. A replica
+        that only clients reach gets the entries from the others when it hears them again.
         """
         if self.gate.accept != self.keep:
             log, committed = self.state.log, self.state.committed
@@ -192,7 +192,7 @@ class PeerReplica(Replica):
     def answer_range(self, first: int, last: int) -> None:
         """Answer the clients of the entries from position `first` to `last` that are the last of their sessions.
 
-        A session has one request at a time, so nobody waits for an earlier one.
+        A session has one request at a time, so no client waits for an earlier one.
         """
         state = self.state
         records = state.sessions.records
@@ -214,7 +214,7 @@ class PeerReplica(Replica):
             numbers[session, 0] = max(number, numbers.get((session, 0), 0))
         return numbers
 
-    # What the parts tell each other
+    # Callbacks between the parts
 
     def _look(self) -> None:
         self.limit_uncommitted()
@@ -224,7 +224,7 @@ class PeerReplica(Replica):
         self.detector.suspect()
 
     def _on_transferred(self, source: Address) -> None:
-        """The committed entries that were being fetched are in the log: go on with what needed them."""
+        """The fetched entries are in the log: finish the repair, or continue the view change."""
         if self.group.status is Status.REPAIRING:
             self.group.change_status(Status.NORMAL)
             self.pending.accept_all()

@@ -8,7 +8,7 @@ from stretto.replication.messages import Request
 from stretto.replication.sessions import identity, slot
 
 MAX_BYTES = 33_554_432
-"""The bytes of operations in pending requests from which on there is no room for another request."""
+"""The bytes of operations in pending requests at which no further request is kept."""
 
 
 class PendingRequests:

@@ -1,4 +1,4 @@
-"""A pipeline of Prepares: the leader sends its log in rounds, a few of them in flight. A round is all that waits.
+"""A pipeline of Prepares: the leader sends its log in rounds, a few of them in flight. A round takes all waiting entries.
 
 An idle system adds no delay, and a busy one fills its Prepares. When round trips take long, since the followers have much to do, rounds
 grow, so that they do not limit what the cluster carries.
@@ -36,7 +36,7 @@ class PreparePipeline(Part):
         self.port.set_timer("batch", 0)
 
     def send(self) -> None:
-        """Send what waits, if the pipeline has room."""
+        """Send the waiting entries, if the pipeline has room."""
         last, leader_log = self.state.log.last, self.leader_log
         while leader_log.prepared < last and len(self.in_flight) < self._depth:
             end = min(last, leader_log.prepared + MAX_ROUND * self._batch_size)
@@ -45,7 +45,7 @@ class PreparePipeline(Part):
             self.in_flight.append(end)
 
     def on_committed(self) -> None:
-        """Entries have been committed, so the pipeline may have room: send what has come meanwhile."""
+        """Entries have been committed, so the pipeline may have room: send the entries that have waited."""
         committed = self.state.committed
         self.in_flight = [end for end in self.in_flight if end > committed]
         if self.leader_log.prepared < self.state.log.last:

@@ -48,7 +48,7 @@ def reached_by(needed: int, positions: Iterable[int]) -> int:
 
 
 class Outcome(Enum):
-    """What a tally knows."""
+    """The state of a tally."""
 
     WON = "won"
     PENDING = "pending"

@@ -8,19 +8,19 @@
     each replica of an epoch that is over ---NewEpoch(members)---> clients, and any node that asks
 
 The members stand in a configuration, so their entry is the last one of its view, and nothing is appended behind it. When it is committed,
-the epoch is over for good: whatever its replicas still agree upon, they agree on the same log. So an epoch need not know what the next one
-does, and neither counts a message of the other. This is a state machine that stops, and begins again with its last state (Lamport, Malkhi,
-Zhou, "Reconfiguring a State Machine", 2010); Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 7, have the messages.
+the epoch is over for good: any later view of it has the same log. So an epoch need not know what the next one does, and neither counts a
+message of the other. This is a state machine that stops, and begins again with its last state (Lamport, Malkhi, Zhou, "Reconfiguring a
+State Machine", 2010); Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 7, have the messages.
 
 Two rules make it safe to leave an epoch:
 
-- The entry names an incarnation of each member. Only in that one does it begin the next epoch with the state that it has. If it has lost
-  its state since, it recovers from the others as always, even if a quorum of the old epoch has taken it back.
-- The entry is committed only when enough of the members that stay have it for one to be left after as many failures as both epochs
-  survive. So the next epoch finds the state among its own members, and those that leave owe it nothing.
+- The entry names an incarnation of each member. Only in that incarnation does a member begin the next epoch with its state. If it has lost
+  its state since, it recovers from the others as usual, even if a quorum of the old epoch has readmitted it.
+- The entry is committed only when enough staying members have it that one is left after as many failures as both epochs tolerate. So the
+  next epoch finds the state among its own members, and does not need those that leave.
 
-If these cannot have it, since one of them has died, the next view drops the entry, provided that it certainly was not committed. If the
-leader has died, nobody can tell that. But a member that has led with the entry has it, and so counts among them: the others end the epoch.
+If a staying member has died and too few can get the entry, the next view drops it, provided that it certainly was not committed. If the
+leader has died, that cannot be known. But a member that has led with the entry counts as having it, so the others end the epoch.
 
 The leader begins a change only when the new members have nearly caught up, as Raft's learners do. Otherwise calls would wait for a whole
 copy of the state: at once if the cluster grows, and at the next failure or change if a member is replaced. Safety does not rest on this.
@@ -47,10 +47,10 @@ JOIN_INTERVAL_NS = 100_000_000
 _NO_ADMIN = "the key that asks is not an admin's"
 _LATE_NS = 10 * JOIN_INTERVAL_NS
 _MOST_TOLD = 1_024
-"""The number of clients that are told of the next epoch at once: those that have called last. The others are told when they call again."""
+"""The number of clients that are told of the next epoch at once, the most recent first. The others are told when they call again."""
 
 _CLOSE_BYTES = 4_194_304
-"""The most bytes that a new member may lack when a change begins. It fetches them while calls wait."""
+"""The most bytes that a new member may lack when a change begins. Calls wait while it fetches them."""
 
 _ENTRY_BYTES = 1_024
 """The bytes that each lacking entry counts for besides its own, since it has to be executed."""
@@ -70,7 +70,7 @@ class Joining(NamedTuple):
 
     @property
     def is_close(self) -> bool:
-        """Whether it has nearly caught up."""
+        """Whether the process has nearly caught up."""
         return self.state_bytes + self.log_bytes <= _CLOSE_BYTES
 
     def __str__(self) -> str:
@@ -105,7 +105,7 @@ class Reconfiguration(Part):
     # Changing the members
 
     def on_join(self, source: Address, message: Join) -> None:
-        """Remember who wants to become a member."""
+        """Remember a process that wants to become a member."""
         if self.group.successor is not None:
             self.group.redirect(source)
         late = [place for place in self.joining if not self._is_joining(place)]
@@ -183,18 +183,18 @@ class Reconfiguration(Part):
     def tell(self) -> None:
         """If our epoch is over, leave it at the end of the burst.
 
-        If we forgot that after others have heard of it, they could go on without us while we give the entry up. So a record that is no hint
-        makes all messages wait until the disk has it.
+        The commit must be durable before peers hear of it, or they could go on while we restart and give the entry up. A commit's record is
+        only a hint, so we persist another record, for which all messages wait.
         """
         group = self.group
         if group.successor is not None and not self._is_leaving:
             self._is_leaving = True
             self.port.set_timer("epoch", 0)
-            if self.state.persist is not None:  # it is None while we replay what the disk has
+            if self.state.persist is not None:  # None during a replay
                 self.port.persist(Known(group.incarnations, group.first))
 
     def on_timer(self) -> None:
-        """The epoch is over, and so is the burst in which we have learned that: tell clients, and leave."""
+        """At the end of the burst in which the epoch ended, redirect the clients and leave the epoch."""
         successor = self.group.successor
         assert successor is not None
         self.port.report("epoch over", epoch=self.group.epoch, position=self.state.committed, members=list(map(_text, successor.replicas)))

@@ -1,11 +1,11 @@
-"""A replica: one that executes requests and answers them, and all that it needs to do so alone.
+"""The base of all replicas: it executes and answers requests, and needs no peers for that.
 
     message ---> Gate ---> a part's handler
                    |
                    +-----> accept(request) ---> place(request)             a request that the log does not have yet
                                           +---> on_retransmission(...)     a request that the log has
 
-    end of the call ---> advance()                                         what follows from what is committed now, in one order
+    end of the call ---> advance()                                         acts on the news of commits, in a fixed order
 
 A protocol whose replicas have peers extends `stretto.replication.peer.PeerReplica`.
 """
@@ -45,7 +45,7 @@ from stretto.replication.versions import Versions
 P = TypeVar("P", bound=Part)
 
 _ASKED_AGAIN_NS = 5_000_000_000
-"""The longest pause, in nanoseconds, after which a client that still waits asks again."""
+"""The longest pause between the retransmissions of a client that still waits, in nanoseconds."""
 
 _BATCH_BYTES = 8_192
 """The bytes by which a request of several small operations may exceed the limit of a full disk. A client cannot split a request again."""
@@ -84,7 +84,7 @@ class Replica(ABC):
         self.state = state = self._first_state(machine, start)
         self.group = group = Group(port, config, index, start.membership, state)
         state.checkpoints.clock = self.now_ns
-        self._awaited: tuple[tuple[int, int], int, int] = ((0, 0), 0, 0)  # a request, and when its client first and last asked again
+        self._awaited: tuple[tuple[int, int], int, int] = ((0, 0), 0, 0)  # a request; its first and last retransmission
         self.pending = PendingRequests(config.limits.max_pending_requests, self.arrive)
         self.shared = shared = Shared(port, config, group, state, self.pending)
         self.parts = shared.parts
@@ -102,7 +102,7 @@ class Replica(ABC):
         former, observed, membership = start.former, start.observed, start.membership
         if isinstance(observed, ReplicatedState) and membership is not None and observed.life == membership.life:
             observed.pass_on(membership)
-            if self.port.durable and observed.persist is None:  # the records that follow rest on it
+            if self.port.durable and observed.persist is None:  # later records build on this state
                 for record in (EpochBegan(membership.epoch, False), *observed.records()):
                     self.port.persist(record)
             return observed
@@ -130,7 +130,7 @@ class Replica(ABC):
 
     @abstractmethod
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
-        """A request has come that the log has already, at this position, with these results. It is its session's last request."""
+        """Handle a copy of a session's last request, which the log already has at this position, with these results."""
 
     @abstractmethod
     def answer(self, request: Request, position: int, results: Results | None) -> None:
@@ -150,14 +150,14 @@ class Replica(ABC):
 
     @abstractmethod
     def come_into_service(self, start: Start) -> None:
-        """What an earlier start has persisted is replayed: go on, or begin."""
+        """Resume, or start for the first time. The persisted records have been replayed."""
 
     def records_of_view(self) -> list[Message]:
         """The record that restores the view, if no part has it."""
         return []
 
     def hasten(self) -> None:  # noqa: B027, a hook that not every protocol needs
-        """Commit soon what the log has, if we lead. For a protocol that commits at intervals."""
+        """If we lead, commit the log soon. For a protocol that commits at intervals."""
 
     def on_checkpoint_read(self, checkpoint: Checkpoint, digest: int) -> None:  # noqa: B027, likewise
         """A checkpoint has been read; this is the checksum of its pieces."""
@@ -165,7 +165,7 @@ class Replica(ABC):
     # Calls of the host; the gate takes messages itself
 
     def on_timer(self, name: str) -> None:
-        """Give a timer to its part, and do what follows from it."""
+        """Give a timer to its part, and act on any news."""
         self._timers[name]()
         if self.state.has_news:
             self.advance()
@@ -176,13 +176,13 @@ class Replica(ABC):
         if self.state.has_news:
             self.advance()
 
-    # What follows from a call
+    # Acting on news
 
     def advance(self) -> None:
-        """Do what follows from this call, in this order.
+        """Act on the news of this call: tell the parts, read a committed checkpoint, and grant a wish for a new view.
 
         News of commits and of published events can wait until now, since no message is sent before the call ends. Votes, answers that name
-        a view, and changes of the view cannot wait. A part's wish for another view comes last, since it may end this one.
+        a view, and changes of the view cannot wait. A part's wish for another view comes last, since it may end the present view.
         """
         shared, state = self.shared, self.state
         while state.has_news:
@@ -195,7 +195,7 @@ class Replica(ABC):
                 self.grant(wish)
 
     def tell(self, news: News) -> None:
-        """Tell the parts what has changed for good."""
+        """Pass the news to the parts that act on it."""
         self.versions.tell(news)  # may stop this replica
         self.skipping.tell(news)
         self.events.tell(news)
@@ -227,7 +227,7 @@ class Replica(ABC):
         if isinstance(start.former, Replica):
             for part, former in zip(self.parts, start.former.parts, strict=True):
                 part.take_over(former)
-        self.state.arrival = None  # what had come of it is asked for again
+        self.state.arrival = None  # a partly received checkpoint is fetched again
         if self.port.durable:
             self.state.persist = self.port.persist
         self.clock.begin()
@@ -240,7 +240,7 @@ class Replica(ABC):
         return Actions(accept=self.accept, keep=self.keep, advance=self.advance)
 
     def records_that_count(self, records: Sequence[Message]) -> Iterable[Message]:
-        """Those of this epoch."""
+        """The persisted records to replay. By default all of them."""
         return records
 
     def records(self) -> list[Message]:
@@ -259,7 +259,7 @@ class Replica(ABC):
         ]  # the log's first hash needs the members' first incarnations, so those come before it
 
     def _compact(self, pieces: Sequence[CheckpointChunk]) -> None:
-        """Replace what was persisted by this checkpoint and what came after it."""
+        """Replace the persisted records by this checkpoint and the records after it."""
         self.port.compact(self._records_with([*pieces, *self.state.records_after(pieces[-1].position)]))
 
     def now_ns(self) -> int:
@@ -298,12 +298,12 @@ class Replica(ABC):
         return None
 
     def note_wait(self, request: Request) -> None:
-        """A client asks again for something that is not committed. One such request is watched for as long as it is asked for."""
+        """Note a retransmission of an uncommitted request. One such request is watched, for as long as its client retransmits it."""
         (watched, first_ns, last_ns), now_ns = self._awaited, self.port.now_ns
         asked = request.session, request.number
         if asked == watched:
             self._awaited = watched, first_ns, now_ns
-        elif asked[0] == watched[0] or now_ns - last_ns > _ASKED_AGAIN_NS:  # the one that was watched has completed, or was given up
+        elif asked[0] == watched[0] or now_ns - last_ns > _ASKED_AGAIN_NS:  # the watched request has completed, or was given up
             self._awaited = asked, now_ns, now_ns
 
     def interrupt(self, frame: FrameType, session: int, number: int) -> None:
@@ -337,7 +337,7 @@ class Replica(ABC):
     def on_interrupted(self, request: Request, operation: int) -> None:
         """An operation was interrupted, so its request was not appended.
 
-        The next request may be a copy of it. So the others that have arrived with it wait, until the timers have had their turn.
+        The next request may be a copy of it. So the other requests of this burst stay pending until the timers have run.
         """
         self.port.report("operation interrupted", session=request.session, number=request.number)
         if len(request.operations) > 1 and (request.session, request.number) == self.skipping.interrupted:
@@ -353,14 +353,14 @@ class Replica(ABC):
         self.gate.take(request)
 
     def keep(self, request: Request) -> None:
-        """Keep a request until it can be appended, if there is room. If none will be, its client has to look elsewhere."""
+        """Keep a request until it can be appended, if there is room. If the epoch is over, redirect its client."""
         if self.group.successor is not None:
             self.group.redirect(request.client)
         elif not self.pending.add(request):
             self.group.ignore("request beyond max_pending_requests")
 
     def tell_of_other_life(self, request: Request) -> bool:
-        """If a request is of another life of the cluster, tell its client. It believes f+1 replicas. Returns whether it is."""
+        """If a request is of another life of the cluster, tell its client, and return True. The client believes f+1 replicas."""
         session = request.session
         if session == OPEN_SESSION or is_of_life(session, self.group.life):
             return False
@@ -371,7 +371,7 @@ class Replica(ABC):
 
     @property
     def view(self) -> int:
-        """The view that it is in, or tries to enter."""
+        """The view that this replica is in, or tries to enter."""
         return self.group.view
 
     @property
@@ -381,14 +381,14 @@ class Replica(ABC):
 
     @property
     def standing(self) -> Standing | None:
-        """What it holds for certain; None if it is not in service."""
+        """This replica's incarnation, life, last view and matched position; None if it is not in service."""
         group = self.group
         if not group.in_service:
             return None
         return Standing(group.incarnation, group.life, group.last_normal_view, group.led_last_view, self.matched_in_last_view())
 
     def metrics(self) -> dict[str, Any]:
-        """Counters and gauges. `awaited_s`: for how long a client has asked again for something that is not committed."""
+        """Counters and gauges. `awaited_s`: for how long a client has been retransmitting an uncommitted request."""
         group, state = self.group, self.state
         _, first_ns, last_ns = self._awaited
         metrics = {

@@ -30,18 +30,18 @@ PATIENCE_NS = 800_000_000
 _CHORES_NS = 1_900_000_000
 """The least time between two rounds of `CHORES` during a rest, in nanoseconds."""
 _WAKES = 4
-"""The number of times that a follower tells its leader to wake. It would suspect one that rests on."""
+"""The number of times that a follower tells its leader to wake. It would suspect a leader that goes on resting."""
 
 WATCHES = ("heartbeat", "sync", "leader", "path", "resolve", "watch")
 """The periodic timers of a view, in all protocols. They wait until the rest is over."""
 CHORES = ("clock", "versions", "hearing", "written")
-"""The timers of what replicas tell each other once a second. During a rest they fire together with an offer, and share its datagrams."""
+"""The timers of the replicas' once-a-second reports. During a rest they fire together with an offer, and share its datagrams."""
 WAKING: tuple[type[Message], ...] = (Request, DatedRequest, Query, Prepare, GetLog, Suspect, Busy, Ended, GetIncarnations, GetWritten)
 """The messages that end a rest. Anything else that changes the log ends it with the next offer."""
 
 
 class Resting(Part):
-    """The part of a replica that rests and wakes. `Group.rests` says which of the two it is.
+    """The part of a replica that rests and wakes. `Group.rests` says whether it rests.
 
     - `waking`: the types of messages that end a rest; a protocol may add its own.
     - `postponed`: the timers that were due during the rest.
@@ -94,7 +94,7 @@ class Resting(Part):
         return self.port.now_ns - self._worked_ns >= QUIET_NS and self._work == (self.state.log.last, self._queries.answered)
 
     def on_timer(self) -> None:
-        """As the leader, make the next offer, unless there is a reason to be awake. A follower has waited for one in vain."""
+        """As the leader, make the next offer, unless there is a reason to be awake. A follower wakes: no offer has come."""
         group = self.group
         if not (group.is_leader and self._is_idle and self._is_quiet) or self.detector.suspects:
             return self.wake()
@@ -129,7 +129,7 @@ class Resting(Part):
     # Resting
 
     def _rest(self) -> None:
-        """Begin to rest, or go on with it."""
+        """Begin or prolong the rest."""
         now_ns = self.port.now_ns
         if not self.group.rests:
             self.group.rests, self._began_ns = True, now_ns
@@ -142,7 +142,7 @@ class Resting(Part):
                 self.port.set_timer(name, 0)
 
     def postpones(self, name: str) -> bool:
-        """A timer is due during the rest. Returns whether it has to wait. A chore that has waited, and is due again, need not."""
+        """Whether a timer that fires during the rest has to wait. A postponed chore runs when it fires again."""
         if name in CHORES and name in self.postponed:
             del self.postponed[name]
         elif name in CHORES or name in WATCHES:

@@ -1,15 +1,14 @@
-"""Resumption: a replica that starts again with its data asks first whether that is its newest.
+"""Resumption: a replica that restarts with its data first asks its peers whether that data is an old copy.
 
     r ---GetWritten---> all others ---WrittenReply(number)---> r      with f answers, none above its own: r resumes
     each replica ---Written(number)---> all others                    from time to time
 
-How much was ever written into a directory is a number that only rises, and stands in the directory. Each replica tells the others its
-number. A directory that was restored from an older copy has a lower one than the others have heard, so it is refused before its replica
-has said a word that counts. The others keep the numbers in memory: if all were down at the same time, they have forgotten them; see
-`stretto.replication.forgetting` for what is noticed then.
+Each directory holds a write counter, which only rises, and each replica reports its counter to the others. A directory that was restored
+from an older copy has a lower counter than the peers have heard, so it is refused before its replica takes part. The peers keep the
+counters only in memory, and lose them if all are down at once; see `stretto.replication.forgetting` for what is noticed then.
 
-A directory from a clone of the cluster, which went on by itself, may have a higher number. So a replica also tells what it has committed,
-and its data must have that.
+A directory from a clone of the cluster, which went on by itself, may have a higher counter. So a replica also reports its committed
+position and hash, and its data must match them.
 """
 
 from __future__ import annotations
@@ -23,22 +22,22 @@ from stretto.replication.messages import GetWritten, Written, WrittenReply
 from stretto.replication.part import Part, Shared
 
 INTERVAL_NS = 1_000_000_000
-"""The nanoseconds after which a replica tells the others its number again."""
+"""The time between two reports of the write counter, in nanoseconds."""
 
 OTHER_LIFE = "it is of another life of the cluster than theirs"
-"""Why a replica stops whose data nobody needs."""
+"""The reason for stopping a replica whose data belongs to another life of the cluster."""
 
 _NONCE_BITS = 32
 _TICKS_PER_REPORT = 100
 
 
 class Resumption(Part):
-    """The part of a replica that tells the number of its directory, and asks for it before the replica resumes.
+    """The part of a replica that reports its write counter, and checks it with the peers before the replica resumes.
 
-    - `told`: the highest number that each other replica has told, and the incarnation in which it did. `committed`: the
-      position and hash that came with it.
-    - `found`: while this replica asks, the number of its directory before this start. `answered`: the members that answered.
-      `strangers`: those that answered from another life of the cluster; they do not count.
+    - `told`: the highest counter that each peer has reported, and the incarnation in which it did. `committed`: the position and hash that
+      came with it.
+    - `found`: while this replica asks, its directory's counter before this start. `answered`: the members that answered. `strangers`: those
+      that answered from another life of the cluster; they do not count.
 
     Parameters: `resume` is called when the replica may go on with its data.
     """
@@ -58,19 +57,19 @@ class Resumption(Part):
         self.timers = {"resumption": self.on_timer, "written": self.on_written_timer}
 
     def begin(self, found: int) -> None:
-        """Ask the others before going on with data whose number is `found`."""
+        """Ask the peers before resuming with data whose write counter is `found`."""
         self.found = found
         self.group.change_status(Status.RESUMING)
         self._nonce = self.port.random.getrandbits(_NONCE_BITS)
         self.on_timer()
 
     def enter_view(self) -> None:
-        """See `Part`. From now on, tell the others our number."""
+        """See `Part`. From now on, report our write counter."""
         if self.port.written is not None:
             self.port.set_timer("written", 0)
 
     def on_written_timer(self) -> None:
-        """Tell the others our number again."""
+        """Report our write counter to the peers."""
         written = self.port.written
         assert written is not None
         self.port.set_timer("written", INTERVAL_NS - self.port.random.randrange(INTERVAL_NS // 4))
@@ -79,19 +78,19 @@ class Resumption(Part):
             self.group.send_to_peers(Written(self.group.incarnations, written, committed, self.state.log.hash_at(committed)))
 
     def on_written(self, source: Address, message: Written) -> None:
-        """Keep the highest number of each incarnation."""
+        """Keep the highest counter of each peer's latest incarnation."""
         told = message.incarnations[source], message.number
         if told >= self.told.get(source, (0, 0)):
             self.told[source], self.committed[source] = told, (message.committed, message.hash)
 
     def on_get_written(self, source: Address, message: GetWritten) -> None:
-        """Tell a replica the highest number that it has told us in its incarnation, and the incarnation in which we know it."""
+        """Tell a replica the highest counter that it has reported in its incarnation, and the incarnation in which we know it."""
         incarnation, number = self.told.get(source, (0, 0))
         number, (position, its_hash) = (number, self.committed[source]) if number and incarnation == message.incarnation else (0, (0, b""))
         self.port.send(source, WrittenReply(message.nonce, self.group.incarnations[source], number, position, its_hash))
 
     def on_timer(self) -> None:
-        """Ask those that have not answered."""
+        """Ask the peers that have not answered."""
         group = self.group
         for peer in group.peers:
             if peer not in self.answered:
@@ -135,7 +134,7 @@ class Resumption(Part):
         )
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`. `written`: the number of our directory; `written_by_others`: what the others have told."""
+        """See `Part`. `written`: our write counter; `written_by_others`: the counters that the peers have reported."""
         if self.port.written is None:
             return {}
         return {"written": self.port.written, "written_by_others": {str(peer): number for peer, (_, number) in sorted(self.told.items())}}

@@ -1,7 +1,7 @@
-"""The configuration at the end of a view's log, and what it takes to end an epoch with it.
+"""The configuration at the end of a view's log, and the quorum that ends an epoch with it.
 
-A configuration that names other members ends the epoch as soon as it is committed. Its log must then be with enough of the members that
-stay; see `stretto.replication.reconfiguration`.
+A configuration that names other members ends the epoch as soon as it is committed. Enough of the members that stay must have the log by
+then; see `stretto.replication.reconfiguration`.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Sealing:
-    """What a view change knows of configurations.
+    """The configurations that a view change has to handle.
 
     - `wanted`: at the leader, a configuration, and the view that is to start with it.
-    - `ending`: if our view starts with a log that is to end the epoch, how it is to go on, and the members that had that log when they
+    - `ending`: if our view starts with a log that is to end the epoch, the next membership, and the members that had that log when they
       began to lead a view with it. They are mapped to the incarnation in which they spoke; see `Group.current_voters`.
     """
 
@@ -50,10 +50,10 @@ class Sealing:
         return (*merged, self._entry_of(configuration, base + len(merged) + 1, hash_after(base_hash, merged)))
 
     def is_given_up(self, merged: Sequence[Request], votes: Mapping[int, DoViewChange], voters: Sequence[int]) -> bool:
-        """Whether the last entry would end the epoch, but has not, and cannot now, since too few of the members that stay vote.
+        """Whether to drop the last entry: it would end the epoch, is not committed, and too few of the members that stay vote.
 
-        Only the leader of a view commits the log with which that starts, after a majority has entered it. So nobody has committed the entry
-        if no voter has entered another view since the one that brought it, and the leader of that one votes and has not committed it.
+        Only a view's leader commits the view's initial log, after a majority has entered it. So the entry is uncommitted if no voter has
+        entered a view after the one that proposed it, and that view's leader votes and has not committed it.
         """
         wanted = configuration_in(merged[-1]) if is_sealed(merged) else None
         if wanted is None or wanted.membership is None:
@@ -90,7 +90,7 @@ class Sealing:
         return msgspec.structs.replace(entry, operations=(_encode(configuration),))
 
     def note_start(self, leader_incarnation: int) -> None:
-        """Our view has started. If its log is to end the epoch, its leader has that, and so has the one that brought the last entry."""
+        """If our view's log is to end the epoch, note that two members have it: our leader, and the leader that proposed the entry."""
         group, state = self._group, self._shared.state
         membership = state.proposed_membership()
         if membership is None or membership != self.ending[0]:
@@ -102,7 +102,7 @@ class Sealing:
             leaders[group.leader] = leader_incarnation
 
     def may_commit(self, entered: dict[int, int]) -> bool:
-        """Whether enough members have the log that is to end the epoch. One that has led with it has it, even if it is silent now."""
+        """Whether enough members have the log that is to end the epoch. A member that has led with that log counts, even if silent."""
         membership, leaders = self.ending
         return membership is None or self._may_end_epoch(self._group.current_voters(leaders | entered), membership)
 
@@ -118,7 +118,7 @@ def needed_to_end(n: int, next_n: int) -> int:
 
 
 def needed_to_stay(n: int, next_n: int) -> int:
-    """How many members must stay, so that enough are left to end the epoch if as many fail meanwhile as may, its leader among them.
+    """How many members must stay, so that enough can end the epoch after the most failures tolerated, the leader's included.
 
     The leader counts, since it has the end of the log (`Sealing.ending`).
     """

@@ -9,12 +9,12 @@ A replica that lost its state must not answer as if it had never promised anythi
 earlier ones. An incarnation has a number, which grows with each start, and random bits, in case two starts take the same number. The
 replica comes back into service with the log of a view whose voters all knew of the new incarnation, and so of the loss.
 
-A replica without state recovers. It begins a first start only when an operator says so (`stretto.core.beginning`), or its start line.
+A replica without state recovers. It begins a first start only if an operator (`stretto.core.beginning`) or its command line says so.
 
-A first start happens once. Each replica collects the first incarnations of all n, says all of them to the others, and never says other
-ones. The first start is complete when all n have said the same. They name this *life* of the cluster, and are in the hash at position 0.
-So no replica can be taken for new that has lived before: every replica that has been in service knows its first incarnation. A first
-incarnation is learnt only from an answer to one's own question, so packets of an earlier life teach nothing.
+A first start happens once. Each replica collects the first incarnations of all n, reports them to the others, and never reports different
+ones. The first start is complete when all n have reported the same. These incarnations name this *life* of the cluster, and are in the hash
+at position 0. So a replica that has run before is never taken for new: every replica that has been in service knows its first incarnation.
+A first incarnation is learnt only from an answer to the replica's own question, so packets of an earlier life teach nothing.
 
 (It is not enough to copy a log that a majority has: Michael, Ports, Sharma, Szekeres, "Recovering Shared Objects Without Stable Storage",
 DISC 2017, show how published recovery protocols lose operations.)
@@ -49,7 +49,7 @@ class Startup(Part):
     - `answered`: the members that have answered the question of the present status.
     - `told`: in status LOST_STATE, the answers.
     - `installing`: the view whose log is about to be installed; -1 if there is none.
-    - `backup`: the one with which its first start begins; None if there is none.
+    - `backup`: the backup with which the first start begins; None if there is none.
     - `ticket`: the number with which an operator can make this process begin; 0 until one has asked.
 
     Parameters: `on_first_start` is called when all members have said the same first incarnations.
@@ -59,7 +59,7 @@ class Startup(Part):
         super().__init__(shared)
         self.bootstrapping = False
         self._may_begin = False  # whether this process was told to begin a first start
-        self._is_unattended = False  # whether only its start line has said so
+        self._is_unattended = False  # whether only its command line has said so
         self._knows_of_state = False  # whether it has been in service, or has heard of a member that is
         self.ticket = 0
         self._began_empty_ns: int | None = None
@@ -70,7 +70,7 @@ class Startup(Part):
         self.backup: Backup | None = None
         self._to_restore: Backup | Callable[[], Backup] | None = None
         self._nonce = 0
-        self._restarted: dict[Address, int] = {}  # by member, its last question that came while we had no state
+        self._restarted: dict[Address, int] = {}  # by member, the nonce of its last question while we had no state
         self._ticks = 0
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self.handlers = {
@@ -85,7 +85,7 @@ class Startup(Part):
     def begin(self, start: Start) -> None:
         """Begin to come into service: by a first start, which may have been interrupted before, or by recovery after a loss of state.
 
-        If an earlier start of this replica has been in service, this is no first start, whatever its start line says.
+        If an earlier start of this replica has been in service, this is no first start, whatever its command line says.
         """
         self._to_restore = start.backup
         if start.first is not None:
@@ -101,8 +101,8 @@ class Startup(Part):
     def begin_epoch(self, incarnation: int) -> None:
         """Begin to come into service in an epoch after the first.
 
-        `incarnation`: the one that this process has had since before; 0 for none. If the members do not know it in that incarnation, it has
-        lost its state, whatever it has.
+        `incarnation`: the one that this process had before the epoch; 0 for none. If the epoch names another one, the process counts as
+        having lost its state, whatever data it has.
         """
         if incarnation == self.group.incarnation:
             self.end()
@@ -111,7 +111,7 @@ class Startup(Part):
             self._recover()
 
     def _bootstrap(self) -> None:
-        """Begin the first start, or go on with it. When all members know of it, no other first start of this replica can succeed."""
+        """Begin the first start, or continue it. When all members know of it, no other first start of this replica can succeed."""
         try:
             self.backup = self._read_backup()
         except ConfigurationError as error:
@@ -167,9 +167,9 @@ class Startup(Part):
     def learn(self, incarnations: tuple[int, ...]) -> None:
         """Learn which incarnations a peer knows. If it knows a higher one of this replica, take an incarnation that is higher still.
 
-        Such an incarnation can only belong to a start that is over: either another start took the same number, or this replica, which is
-        not in service yet, had not heard of it. Neither was in service when this replica asked. Peers ignore a replica with a lower
-        incarnation, so this one needs a higher one. Its state stays as it was.
+        The higher incarnation can only belong to a start that is over: either that start took the same number, or this replica, which is
+        not in service yet, had not heard of it. That start was not in service when this replica asked. Peers ignore a replica with a lower
+        incarnation, so this replica needs a higher one. Its state stays as it was.
         """
         group, own = self.group, self.group.incarnation
         group.learn(incarnations)
@@ -206,7 +206,7 @@ class Startup(Part):
         self._ask()
 
     def _what_is_lacking(self) -> dict[str, Any]:
-        """For people who wonder why a replica does not come into service."""
+        """The details for the report of why this replica is not in service yet."""
         group = self.group
         if group.status is not Status.LOST_STATE:
             return {"answered": sorted(self.answered)}
@@ -265,13 +265,13 @@ class Startup(Part):
         return False
 
     def on_bootstrap(self, source: Address, message: Bootstrap) -> None:
-        """Tell the sender what is known here. Nothing is learnt from the question: it may come from an earlier life of the cluster."""
+        """Reply with our incarnations. Nothing is learnt from the question: it may come from an earlier life of the cluster."""
         group = self.group
         backup = self._backup_name if group.status is Status.BOOTSTRAPPING else None
         self.port.send(source, BootstrapReply(message.nonce, group.first, group.incarnations, backup))
 
     def on_bootstrap_reply(self, source: Address, message: BootstrapReply) -> None:
-        """Come into service when all name the same first incarnations. If one of them knows this replica otherwise, it recovers."""
+        """Come into service when all name the same first incarnations. If a peer knows another incarnation of ours, recover."""
         group, n, index = self.group, self.group.n, self.group.index
         if message.nonce != self._nonce or len(message.first) != n or len(message.incarnations) != n:
             return group.ignore("answer to an earlier question")
@@ -302,9 +302,9 @@ class Startup(Part):
         return self._count_replies()
 
     def _learn_first(self, source: Address, first: tuple[int, ...]) -> None:
-        """Learn first incarnations from another replica, unless all are known here: then they have been said, and cannot change.
+        """Learn first incarnations from a peer, unless we know all: then we have reported them, and they cannot change.
 
-        One who knows all has said so, too. Otherwise it is believed only about itself: the others may have been started again meanwhile.
+        A peer that knows all has reported them too. Any other peer is believed only about itself: the rest may have restarted since.
         """
         if self.group.life:
             return
@@ -325,11 +325,11 @@ class Startup(Part):
     def on_get_incarnations(self, source: Address, message: GetIncarnations) -> None:
         """Reply with the incarnations that are known here.
 
-        During our first start, this says that the sender was started again: what its former process answered no longer counts. Its former
-        first incarnation is forgotten, or it could neither begin its first start anew nor recover. Once all are known, they have been said.
-        If it only asks again, we know that: our own question would never be answered in time if a slow machine began it anew each time.
+        During our first start, the question shows that the sender has restarted, so its earlier answers no longer count. We forget its
+        first incarnation, or it could neither bootstrap again nor recover; but not once we know all, since we have reported them. A
+        retransmission, which has the same nonce, changes nothing: otherwise a slow machine's own question would never be answered in time.
 
-        A first start counts as state, so that the sender joins it. One that rests on start lines alone does not, until all have joined.
+        A first start counts as state, so that the sender joins it. If only a command line began it, it counts once all have joined.
         """
         group = self.group
         if group.status is Status.BOOTSTRAPPING and self._restarted.get(source) != message.nonce:
@@ -354,15 +354,15 @@ class Startup(Part):
         if are_enough and any(all(told.first) for told in witnesses):
             self._take_next_incarnation(witnesses)
         elif is_unknown and (are_enough or self._may_begin) and self._is_blank and not self._knows_of_state:
-            self._bootstrap()  # the first start is not complete, and nobody knows an earlier start of this replica
+            self._bootstrap()  # the first start is not complete, and no peer knows an earlier start of this replica
         return None
 
     def _take_next_incarnation(self, witnesses: list[IncarnationsReply]) -> None:
         """After f+1 answers, take a higher incarnation than any that has been in service: at least one of the f+1 members knew that.
 
-        Once a first start is complete, all replicas that have not lost their state know all first incarnations, and at least one of f+1
-        has not. So an answer that lacks some, or names others, is of a replica that was started with --bootstrap by mistake. What fewer
-        name may still be forgotten: they may be the first to know all, and be started again before anybody else does.
+        Once a first start is complete, all replicas that have not lost their state know all first incarnations, and at least one of f+1 has
+        not. So an answer that lacks some, or names others, is of a replica that was started with --bootstrap by mistake. First incarnations
+        that fewer than f+1 name may still be forgotten: those replicas may restart before any other has learnt all of them.
         """
         group, majority = self.group, self.group.quorums.majority
         named = [told.first for told in witnesses]
@@ -404,7 +404,7 @@ class Startup(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`. `began_empty_s`: the seconds since this process began an empty cluster by its start line; None if it has not."""
+        """See `Part`. `began_empty_s`: the seconds since this process began an empty cluster by its command line; None if it has not."""
         return {"began_empty_s": None if self._began_empty_ns is None else (self.port.now_ns - self._began_empty_ns) / 1e9}
 
     def snapshot(self) -> Any:

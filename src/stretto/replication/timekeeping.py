@@ -1,10 +1,10 @@
-"""The cluster's time: the leader keeps it, so that no wall clock that is set moves it by a jump.
+"""The cluster's time: the leader keeps it, so that setting a wall clock never makes it jump.
 
     wall clocks ---median---> leader ---once a second---> followers ---when asked---> clients ---stamps---> log
 
 The leader counts the time by its boot clock, and steers it towards the median of the wall clocks by at most a twentieth of the time that
 passes. So a lease is never much shorter or longer than was asked for, whatever happens to the wall clocks; `stretto.core.leases` has the
-margin. A new leader goes on with the highest time that it and f others have. Only if none has any does the time come from the clocks.
+margin. A new leader goes on with the highest time that it and f others have. Only if none of them has a time does it use the wall clocks.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -22,7 +22,7 @@ FRESH_NS = 3_000_000_000
 """The age up to which a replica gives its time to clients, in nanoseconds since the leader, or at the leader a majority, confirmed it."""
 
 _LAG_NS = 250_000_000
-"""The most that steering and messages put between two fresh times, in nanoseconds. A time that is lower by more has stood still."""
+"""The largest difference that steering and delays cause between two fresh times, in nanoseconds. A lower time is of a paused machine."""
 
 _PROMPT_NS = 50_000_000
 """The longest round trip whose answer is taken without a second question, in nanoseconds."""
@@ -67,7 +67,7 @@ class Reading:
 
 
 class Timekeeper:
-    """The cluster's time at one replica. `offset_ns`: None until it has any."""
+    """The cluster's time at one replica. `offset_ns`: None until the replica has a time."""
 
     def __init__(self, group: Group) -> None:
         self.offset_ns: int | None = None
@@ -84,7 +84,7 @@ class Timekeeper:
         self.offset_ns, self._confirmed_ns = former.offset_ns, former._confirmed_ns
 
     def quality(self, now_ns: int) -> TimeQuality:
-        """What our time is worth."""
+        """How reliable our time is."""
         if now_ns - self._confirmed_ns > FRESH_NS:
             return TimeQuality.STALE
         return TimeQuality.KEPT if self._kept_view == self._group.view else TimeQuality.FRESH
@@ -106,7 +106,7 @@ class Timekeeper:
         `waits_for_all`: whether more answers may come soon. One of them may have a fresh time, or outvote a wrong clock.
         """
         group = self._group
-        if TimeQuality.MEDIAN in self._qualities.values():  # all members tell the same time, so we do as the older ones
+        if TimeQuality.MEDIAN in self._qualities.values():  # an older release is a member: all must tell the same time
             self.offset_ns, self._confirmed_ns, self._kept_view = median_ns, now_ns, -1
             return
         if not (group.is_leader and group.in_service and group.last_normal_view == group.view):
@@ -131,7 +131,7 @@ class Timekeeper:
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
 
     def _keep(self, now_ns: int, highest_ns: int, median_ns: int, log_time_ns: int) -> None:
-        """Steer our time; or go on with the highest that a replica has, if we have not kept it or our machine has stood still."""
+        """Steer our time. Adopt the highest time of any replica instead if we have not been keeping it, or our machine was paused."""
         offset_ns, steered_ns = self.offset_ns, self._steered_ns
         if offset_ns is None or steered_ns is None or now_ns - steered_ns > FRESH_NS or highest_ns > offset_ns + _LAG_NS:
             offset_ns = max(highest_ns, log_time_ns - now_ns) if log_time_ns in _PLAUSIBLE_NS else highest_ns

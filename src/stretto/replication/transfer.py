@@ -4,15 +4,15 @@
 
 If the peer has compacted the first of these entries, it answers with a checkpoint, also in chunks, and the entries after it follow. The
 receiver asks after each chunk for the next, so a slow receiver slows no other replica. If a chunk does not come, the receiver asks the next
-peer, each time after twice as long: over a slow link, what was asked for is still on its way, and what is asked for again only delays it. A
-chunk that comes shows how long the next one may take. If the leader begins with a checkpoint of several chunks, another peer is asked too,
-before it is asked for more.
+peer, each time after twice as long: over a slow link, the chunk may still be on its way, and asking again only delays it. A chunk that
+comes shows how long the next one may take. If the leader begins with a checkpoint of several chunks, another peer is asked too, before it
+is asked for more.
 
-Neither side has a copy of the state. The giver reads a checkpoint as it sends it, and between two chunks it has time for its operations. It
-is a few chunks ahead of the questions, so that both sides always have work, however long each waits for a processor. At first it is ahead
-by no more than what has arrived, so that a link of any speed is learned from little. The receiver fills another state machine, which takes
-the place of its own in the end. Checkpoints of the same position are equal at all replicas, so the transfer continues at another one that
-still has it. If none has, it begins again with a newer one.
+Neither side copies the state. The giver reads a checkpoint as it sends it, and executes operations between two chunks. It sends a few
+chunks ahead of the questions, so that both sides always have work, however long each waits for a processor. As in TCP's slow start, it is
+never ahead by more bytes than have arrived, so it does not flood a slow link. The receiver fills another state machine, which takes the
+place of its own in the end. Checkpoints of the same position are equal at all replicas, so the transfer continues from another replica that
+still has it. If none has, it begins again with a newer checkpoint.
 """
 
 from __future__ import annotations
@@ -38,18 +38,18 @@ _FIRST_CHUNK_BYTES = 65_536
 """The most bytes in the first chunk of a checkpoint."""
 
 _MOST_CHUNK_BYTES = 131_072
-"""The most bytes in any: to read them takes about a millisecond."""
+"""The most bytes in any chunk. Reading them takes about a millisecond."""
 
 _AHEAD_BYTES = 2_097_152
-"""The bytes of a checkpoint that may be on their way to one replica, besides one chunk. They bridge 100 ms in which either side waits for
-a processor. What a link does not take yet waits in the connection, where other messages pass it."""
+"""The bytes of a checkpoint that may be on their way to one replica, besides one chunk. They bridge 100 ms in which either side waits for a
+processor. Chunks that the link cannot take yet wait in the connection, where other messages overtake them."""
 
 _SHARE = 3
-"""The time for operations between two chunks, as a multiple of what the last chunk has taken. (It must not depend on their number: the less
-time they get, the fewer come.)"""
+"""The time for operations between two chunks, as a multiple of the time that the last chunk took. (It must not depend on their number: the
+less time they get, the fewer come.)"""
 
 _CHUNK_NS = 5_000_000
-"""A chunk is not more work than this. If it has taken longer, other processes had the processor."""
+"""The most time that counts as work on one chunk, in nanoseconds. If a chunk took longer, other processes had the processor."""
 
 _LOYALTY = 3
 """The number of times that a replica asks others for the rest of a checkpoint before it begins with another one."""
@@ -65,7 +65,7 @@ _MAX_PATIENCE = 128
 """The longest wait for a chunk, in retransmission intervals."""
 
 _MAX_PATIENCE_UNSEEN = 8
-"""The longest wait, in retransmission intervals, until a chunk has taken longer: silence is more often a loss than a slow link."""
+"""The longest wait, in retransmission intervals, unless a chunk has really taken longer: silence is more often a loss than a slow link."""
 
 
 class Download:
@@ -110,7 +110,7 @@ class Transfer:
 
     @property
     def is_new(self) -> bool:
-        """Whether one replica has been asked, once, and nothing of it is here."""
+        """Whether only one replica has been asked, once, and nothing has arrived."""
         return self.download is None and not self.entries and not self.attempts
 
     @property
@@ -134,7 +134,7 @@ class Transfer:
     def add_checkpoint_chunk(self, chunk: CheckpointChunk, source: Address) -> bool:
         """Take a chunk of a checkpoint, if it is the next one, or the first one of a checkpoint after the entries that have arrived.
 
-        It may also be the first one of another checkpoint than the one that is being fetched, if that is gone.
+        The first chunk of another checkpoint is taken too, if the one that is being fetched is gone.
         """
         download = self.download
         if download is None or not download.is_of(chunk):
@@ -145,7 +145,7 @@ class Transfer:
             return False
         download.place = chunk.following or b""
         download.size += len(chunk.data)
-        download.source = self.source = source  # it is ahead of our questions: others would send again what it has on the way
+        download.source = self.source = source  # stay with this sender: it has further chunks on the way
         if source != download.origin:
             download.origin = SEVERAL
         self.download = download
@@ -167,7 +167,7 @@ class Transfer:
 
 
 class Giving:
-    """A checkpoint that another replica is given.
+    """A checkpoint that is being sent to another replica.
 
     `question`: the last one that came; `place`: that of the next chunk, None after the last one; `ahead`: the chunks that were sent since
     the place that the question names, each as the place after it and its size; `arrived`: the bytes of those before; `sent_ns`: when the
@@ -188,7 +188,7 @@ class Giving:
         return not self.ahead or sum(size for _, size in self.ahead) < min(self.arrived, _AHEAD_BYTES)
 
     def follow(self, question: FetchCheckpoint) -> bool:
-        """Take a question for what comes after a chunk that was sent. False for any other, as for one that is asked again."""
+        """Take a question that acknowledges a chunk that was sent. False for any other question, such as a retransmission."""
         is_of_this = (question.position, question.hash) == (self.question.position, self.question.hash)
         count = next((count for count, (place, _) in enumerate(self.ahead, 1) if place == question.place), 0)
         if not is_of_this or not count:
@@ -216,10 +216,10 @@ class StateTransfer(Part):
     """The part of a replica that fetches, and gives, committed entries and checkpoints.
 
     - `current`: the transfer in progress, if any: for a repair within the view, or before a view can be entered or its logs merged. The
-      entries are committed and our log differs from them or is shorter, so no operation that it loses by them can have completed.
+      entries are committed and our log differs from them or is shorter, so no operation that they displace can have completed.
     - `copied_from`: the replica whose checkpoint was installed here last, or `SEVERAL`; this one, if it has executed the log itself. A copy
       says no more about the state than its source does.
-    - `given`: the checkpoints that others are given, the one first whose turn is next.
+    - `given`: the checkpoints that are being sent, by receiver, in the order of their turns.
     - `repairs`, `checkpoints_installed`: how often each happened; `asked_again`: how often a chunk was asked for again.
 
     Parameters: `on_complete(source)` is called when all entries are in the log; `source` sent the last of them.
@@ -277,7 +277,7 @@ class StateTransfer(Part):
         self.port.cancel_timer("fetch")
 
     def adopt(self, position: int, entries: Sequence[Request]) -> None:
-        """Make the log, which equals the group's up to `position`, continue with exactly `entries`. Our others become pending."""
+        """Make the log, which equals the group's up to `position`, continue with exactly `entries`. Displaced entries become pending."""
         self.pending.put_before(self.state.adopt(position, entries), entries)
 
     # The receiver's part
@@ -289,13 +289,13 @@ class StateTransfer(Part):
         self.port.set_timer("fetch", self._patience_ns + self.port.random.randrange(self._patience_ns // 4 + 1))
 
     def _ask_for_next(self, transfer: Transfer, source: Address) -> None:
-        """A chunk came from `source`: ask for the next one, with the patience that this one has shown to be needed.
+        """Ask for the next chunk, with a timeout that follows from how long `source` took for this one.
 
-        How long others were silent before does not count: a lost chunk would take as long as the silence of all who are down.
+        The time spent on silent replicas before does not count: otherwise every lost chunk would cost that time again.
         """
         now_ns = self.port.now_ns
         took_ns = now_ns - self._asked_ns.get(source, now_ns)
-        self._be_patient(max(_PATIENCE * took_ns, self._patience_ns - self._patience_ns // 64))  # several come together
+        self._be_patient(max(_PATIENCE * took_ns, self._patience_ns - self._patience_ns // 64))  # shrink slowly: chunks come in bursts
         self._asked_ns = {}
         self._ask(transfer)
 
@@ -303,7 +303,7 @@ class StateTransfer(Part):
         self._patience_ns = max(self._retransmit_ns, min(patience_ns, _MAX_PATIENCE * self._retransmit_ns))
 
     def on_timer(self) -> None:
-        """Nothing came: ask the next replica, and wait longer for it."""
+        """After a timeout, ask the next replica, and wait longer for it."""
         assert self.current is not None
         self.asked_again += 1
         self.current.attempts += 1
@@ -316,7 +316,7 @@ class StateTransfer(Part):
         return next((peer for peer in peers if peer > replica), peers[0])
 
     def on_entries(self, source: Address, message: Entries) -> None:
-        """Take a chunk of entries; with the last one, the log is what it should be."""
+        """Take a chunk of entries; with the last one, verify and append them all."""
         transfer = self.current
         if transfer is None or not transfer.add(message):
             return self.group.ignore("entries that were not asked for")
@@ -331,7 +331,7 @@ class StateTransfer(Part):
         return self._complete(source)
 
     def _append(self, first: int, entries: Sequence[Request]) -> None:
-        """Make our log continue with these entries, which are committed: each part of them before the next is executed."""
+        """Continue our log with these committed entries. Execute and commit them in batches, to limit the undo data."""
         state = self.state
         entries = entries[max(0, state.committed + 1 - first) :]
         while entries:
@@ -345,12 +345,12 @@ class StateTransfer(Part):
         transfer = self.current
         if transfer is not None and transfer.is_new and source == self.group.leader and message.following is not None:
             transfer.attempts = 1
-            transfer.source = self._next_peer(source)  # to give a large state is work, and the leader has the most to do
+            transfer.source = self._next_peer(source)  # sending a large state is work, and the leader is the busiest
             return self._ask_for_next(transfer, source)
         if transfer is None or not transfer.add_checkpoint_chunk(message, source):
             return self.group.ignore("a checkpoint that was not asked for")
         if self.state.log.matches(message.position, message.hash):
-            # We have all entries that it stands for. Beginning with it would drop our entries after it for a while.
+            # Our log has all entries up to the checkpoint. Installing it would drop our later entries for a while.
             self.state.commit_up_to(message.position, in_view=False)
             return self._go_on_after(message.position, source, transfer)
         try:
@@ -370,11 +370,11 @@ class StateTransfer(Part):
         return self._go_on_after(message.position, source, transfer)
 
     def take_over(self, former: StateTransfer) -> None:
-        """See `Part`. Members have other indices now: a state that is a copy of another one's counts as one of several."""
+        """See `Part`. Members have other indices now: a copied state counts as copied from several replicas."""
         self.rest_on(self.group.index if former.copied_from == former.group.index else SEVERAL)
 
     def rest_on(self, replica: Address) -> None:
-        """Our state rests on this replica's from now on: on another one's whose checkpoint was installed, or on our own execution."""
+        """Note, also on disk, the origin of our state: the replica whose checkpoint we installed, or this replica itself."""
         if replica != self.copied_from:
             self.copied_from = replica
             if self.port.durable:
@@ -423,13 +423,13 @@ class StateTransfer(Part):
         if self.state.checkpoint is None:
             return self.group.ignore("asks for a checkpoint that is not here")
         giving = self.given.get(source)
-        # After the longest wait, nothing is on its way any more: it was lost, or others have sent it since.
+        # After the longest wait, no chunk is in flight any more: it was lost, or other replicas have sent it since.
         if giving is None or self.port.now_ns - giving.sent_ns > _MAX_PATIENCE * self._retransmit_ns or not giving.follow(message):
             self.given[source] = Giving(message)
         return self._give()
 
     def _give(self) -> None:
-        """Send the next chunk that is due, and leave the operations that come meanwhile the time that they need."""
+        """Send the next chunk that is due. If operations are arriving, pause between chunks."""
         destination = next((replica for replica, giving in self.given.items() if giving.is_due), None)
         if destination is None:
             return None
@@ -445,7 +445,7 @@ class StateTransfer(Part):
         return None
 
     def _send_chunk(self, destination: Address, giving: Giving) -> None:
-        """Send the next chunk, unless the checkpoint has to be prepared for reading: then do a part of that."""
+        """Send the next chunk. If the checkpoint is not ready for reading, do a step of that preparation instead."""
         state = self.state
         checkpoint = state.checkpoints.at(giving.question.position, giving.question.hash)
         if checkpoint is None:
@@ -471,7 +471,7 @@ class StateTransfer(Part):
         self._asked_at_ns[destination] = self.port.now_ns
 
     def release(self) -> None:
-        """Keep nothing any more for those that have not asked for a long time, or need too much."""
+        """Stop keeping entries and checkpoints for replicas that have not asked for a long time, or need too much memory."""
         log, kept_after = self.state.log, self.state.checkpoints.kept_after
         most = max(_KEPT_BYTES, 2 * self.state.checkpoints.size)
         for replica, asked_ns in list(self._asked_at_ns.items()):

@@ -7,8 +7,8 @@
 Source: Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.2; Ports et al., NSDI 2015, section 4.3, have the same
 messages. Each protocol merges logs in its own way; see `stretto.replication.merging`.
 
-The end of a StartView's log is the one place of a configuration (`stretto.replication.versions`). Such a view is *sealed*: it begins, and
-anything is appended, only when a majority has entered it and the configuration is committed.
+A configuration entry is proposed only at the end of a StartView's log (`stretto.replication.versions`). Such a view is *sealed*: nothing is
+appended until a majority has entered it and the configuration is committed.
 
       leader ---StartView(log, configuration)---> all ---ViewEntered---> leader ---ViewBegins---> all
 """
@@ -52,7 +52,7 @@ _MOST_DOUBLINGS = 3
 
 @dataclass(frozen=True)
 class ViewHooks:
-    """What a view change asks the protocol, and what it tells it.
+    """The callbacks from a view change to the protocol.
 
     - `merge(votes)`: returns the entries after the commit base with which our view starts, from exactly f+1 votes.
     - `matched()`: returns the position up to which our log is known to be that of the last view's leader.
@@ -76,7 +76,7 @@ class ViewChange(Part):
     - `installing`: a StartView that waits for committed entries to arrive.
     - `attempts`: how many views in a row did not start, or ended before anything was committed since `committed_before`.
     - `sealing`: the configuration with which a view's log is to end.
-    - `has_ended_last_epoch`: whether we led when the epoch before ended. If so and another is to lead now, that one was silent then.
+    - `has_ended_last_epoch`: whether we led when the epoch before ended. If so, any other leader of the first view was silent then.
 
     `entered` and `joined` map a member to the incarnation in which it spoke; see `Group.current_voters`.
     """
@@ -129,7 +129,7 @@ class ViewChange(Part):
     # Replicas that have fallen behind
 
     def ask_for_start_view(self, source: Address, view: int) -> None:
-        """Ask a replica that is in a higher view for its StartView, but not for each of its messages."""
+        """Ask a replica that is in a higher view for its StartView, at most once per retransmission interval."""
         now = self.port.now_ns
         if now - self._last_asked_ns >= self._retransmit_ns:
             self._last_asked_ns = now
@@ -145,7 +145,7 @@ class ViewChange(Part):
     # Leaving a view: the part of every replica
 
     def grant(self, wish: Wish) -> None:
-        """A part wants another view. Start it, unless we have left the view in which it said so: the next one may not need it."""
+        """Start the view that a part wants, unless we have left the view in which it asked: the present view may not need the change."""
         if wish.view != self.group.view:
             return
         if wish.configuration is not None:
@@ -156,7 +156,7 @@ class ViewChange(Part):
             self.start_led_by(wish.leader, wish.reason)
 
     def start_next(self, reason: str) -> None:
-        """Start the next view of the same leader, if that has not lost its state."""
+        """Start the next view of the same leader, unless that leader has lost its state or ended."""
         self.start(self.group.view + self.group.n, reason)
 
     def configure(self, configuration: Configuration) -> None:
@@ -266,16 +266,16 @@ class ViewChange(Part):
         return None
 
     def _repeat_later(self) -> None:
-        """Set the timer after which we say again what we have said about the view."""
+        """Set the timer that retransmits our messages about the view."""
         self.port.set_timer("view_change", self._backoff.after((self.group.view, self.group.status)))
 
     def on_busy(self, source: Address) -> None:
-        """A member is busy, and the view cannot start before it is not: wait for it."""
+        """Restart the view's timeout: the view may be waiting for this busy member."""
         if self.group.status in (Status.VIEW_CHANGE, Status.SEALED):
             self._wait()
 
     def _wait(self) -> None:
-        """Give the view its whole time, from now on. It grows as long as views follow each other and nothing is committed."""
+        """Restart the view's timeout. It grows as long as views follow each other and nothing is committed."""
         self.port.set_timer("escalate", self._patience_ns())
 
     def _patience_ns(self) -> int:
@@ -284,8 +284,8 @@ class ViewChange(Part):
     def on_escalate_timer(self) -> None:
         """The view did not start in time. Try the next one, if we may.
 
-        If the timer is late, it was us who had no time. The next wait is longer: on a machine that stands still again and again, a short
-        one would always end late.
+        If the timer is late, this replica was paused itself, so it waits again, and longer: on a machine that is paused again and again, a
+        short wait would always end late.
         """
         if self.port.late_ns > self._patience_ns() // 2:
             self.attempts += 1
@@ -315,7 +315,7 @@ class ViewChange(Part):
         """Merge f+1 votes, our own included, once they have arrived."""
         index = self.group.index
         if self.group.view == self.group.first_view:
-            return  # all know the log with which that starts, and others may be in it
+            return  # an epoch's first view has a known log, and other members may be in it already
         voters = self._current_votes(self.votes)
         if len(voters) >= self.group.quorums.majority and self.merging is None:
             # One voter must have the state with which the epoch began, so those that have it are chosen first.
@@ -348,7 +348,7 @@ class ViewChange(Part):
         return self._enter(start_view)
 
     def _commit(self, position: int) -> None:
-        """Commit what a vote or a StartView knows to be committed, in whichever view."""
+        """Commit up to a position that a vote or a StartView reports as committed, in any view."""
         self.state.commit_up_to(max(position, self.state.committed), in_view=False)
 
     def on_view_entered(self, source: Address, message: ViewEntered) -> None:
@@ -394,7 +394,7 @@ class ViewChange(Part):
         return self._work(first)
 
     def _rest(self) -> None:
-        """The epoch is over. What we know of it, we tell those who ask."""
+        """Cancel the view change's timers: the epoch is over, and we only answer questions from now on."""
         for name in ("view_change", "escalate"):
             self.port.cancel_timer(name)
 
@@ -428,7 +428,7 @@ class ViewChange(Part):
             self.transfer.fetch(base, base_hash, source)
 
     def go_on(self, source: Address) -> None:
-        """Committed entries that we lacked are here: go on with what needed them, if it still does."""
+        """Continue the installation or the merge that waited for fetched entries, if there still is one."""
         if self.installing is not None:
             self._install(self.installing, source)
         elif self.merging is not None:
@@ -498,13 +498,13 @@ class ViewChange(Part):
     # Coming into service
 
     def enter_first(self, *, awaits_configuration: bool) -> None:
-        """All members start for the first time, or an epoch begins: enter the first view. It does not admit who has lost its state since.
+        """All members start for the first time, or an epoch begins: enter the first view. It admits only the first incarnations.
 
-        If the cluster needs another configuration than a new one has, the view stays sealed: its leader starts the next view with that as
-        soon as it has heard what all members say, and no call is answered before.
+        If the cluster needs a configuration other than the default, the view stays sealed and answers no call. Its leader starts the next
+        view with that configuration as soon as it has every member's CodeVersion.
         """
         group = self.group
-        base = self.state.committed  # 0, or where a backup stands for what was before
+        base = self.state.committed  # 0, or the position at which a backup or an epoch begins
         self.start_view = StartView(group.incarnations, group.view, base, self.state.log.hash_at(base), (), group.first)
         if self.port.durable:
             self.port.persist(self.start_view)
@@ -513,17 +513,17 @@ class ViewChange(Part):
             self.start(group.view + (group.index - group.leader) % group.n, "the leader was silent when the epoch before ended")
 
     def enter_late(self) -> None:
-        """An epoch begins, and we lack the state with which it does. So we are in its first view, like all members, and have missed it.
+        """Join an epoch whose initial state we lack: count its first view as entered, as all members do, and start a view change.
 
-        We have promised nothing in this epoch that we do not know, so our votes count. They just say nothing of its log.
+        We have forgotten no promise of this epoch, so our votes count. They only say nothing about its log.
         """
         group = self.group
-        view = group.view  # a later one, if we have left the first before our process was started again
+        view = group.view  # later than the first view, if we left that before a restart
         group.restore_view(group.first_view, was_entered=True)
         self._start(view, "the state is missing")
 
     def replay(self, record: Message) -> None:
-        """An earlier start of this replica left the views below this one, or entered it."""
+        """See `Part`. Restore the view that an earlier start entered, or tried to enter."""
         if isinstance(record, StartViewChange):
             self.group.restore_view(record.view, was_entered=False)
         elif isinstance(record, StartView):
@@ -556,7 +556,7 @@ class ViewChange(Part):
         return member != self.group.index and self.group.incarnations[member] != self.start_view.admitted_incarnations[member]
 
     def on_recover(self, source: Address, message: Recover) -> None:
-        """Let a replica take part again, with the log of a view whose voters all knew of its loss. If ours is no such view, start one."""
+        """Let a replica take part again, with the log of a view whose voters all knew of its loss. If need be, start such a view."""
         if self._lost_state(source):
             self.start_next(f"replica {source} recovers")
         elif message.view < self.group.view:
