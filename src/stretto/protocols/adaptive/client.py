@@ -17,7 +17,7 @@ from stretto.replication.messages import ANNOUNCEMENT, Results
 from stretto.replication.sent_requests import SentRequest
 
 _NOTHING = -1, 0
-"""A view and a position before all that can be reported."""
+"""A view and a position lower than any that can be reported."""
 
 
 class ReplyTally:
@@ -42,7 +42,7 @@ class ReplyTally:
         """Count an answer of the tally's view."""
         bit = 1 << source
         if self.others is not None and source in self.others and self.others[source][0] > answer.level:
-            return  # it was sent before the replica matched another position
+            return  # a stale answer: the replica has since sent one of a higher level
         ours = self.answer
         if answer.hash == ours.hash and (answer.results == ours.results or self._has_our_result(answer)):
             self.voters |= bit
@@ -52,7 +52,7 @@ class ReplyTally:
                 self.others.pop(source, None)
             return
         if self.matched & bit or (self.voters & bit and self.voters >> leader & 1):
-            return  # it was sent earlier: a replica whose log is the leader's up to there keeps that
+            return  # a stale answer: a log that is the leader's up to there stays so
         if self.others is None:
             self.others = {}
         if source == leader:
@@ -105,7 +105,7 @@ class AdaptiveClient(SessionClient):
     """Multicasts requests, and reports a conflict to the leader when the answers can no longer agree: then only the leader's log decides.
 
     While the leader sets `leader_only`, and for one interval more, requests go only to it; `_view` is the view in which it last did so.
-    `_chosen`: with `order = "auto"`, the bound that is in use while the leader says that there is `disorder`.
+    `_chosen`: with `order = "auto"`, the deadline bound, which is in use while the leader sets `disorder`.
     """
 
     new_tally = ReplyTally
@@ -124,7 +124,7 @@ class AdaptiveClient(SessionClient):
         """Send to all replicas, in the network's order. If the leader has set `leader_only`, send first only to it."""
         if self._leader_only_until_ns and sent.transmissions == 1:
             if not self._sends_to_leader_only:
-                self._leader_only_until_ns = 0  # it has passed, so the clock need not be read again
+                self._leader_only_until_ns = 0  # expired; 0 saves reading the clock next time
                 if self._bound is not None:
                     self._bound.follow(self.n)
             elif self._bound is None or not self._bound.probes(sent.request):
@@ -138,7 +138,7 @@ class AdaptiveClient(SessionClient):
 
     @staticmethod
     def plain_results(answer: Any) -> Results | None:
-        """See `SessionClient`. What the leader says of the network is for the node."""
+        """See `SessionClient`. An answer with `leader_only` or `disorder` must reach the node."""
         return None if type(answer) is not AdaptiveReply or answer.leader_only or answer.disorder else answer.results
 
     def contradicts(self, tally: ReplyTally) -> bool:
@@ -178,7 +178,7 @@ class AdaptiveClient(SessionClient):
         return None
 
     def on_other_answer(self, message: AdaptiveReply) -> None:
-        """See `SessionClient`. What the former leader has asked for ends with its view."""
+        """See `SessionClient`. A new view ends the former leader's `leader_only`."""
         if message.session == ANNOUNCEMENT and message.view > self._view:
             self._view = message.view
             self._leader_only_until_ns = min(self._leader_only_until_ns, self.port.now_ns)

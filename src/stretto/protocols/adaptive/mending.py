@@ -5,7 +5,7 @@
     late at a follower          r1 ---Late(where it belongs)---> r0 (leader) ---Prepare(from there)---> r1
 
 The last two are for requests with deadlines. The clients of the requests that were sent are answered as on the slow path. So a difference
-costs a round trip. In that time no call completes on the fast path: if it adds up to much of all time, the slow path is faster.
+costs a round trip. In that time no call completes on the fast path: if mending takes a large share of the time, the slow path is faster.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ _SOON_NS = 200_000
 class Mending(Part):
     """The part of a replica that keeps logs from differing for long.
 
-    - `first`: at the end of this burst, the order from this position on is to be mended; None if there is nothing to mend;
-    - `sent`: up to this position, the leader has sent its log for that; `entries`: how many entries had another order elsewhere;
+    - `first`: the position from which the order is to be mended when the timer fires; None if there is nothing to mend;
+    - `sent`: the last position that the leader has sent for mending; `entries`: how many entries had another order elsewhere;
     - `excess_ns`: how much longer mending has taken lately than its share of time.
     """
 
@@ -47,7 +47,7 @@ class Mending(Part):
         self.sent = 0
         self.entries = 0
         self.excess_ns = 0
-        self._began_ns: int | None = None  # when it was sent, while followers have not acknowledged it
+        self._began_ns: int | None = None  # when mending began; None once enough followers have acknowledged it
         self._ended_ns = 0
         self.handlers = {Late: self.on_late, Conflict: self.on_conflict}
         self.timers = {"mend": self.on_timer}
@@ -59,7 +59,7 @@ class Mending(Part):
         self.port.cancel_timer("mend")
 
     def mend(self, first: int, wait_ns: int = 0) -> None:
-        """From position `first` on, a log may differ from the leader's: see to that at the end of this burst, or after `wait_ns`."""
+        """Mend the order from position `first` on, at the end of this burst or after `wait_ns`."""
         if self.first is None or not wait_ns:
             self.port.set_timer("mend", wait_ns)
         self.first = first if self.first is None else min(first, self.first)
@@ -76,7 +76,7 @@ class Mending(Part):
             self.port.send(group.leader, Late(group.incarnations, group.view, first))
 
     def on_conflict(self, source: Address, message: Conflict) -> None:
-        """A client got answers that can no longer agree. If we have sent that position since, the right ones are on their way.
+        """A client got answers that can no longer agree. If we have sent that position since, matching answers are on their way.
 
         Some follower's log may have differed before, so each gets all that it has not acknowledged.
         """
@@ -86,11 +86,11 @@ class Mending(Part):
             self._send(min(acknowledged, default=0) + 1, peers, message.position)
 
     def on_difference(self) -> None:
-        """Our log has another order than the leader's, and no client may have noticed. See to it unless that is being mended already."""
+        """Mend soon, unless that is under way: our log has another order than the leader's, and perhaps no client has noticed."""
         self.mend(self.leader_log.matched + 1, _SOON_NS)
 
     def on_late(self, source: Address, message: Late) -> None:
-        """A follower's log differs from ours. If its clock is ahead, we may not have come so far yet."""
+        """A follower's log differs from ours. If its clock is ahead, our log may not have reached that position yet."""
         if message.first > self.state.log.last:
             self.mend(message.first, _SOON_NS)
         elif not self.leader_log.slow_path:
@@ -109,7 +109,7 @@ class Mending(Part):
             self.leader_log.send_log(follower, first)
 
     def on_acknowledged(self) -> None:
-        """A follower has our log up to some position. When enough for the fast path have what was sent, count how long that took."""
+        """Once a superquorum has acknowledged the mended entries, count how long that took. Too long leads to the slow path."""
         if self._began_ns is None or self._reached() < self.sent:
             return
         now = self.port.now_ns

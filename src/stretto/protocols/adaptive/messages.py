@@ -53,7 +53,7 @@ class Conflict(Message, frozen=True, array_like=True, tag=33, gc=False):
 
 
 class Late(ViewMessage, frozen=True, array_like=True, tag=34, gc=False):
-    """A follower to the leader: a request came too late for its deadline. Please send your log from `first` on, where it belongs"""
+    """A follower to the leader: a request came too late for its deadline, and belongs at `first`. Please send your log from there."""
 
     first: Position
 

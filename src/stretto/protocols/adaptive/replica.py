@@ -14,11 +14,11 @@ Slow path, within the view: requests go to the leader, which sends its log, and 
       done, with f+1 equal answers that are matched; the leader's always is
 
 While the followers have the leader's log anyway, the leader only announces its position now and then (`Heartbeat`), and matching costs
-almost nothing. When they do not, or a replica does not respond, `SlowPath` sends the log until that has not been needed for a while.
+almost nothing. When they do not, or a replica does not respond, `SlowPath` sends the log until a quiet interval has passed.
 
 The leader's log only grows within its view, and every quorum includes the leader. So each completed operation is in the leader's log. It
-survives the leader, because f+1 replicas have matched it, or ⌈f/2⌉+1 of any f+1 replicas have it (`merge_matched`). Views change only when
-the leader fails or a replica recovers.
+survives the leader, because f+1 replicas have matched it, or ⌈f/2⌉+1 of any f+1 replicas have it (`merge_matched`). Different orders never
+cause a view change.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class AdaptiveReplica(SpeculatingReplica):
         state = self.state
         if self.leader_log.slow_path:
             if not self.group.is_leader:
-                return self.keep(request)  # the leader's order is on its way: one of our own would be rolled back
+                return self.keep(request)  # wait for the leader's order: our own would be rolled back
             state.append(request)
             return self.slow_path.on_appended()
         results = state.append(request)
@@ -111,7 +111,7 @@ class AdaptiveReplica(SpeculatingReplica):
         self.answer(request, position, results)
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:
-        """Answer a request with its position in the log, and with what is known of that now."""
+        """Answer a request with its position in the log, and that position's present level."""
         level = COMMITTED if position <= self.state.agreed else MATCHED if position <= self.matched_in_last_view() else SPECULATIVE
         summary = self.state.log.hash_at(position) if position >= self.state.log.start else b""
         view, session, number, slow_path = self.group.view, request.session, request.number, self.slow_path
@@ -130,11 +130,11 @@ class AdaptiveReplica(SpeculatingReplica):
         self.slow_path.on_committed()
 
     def hasten(self) -> None:
-        """Send what the log has now: followers answer, and a majority commits it."""
+        """Make the followers acknowledge the log now, so that a majority commits it."""
         if self.group.is_leader and self.group.accepting:
             self.slow_path.on_sync_position()
 
-    # What tells the leader whether the slow path is needed
+    # Signs that the slow path is needed
 
     def on_late(self, first: int) -> None:
         """A request came too late for its deadline. It is at the end of our log, and belongs to position `first`."""
@@ -145,7 +145,7 @@ class AdaptiveReplica(SpeculatingReplica):
         self.mending.on_difference()
 
     def on_log_requested(self) -> None:
-        """A follower's log differs from ours, or lacks something."""
+        """A follower's log differs from ours, or lacks entries."""
         self.slow_path.on_log_requested()
 
     def on_acknowledged(self, diverged: bool) -> None:

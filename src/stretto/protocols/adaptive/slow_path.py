@@ -1,4 +1,4 @@
-"""The leader's slow path: it sends its log to the followers as long as they do not have the same log without that.
+"""The leader's slow path: it sends its log to the followers for as long as multicast alone does not keep their logs equal.
 
     on the fast path    clients multicast; now and then a Heartbeat announces the position and hash that followers should have
     on the slow path    clients send only to the leader; it sends a Prepare for each burst of requests, a few of them in flight
@@ -164,9 +164,9 @@ class SlowPath(Part):
     # When the slow path is needed
 
     def need(self) -> None:
-        """Followers do not get our log by themselves: send it from now on, beginning with the uncommitted entries."""
+        """Enter or prolong the slow path: send followers our log from now on, beginning with the uncommitted entries."""
         group, state = self.group, self.state
-        if not group.is_leader or not group.peers:  # a single replica has nobody to differ from
+        if not group.is_leader or not group.peers:  # a group of one has no follower that could differ
             return
         now = self.port.now_ns
         if self.active:
@@ -190,7 +190,7 @@ class SlowPath(Part):
     def suspect(self) -> None:
         """A client lacks answers, so replicas probably lack its request.
 
-        With deadlines, a late request does that too, which is mended already: let the followers compare their logs with ours.
+        With deadlines, the cause may be a late request, which is mended anyway: then only let the followers compare their logs.
         """
         if not self.deadlines.in_use:
             self.need()
@@ -199,15 +199,15 @@ class SlowPath(Part):
             self.leader_log.send_heartbeat()
 
     def on_log_requested(self) -> None:
-        """A follower's log differs from ours, or lacks something. While we send it all, that says nothing about the order by deadlines."""
+        """A follower's log differs from ours, or lacks entries. With deadlines, that does not prolong a slow path that is active."""
         if not (self.active and self.deadlines.in_use):
             self.need()
 
     def on_disorder(self) -> None:
         """Replicas differ so often that mending their logs costs more than the slow path.
 
-        Only this is a sign of disorder, if the fast path did not last: the slow path is also needed when messages are lost, or a replica is
-        silent, and it costs less than deadlines where replicas seldom differ.
+        Only this, after a short-lived fast path, makes us ask for deadlines. Lost messages and silent replicas need the slow path too, and
+        where replicas seldom differ, it costs less than deadlines.
         """
         self.need()
         if self._chooses and not self.deadlines.in_use and self._quiet > SHORTEST_QUIET and self.port.now_ns >= self._next_choice_ns:

@@ -34,7 +34,7 @@ class FastPath(Part):
     - `agreed`: the position up to which each follower's log is ours, by its Accepted; `_spoken`: the incarnation in which it said so.
     - `ahead`: the hashes and outcomes that followers have accepted at positions that our log has not reached, by follower and position.
     - `differing`: followers that have accepted another hash than ours, after the entries that we last sent to them.
-    - `awaited`: our last position when the timer fired last. Entries up to it that are uncommitted when it fires again are overdue.
+    - `awaited`: our last position when the timer last fired. Entries up to it that are uncommitted when it fires again are overdue.
     """
 
     def __init__(self, shared: Shared, detector: FailureDetector, leader_log: LeaderLog, outcomes: OutcomeComparison) -> None:
@@ -105,7 +105,7 @@ class FastPath(Part):
             self.outcomes.note(follower, self._spoken[follower], position, outcome)
             if position > self.agreed.get(follower, 0):
                 self.agreed[follower] = position
-                # We are in the fast quorum ourselves.
+                # The leader is one of the superquorum.
                 agreed = [self.agreed.get(member, 0) for member in self.group.current_voters(self._spoken)]
                 self.leader_log.commit(reached_by(self.group.quorums.superquorum - 1, agreed))
         elif position > self.leader_log.prepared:

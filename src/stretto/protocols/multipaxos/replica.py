@@ -63,7 +63,7 @@ class MultiPaxosReplica(PeerReplica):
     # Normal case
 
     def place(self, request: Request) -> None:
-        """The leader appends a request to its log, and sends it to the others. A follower sees that the leader gets it."""
+        """The leader appends a request to its log, and sends it to the others. A follower keeps it, to forward it if need be."""
         if not self.group.is_leader:
             return self.forwarding.keep(request)
         self.state.append(request)

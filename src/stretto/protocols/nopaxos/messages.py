@@ -87,7 +87,7 @@ class Sync(ViewMessage, frozen=True, array_like=True, tag=37, gc=False):
 
 
 class SyncReply(ViewMessage, frozen=True, array_like=True, tag=38, gc=False):
-    """A follower to the leader: up to `position`, its log is the leader's. `outcome`: the follower's there."""
+    """A follower to the leader: up to `position`, its log is the leader's. `outcome`: its outcome there."""
 
     position: Position
     outcome: int

@@ -31,7 +31,7 @@ _MOST_DOUBLINGS = 6
 """The number of times that the pause doubles before a follower asks the leader again for the same entries."""
 
 _REORDERINGS = 20
-"""A reordered request comes soon: a replica waits for it for a fraction, 1 / this number, of the time that it waits for a lost one."""
+"""The divisor of the wait for a lost request that gives the wait for a reordered one, which comes sooner."""
 
 
 class Ordering(Part):
@@ -138,7 +138,7 @@ class Ordering(Part):
     def notice(self, position: int) -> None:
         """A request was stamped for this position. If it does not come soon, ask for it.
 
-        A leader without a session that learns of one has been started again, and ends the view.
+        A replica whose view has no session yet ignores this.
         """
         if not self.session.is_open:
             return
@@ -233,7 +233,7 @@ class Ordering(Part):
         """As the leader, send a follower the entries of our log, requests or no-ops."""
         group, log = self.group, self.state.log
         self.notice(message.last)
-        if message.first <= log.start:  # what it lacks has been compacted
+        if message.first <= log.start:  # the follower lacks compacted entries
             committed = self.state.committed
             self.port.send(source, Commit(group.incarnations, group.view, committed, log.hash_at(committed), None))
         elif message.first <= log.last:

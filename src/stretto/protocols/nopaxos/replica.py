@@ -11,7 +11,7 @@ Normal case: two message delays and a sequencer; every replica executes at once,
 ones. `Synchronisation` commits. When the leader or the sequencer is silent, the next view starts with the merged logs (`merging.merge`).
 
 Why f+1 answers are enough: within a view, the leader's log only grows, and a follower changes its log only to the leader's. So an accepted
-request stays in the logs of f+1 replicas as long as they are in the view, and at least one of them has a vote in the next.
+request stays in the logs of f+1 replicas as long as they are in the view, and at least one of them votes for the next view.
 
 Source: Li et al., OSDI 2016. docs/baselines.md lists the differences from the paper.
 """
@@ -77,7 +77,7 @@ class NoPaxosReplica(PeerReplica):
         self.begin(start)
 
     def _on_session_opened(self) -> None:
-        """Tell the followers, then the clients: what was stamped for an earlier view is lost, and the sequencer may be another one."""
+        """Tell the followers, then the clients: earlier views' stamps are void, and the sequencer may have changed."""
         self.sync.begin_round()
         announce(self.shared, NoPaxosReply(self.group.view, self.session.sequencer, 0, b"", ANNOUNCEMENT, 0, 0, None, False))
 
@@ -105,7 +105,7 @@ class NoPaxosReplica(PeerReplica):
     def answer(self, request: Request, position: int, results: Results | None) -> None:
         """Answer a request that the log has at this position.
 
-        If the log has the request twice, the answer gives its first position: the client may already have other answers about that.
+        If the log has the request twice, the answer gives its first position: the client may already have other answers with that position.
         """
         if results is None:
             record = self.state.sessions.record_for(request)

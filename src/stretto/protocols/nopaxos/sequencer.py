@@ -41,7 +41,7 @@ class Sequencer:
         """Stamp a request, open a session, rest, or tell the time."""
         if type(message) is Request:
             self._stamp(source, message)
-        elif type(message) is GetTime:  # `stretto check` measures the way here by it
+        elif type(message) is GetTime:  # `stretto check` uses this to measure the round trip
             self.port.send(source, TimeReply(message.sent_ns, self.port.wall_ns or 0))
         elif type(message) is OpenSession:
             self._open(source, message.view)

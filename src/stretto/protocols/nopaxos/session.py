@@ -78,7 +78,7 @@ class SequencerSession(Part):
         """See `Part`."""
         self.resumed |= isinstance(record, StartView)
 
-    # Finding one
+    # Finding a sequencer
 
     def _ask_one(self) -> None:
         """Ask `sequencer` for a session, or the first one after it that has not ended."""
@@ -112,7 +112,7 @@ class SequencerSession(Part):
             self.hear()
             self.port.report("session", view=self.group.view, sequencer=sequencer)
 
-    # Watching it
+    # Watching the sequencer
 
     def hear(self) -> None:
         """The sequencer's sign of life has come."""
@@ -143,12 +143,12 @@ class SequencerSession(Part):
     def on_watch_timer(self) -> None:
         """Tell all replicas if the sequencer is silent. A replica that hears it drops the others' suspicions, which they repeat.
 
-        A leader to which alone the sequencer is silent lets a follower lead that hears it.
+        If only the leader does not hear the sequencer, it lets a follower lead that does.
         """
         group = self.group
         self.port.set_timer("watch", self._timeout_ns // 4)
         if self.port.late_ns > self._timeout_ns // 4:
-            self._heard_ns += self.port.late_ns  # we did not run meanwhile, and what came is still unread
+            self._heard_ns += self.port.late_ns  # we were paused, and the messages of that time are still unread
         if not self._silent:
             self.suspects = {}
             if self._is_silent_for(self._timeout_ns // 2):
@@ -179,7 +179,7 @@ class SequencerSession(Part):
     # Resting
 
     def on_resting(self) -> None:
-        """See `Part`. The leader lets the sequencer rest too, which answers with one sign of life."""
+        """See `Part`. The leader tells the sequencer to rest too; the sequencer answers with one sign of life."""
         group = self.group
         if group.is_leader and self.is_open:
             self.port.send(self._address, Rest(group.incarnations, group.view, self.state.log.last))

@@ -26,9 +26,9 @@ NEVER = 1 << 62
 _LONGER = 4
 _LONGEST = 16
 _CALM_ROUNDS = 1_000
-"""The wait for a silent follower grows by the factor `_LONGER` each time that one turns out to be silent, up to `_LONGEST` time-outs. It
-shrinks again after `_CALM_ROUNDS` rounds in which all have answered in time. Followers that do not run all the time need that. One that is
-gone is waited for only once."""
+"""The wait for a silent follower grows by the factor `_LONGER` each time that another follower times out, up to `_LONGEST` time-outs. It
+shrinks again after `_CALM_ROUNDS` rounds in which all have answered in time. This helps followers that are often paused. A dead follower is
+waited for only once."""
 
 MAX_CONFLICTING_CLIENTS = 1_000
 """The number of clients whose conflicts are counted separately."""
@@ -76,7 +76,7 @@ class Synchronisation(Part):
         self.overdue: tuple[int, bytes] | None = None
         self.conflicts: dict[Address, int] = {}
         self._last_round_ns = self.port.now_ns
-        self._longer = 1  # how many times as long as the time-out it waits
+        self._longer = 1  # the leader's wait for answers, as a multiple of the timeout
         self._calm_rounds = 0
         self._interval_ns = config.timeouts.ns("sync_interval")
         self._patience_ns = config.timeouts.ns("sync_patience")
@@ -115,7 +115,7 @@ class Synchronisation(Part):
             self._answer_sync()
 
     def on_ended(self, member: Address) -> None:
-        """See `Part`. If no superquorum is left, calls complete only by a reconciliation, which a round leads to."""
+        """See `Part`. If no superquorum is left, calls complete only by a reconciliation, so run a round that leads to one."""
         if not self.group.is_leader or not self.group.accepting or self.detector.has_superquorum:
             return
         self._set_next_sync_position()
@@ -272,7 +272,7 @@ class Synchronisation(Part):
         self.port.cancel_timer("patience")
 
     def on_patience_timer(self) -> None:
-        """Our log has still not reached the Sync's position: answer so. When it does, another answer follows."""
+        """Our log has still not reached the Sync's position: say so. When it gets there, another answer follows."""
         if self.awaited is not None:
             self._reply(self.awaited, None, None)
 

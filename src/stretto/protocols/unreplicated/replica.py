@@ -32,7 +32,7 @@ _OF_PEERS: dict[str, Any] = {
 class Server(Replica):
     """A group of one: executes requests in the order of their arrival, and commits each at once.
 
-    It has views as every replica does, since its clients and its data are those of every replica: each begins with a configuration.
+    It has views like every replica, since it uses the same clients and data format. A new configuration starts a new view.
     """
 
     rules = REQUEST_RULES | COMMON_RULES
@@ -69,11 +69,11 @@ class Server(Replica):
                 self.group.restore_view(record.view, was_entered=True)
         if self.group.last_normal_view < 0:
             return self.startup.begin(start)
-        self.state.commit_up_to(self.state.log.last)  # what was on disk may have been answered, though a hint of its commit was lost
+        self.state.commit_up_to(self.state.log.last)  # entries on disk may have been answered, even if their commit's record was lost
         return self._enter(self.group.view, sealed=False)
 
     def on_first_start(self) -> None:
-        """See `Replica`. If another configuration is needed than a new server has, no call is answered before."""
+        """See `Replica`. If the default configuration has to change, no call is answered until it has."""
         if self.startup.restore_backup():
             self._enter(0, sealed=self.versions.wants_another)
 
@@ -97,7 +97,7 @@ class Server(Replica):
         return StartView(group.incarnations, group.view, state.committed, state.log.hash_at(state.committed), (), group.first)
 
     def grant(self, wish: Wish) -> None:
-        """See `Replica`. Nobody else has to agree: commit the configuration at once."""
+        """See `Replica`. No peer has to agree: commit the configuration at once."""
         state, skipped = self.state, self.shared.skipped
         wanted = wish.configuration or state.configuration
         if skipped is not None or wanted != state.configuration:
