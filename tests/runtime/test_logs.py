@@ -115,8 +115,9 @@ def test_a_process_ends_with_its_terminal_and_with_no_other_hangup():
     assert process.stdout.readline() == "again\n"
     os.close(theirs)
     os.close(ours)
-    process.send_signal(signal.SIGUSR1)
-    assert process.stdout.readline() == "again\n"
+    for number in (signal.SIGUSR1, signal.SIGUSR2):
+        process.send_signal(number)
+        assert process.stdout.readline() == "again\n"
     process.send_signal(signal.SIGHUP)
     assert process.wait(60) == -signal.SIGTERM
     process.stdout.close()

@@ -17,7 +17,7 @@ def _terminals() -> list[int]:
 def ending_with_terminal(reopen: Callable[[], object] = lambda: None) -> Iterator[None]:
     """Inside, SIGHUP calls `reopen` in a signal handler. If the process was started in a terminal that has gone, it is as SIGTERM.
 
-    SIGUSR1, which the rotation of some servers' logs sends, only calls `reopen`. A signal that is ignored, as with nohup, stays so.
+    SIGUSR1 and SIGUSR2, which scripts for other servers send, only call `reopen`. A signal that is ignored, as with nohup, stays so.
     """
     terminals = _terminals()
 
@@ -27,7 +27,7 @@ def ending_with_terminal(reopen: Callable[[], object] = lambda: None) -> Iterato
         else:
             signal.raise_signal(signal.SIGTERM)
 
-    heeded = [number for number in (signal.SIGHUP, signal.SIGUSR1) if signal.getsignal(number) is not signal.SIG_IGN]
+    heeded = [number for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2) if signal.getsignal(number) is not signal.SIG_IGN]
     formerly = {number: signal.signal(number, handle) for number in heeded}
     try:
         yield
