@@ -110,7 +110,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: something is wrong with the network; stretto status says what."
+          summary: "{{ $labels.job }}: something is wrong with the network, its addresses or its keys; stretto status says what."
       - alert: StrettoClockOff
         expr: max by (job) (stretto_warning{kind="clock_off"}) > 0
         for: 5m

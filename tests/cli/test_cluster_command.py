@@ -398,7 +398,11 @@ def test_a_copy_of_a_running_cluster_is_another_one(running: Path, tmp_path: Pat
         assert f"of replica {index} is in use by process {replica['pid']}, of the cluster in {running}" in error
     assert [replica["state"] for replica in LocalCluster(copy).status()] == ["stopped"] * 3
     wait_for(lambda: "did not start it here" in LocalCluster(copy).status()[0].get("problem", ""), "the copy names the others")
-    assert LocalCluster(copy).stop() == 0
+    assert "members answer there" in error
+    assert run(["cluster", "down", str(copy)]) == 0
+    assert "did not start it here" in capsys.readouterr().err
+    assert run(["cluster", "status", str(copy)]) == 1
+    assert "no call completes" not in capsys.readouterr().out
     assert [replica["pid"] for replica in LocalCluster(running).status()] == [replica["pid"] for replica in before]
 
 

@@ -113,8 +113,12 @@ def down(directory: Path) -> None:
     """End all replicas and sequencers. What they have in memory is lost; logs, configuration and data on disk stay."""
     from stretto.runtime.local_cluster import LocalCluster
 
-    ended = LocalCluster(directory).stop()
-    click.echo(f"{_count(ended)} ended" if ended else "no replica was running")
+    cluster = LocalCluster(directory)
+    ended = cluster.stop()
+    others = [member["problem"] for member in cluster.status() if "problem" in member]
+    click.echo(f"{_count(ended)} ended" if ended or others else "no replica was running")
+    for line in others:
+        click.echo(line, err=True)
 
 
 @command.command()

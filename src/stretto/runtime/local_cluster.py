@@ -317,7 +317,7 @@ class LocalCluster:
             state = state if metrics is not None else "silent"
         elif (metrics := self._metrics_of_joined(address)) is not None:
             state = "running"
-        elif state == "stopped" and metrics_or_none(self.config, address, PROBE_SECONDS) is not None:
+        elif state == "stopped" and (metrics := metrics_or_none(self.config, address, PROBE_SECONDS)) is not None:
             problem = {"problem": f"{self.name(address)} answers, but stretto cluster up did not start it here; see stretto status"}
         return {
             "index": address if address < self.config.n else address - self.config.n,
@@ -451,7 +451,10 @@ class LocalCluster:
             if not self._prefix(address) and (user := user_of(host, port)) is not None:
                 taken.append(f"port {port} of {self.name(address)} is in use by {user}")
         if taken:
-            raise ConfigurationError(f"{'; '.join(taken)}; end what uses them, or configure other ports", file=self.file)
+            answers = any(metrics_or_none(self.config, address, PROBE_SECONDS) for address in addresses)
+            advice = "members answer there, which this command did not start here; see stretto status"
+            advice = advice if answers else "end what uses them, or configure other ports"
+            raise ConfigurationError(f"{'; '.join(taken)}; {advice}", file=self.file)
 
     def _refuse_to_ignore_data(self, addresses: list[int]) -> None:
         """Raise ConfigurationError if replicas would run in memory, and have the state on disk."""

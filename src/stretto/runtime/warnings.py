@@ -279,7 +279,7 @@ def hears_no_multicast(seen: Seen) -> Iterator[str]:
             yield f"{seen.name(address)} hears no multicast, though others do; it tries to join the group again"
 
 
-@_kind("warning", "5m", "something is wrong with the network; stretto status says what.")
+@_kind("warning", "5m", "something is wrong with the network, its addresses or its keys; stretto status says what.")
 def network(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
         for text in metrics.get("warnings", ()):
