@@ -352,7 +352,7 @@ OnAnswered: TypeAlias = Callable[[int, bytes, Sequence[Done]], None]
 
 
 class Client(Node, Protocol):
-    """A node that makes calls for one process, any number at the same time. `on_sent` and `on_answered` are hooks for checkers."""
+    """A node that makes calls for one process, any number at the same time. `on_sent` and `on_answered` are optional hooks."""
 
     on_sent: OnSent | None
     on_answered: OnAnswered | None

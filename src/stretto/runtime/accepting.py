@@ -1,4 +1,4 @@
-"""Accepting connections, whatever happens meanwhile: a connection may be reset already, and the table of open files may be full."""
+"""Accepting connections despite errors: a connection may be reset already, and the table of open files may be full."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ _OTHER_FILES = 64
 _AT_ONCE = 64
 """The number of connections that are accepted before the loop does other work."""
 _AGAIN_S = 0.01
-"""The time until the next attempt after one that has failed, in seconds. If the system has no room, others would fail at once."""
+"""The delay before accepting again after a failure, in seconds. While the system lacks resources, an immediate retry would fail too."""
 _SILENT_S = 30
-"""The time without a byte until the kernel asks whether the other machine is still there, in seconds."""
+"""The idle time of a connection before the kernel sends TCP keepalive probes, in seconds."""
 _QUESTIONS = 3
-"""The number of such questions without an answer, within as much time again, after which the connection is closed."""
+"""The number of unanswered keepalive probes, spread over another `_SILENT_S`, after which the kernel closes the connection."""
 
 
 def allow_connections(wanted: int) -> int:
-    """Let this process have as many connections as it may, up to `wanted`. Returns how many."""
+    """Raise the limit of open files to allow `wanted` connections, if possible. Returns how many connections are allowed."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = wanted + _OTHER_FILES
     if soft < needed:
@@ -43,8 +43,8 @@ def allowed_connections(wanted: int) -> int:
 
 
 def keep_alive(sock: socket.socket) -> None:
-    """Let the kernel close the connection if the other machine has vanished, also while nobody says anything."""
-    with suppress(OSError):  # it has ended already, or is none between machines
+    """Let the kernel close the connection if the other machine has vanished, even while the connection is idle."""
+    with suppress(OSError):  # the connection has ended already, or is not TCP
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _SILENT_S)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _SILENT_S // _QUESTIONS)
@@ -54,9 +54,9 @@ def keep_alive(sock: socket.socket) -> None:
 class Accepting:
     """Accepts the connections to `listener` in `loop`, and gives them to `take`, until it is closed. The listener is the caller's.
 
-    `make_room` is called when that has failed, as when the table of files is full.
+    `make_room` is called when accepting has failed, as when the table of files is full.
 
-    (asyncio's own server listens no more if the system had no room once, and has none again when it would go on.)
+    (asyncio's own server stops listening for good if the system lacks resources both at an accept and at its retry.)
     """
 
     def __init__(
@@ -134,7 +134,7 @@ class Server:
     async def _open(self, connection: socket.socket) -> None:
         try:
             await self._loop.connect_accepted_socket(self._protocol, connection, ssl=self._tls)
-        except OSError:  # it was reset, or does not speak TLS
+        except OSError:  # the connection was reset, or the peer does not speak TLS
             connection.close()
 
     def close(self) -> None:

@@ -38,7 +38,7 @@ def is_loopback(endpoint: int) -> bool:
 
 
 def addresses_of(host: str) -> list[str]:
-    """The IPv4 addresses of a host. Raises ConfigurationError if it has none. This may take as long as the resolver likes."""
+    """The IPv4 addresses of a host. Raises ConfigurationError if it has none. This blocks until the resolver answers."""
     try:
         found = socket.getaddrinfo(host, None, socket.AF_INET, socket.SOCK_DGRAM)
     except (OSError, ValueError) as error:

@@ -59,7 +59,7 @@ class Alarm:
             raise OSError(ctypes.get_errno(), "timerfd_settime")
 
     def cancel(self) -> None:
-        """Do not ring, if that can be done."""
+        """Disarm the timer, ignoring errors."""
         with suppress(OSError):
             self.set(0)
 

@@ -1,4 +1,4 @@
-"""The ballast of a data directory: a file that reserves room on the disk, which the replica gives up when there is no other.
+"""The ballast of a data directory: a file that reserves room on the disk, which the replica releases when the disk is full.
 
 It has room for one more copy of the data, so that a checkpoint can be written on a full disk; only a checkpoint frees what was deleted.
 Beyond that it has a *reserve*, from which the log goes on:
@@ -28,37 +28,38 @@ from stretto.storage.files import NoRoom
 BALLAST = "ballast"
 """The name of the file."""
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
-"""The errors of a system call for which there is no room on the disk, or not for this user."""
+"""The errors of a system call that finds the disk full, or the user's quota used up."""
 _RESERVE_BYTES = 64 << 20
 """The size of the reserve on a disk that is large enough, in bytes."""
 _SHARE = 20
-"""The size of the disk, divided by the largest reserve."""
+"""The limit on the reserve: at most the size of the disk divided by this."""
 _SCARCE, _LAST = 3 / 4, 1 / 8
-"""The parts of the reserve that are left when the replica begins to take only small requests, and when it takes none."""
+"""The fractions of the reserve below which the replica accepts only small requests, and no requests."""
 _LARGEST = 1 / 16
-"""The first limit of the size of requests, as a part of the reserve."""
+"""The limit on a request's size when the reserve becomes scarce, as a fraction of the reserve."""
 _SMALLEST_BYTES = 128
-"""The last limit of the size of requests, in bytes. Most requests that delete are smaller."""
+"""The limit on a request's size just before all requests are refused, in bytes. Most requests that delete are smaller."""
 _GROWTH = 8
-"""The room that is left, divided by the growth of the log at which a checkpoint is due. A checkpoint may be a few times as large as the log
-that it replaces, and the room for its copy must still be there then."""
+"""The limit on the log's growth before a checkpoint is due: the remaining room divided by this. A checkpoint may be a few times as large as
+the log that it replaces, and its copy must still fit.
+"""
 _PIECE = 64
-"""The size of the reserve, divided by the smallest piece that is taken or given up."""
+"""The smallest step by which the ballast grows or shrinks: the size of the reserve divided by this."""
 _BLOCK_BYTES = 4_096
-"""The size of the pieces in which a file system gives room, in bytes."""
+"""The size of a block of the file system, in bytes."""
 _AGAIN_S = 1.0
 """The time until a write that found no room is tried again, in seconds."""
 _NAP_S = 0.02
 """The longest time, in seconds, until a wait for room notices that the process should end."""
 _LOOKS = 60
-"""The number of looks, one a second, at which twice the reserve must be free until the disk no longer counts as full."""
+"""The number of consecutive checks, one a second, that must find twice the reserve free before the disk no longer counts as full."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
 
 
 class Ballast:
-    """The ballast in `directory`. `hold` takes its room; what an earlier process has left of it can be given up before that.
+    """The ballast in `directory`. `hold` allocates it; the ballast of an earlier process can be released before that.
 
     - `room_bytes`: the largest request for which there is room; None if there is room for all;
     - `is_full`: whether the disk was full, and there is not yet enough room again;
@@ -73,7 +74,7 @@ class Ballast:
         self.is_full = self.is_tight = False
         self._directory = directory
         self._file = directory / BALLAST
-        self._reserve = 0  # the size that it should have; 0 if there can be no ballast
+        self._reserve = 0  # the reserve's target size; 0 if there can be no ballast
         self._copy = 0  # the room that a copy of the data needs, less what the running compaction has got
         self._grown = 0  # by how much the data has grown since the last compaction
         self._size = self._file.stat().st_size if self._file.exists() else 0
@@ -89,7 +90,7 @@ class Ballast:
         return self._size - self._copy
 
     def hold(self, data_bytes: int) -> None:
-        """The data has this size now, and no compaction runs: have room for a copy of it, and the reserve."""
+        """Size the ballast for one copy of `data_bytes` of data, plus the reserve. No compaction may be running."""
         disk = os.statvfs(self._directory)
         with self._changing:
             self._reserve, self._copy = min(_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _SHARE), data_bytes
@@ -99,7 +100,7 @@ class Ballast:
             self._refill()
 
     def grow(self, size: int) -> None:
-        """The data has grown by `size` bytes, and so has the room that its copy needs."""
+        """Note that the data, and so the room that its copy needs, has grown by `size` bytes."""
         self._copy += size
         self._grown += size
         if self._reserve and self._left < self._reserve and self._changing.acquire(blocking=False):  # else the next call does it
@@ -132,7 +133,7 @@ class Ballast:
         self._judge()
 
     def _judge(self) -> None:
-        """Set `is_full` and `room_bytes` by what is left, and log what has changed. A limit ends only when the reserve is whole again.
+        """Set `is_full` and `room_bytes` from the remaining reserve, and log changes. A limit ends only when the reserve is whole again.
 
         The limit falls geometrically, so that much of the reserve remains for deletions after writes of any size have been refused.
         """
@@ -152,7 +153,7 @@ class Ballast:
             self._log.warning(f"the disk is full: {_advice(self.room_bytes)}", extra={"details": self._details()})
 
     def free_bytes(self) -> int:
-        """How much room others than root have on the disk, besides the ballast."""
+        """The free space that users other than root have on the disk, in bytes. The ballast counts as used."""
         disk = os.statvfs(self._directory)
         return disk.f_bavail * disk.f_frsize
 
@@ -163,7 +164,7 @@ class Ballast:
         except OSError:
             return False
         try:
-            self._size = os.fstat(descriptor).st_size  # somebody may have removed it
+            self._size = os.fstat(descriptor).st_size  # the file may have been removed
             failure = errno.EINTR
             while failure == errno.EINTR:
                 failure = ctypes.get_errno() if _libc.fallocate(descriptor, 0, self._size, more) else 0
@@ -180,10 +181,10 @@ class Ballast:
             os.close(descriptor)
 
     def make_room(self, wanted: int, *, spare: bool) -> None:
-        """A write of `wanted` bytes has found no room: return when it should be tried again.
+        """Release ballast or wait, after a write of `wanted` bytes has found the disk full. Returns when the write should be retried.
 
-        With `spare`, it is of a checkpoint. That gets the room for the copy first. NoRoom is raised instead of giving up the last of
-        the reserve, or waiting.
+        `spare`: the write belongs to a checkpoint. It uses the room for the copy first, and raises NoRoom rather than wait or take the last
+        of the reserve.
         """
         with self._changing:
             self._looks, self._is_short = 0, True
@@ -206,9 +207,9 @@ class Ballast:
 
     def _shrink(self, size: int) -> None:
         self._size = size - size % _BLOCK_BYTES
-        with suppress(OSError), self._file.open("r+b") as file:  # it holds no data, and somebody may have removed it
+        with suppress(OSError), self._file.open("r+b") as file:  # the file holds no data, and may have been removed
             file.truncate(min(self._size, os.fstat(file.fileno()).st_size))
-            os.fsync(file.fileno())  # some file systems have the room only then
+            os.fsync(file.fileno())  # some file systems free the room only now
 
     def _details(self) -> dict[str, Any]:
         return {"directory": str(self._directory), "left_bytes": max(0, self._left)}
@@ -221,11 +222,11 @@ class Ballast:
             sleep(_NAP_S)
 
     def end(self) -> None:
-        """The process ends: wait for no room any more. A signal handler may call this."""
+        """Stop waiting for room, because the process is ending. A signal handler may call this."""
         self._ends = True
 
     def metrics(self) -> dict[str, Any] | None:
-        """What is left, while the disk is full; None if it is not."""
+        """The remaining reserve and the limit on requests while the disk is full; otherwise None."""
         return {"left_bytes": max(0, self._left), "largest_request_bytes": self.room_bytes} if self.is_full else None
 
 

@@ -19,7 +19,7 @@ Send: TypeAlias = Callable[[socket.socket, list[Datagram]], int]
 class PlainReceiver:
     """Receives up to `max_datagrams` per call from a socket. Datagrams longer than `max_bytes` are cut to that length.
 
-    `received`: how many have come so far.
+    `received`: the number of datagrams received so far.
     """
 
     def __init__(self, socket: socket.socket, max_datagrams: int, max_bytes: int) -> None:

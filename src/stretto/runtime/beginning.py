@@ -24,7 +24,7 @@ def begin(
 ) -> str:
     """Tell all replicas to begin a new cluster, if none has state. Returns the backup with which they do, in words; empty for none.
 
-    `lost`, `listen_s`: see `Beginning`. `timeout_s`: how long to wait for answers, in seconds. `tell` is called with what is waited for.
+    `lost`, `listen_s`: see `Beginning`. `timeout_s`: how long to wait for answers, in seconds. `tell` is called with a line of progress.
 
     Raises StrettoError with the reason if nothing begins, and ClusterUnavailable if a replica does not answer.
     """

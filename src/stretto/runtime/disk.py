@@ -25,25 +25,27 @@ from stretto.storage.format import Identity
 from stretto.storage.store import Compaction, Store
 
 _MARK = "distrusted"
-"""A file of this name in a directory says why its data must not be used again."""
+"""The name of a marker file that says why the directory's data must not be used again."""
 _OBSERVED = "observed"
-"""A file of this name says that the data is an observer's copy of the state, which the next start discards."""
+"""The name of a marker file that says the data is an observer's copy of the state, which the next start discards."""
 _SLOW_NS = 4_000_000
-"""The duration of a sync from which on records are gathered, in nanoseconds. In less, no client would have asked again."""
+"""The shortest sync after which records are gathered before the next one, in nanoseconds. On faster disks, clients would not send their
+next requests in time.
+"""
 _GATHERING_SHARE = 8
-"""The duration of the last sync, divided by the time to gather."""
+"""The time for gathering: the duration of the last sync divided by this."""
 _LONGEST_GATHERING_NS = 50_000_000
 """The longest time to gather, in nanoseconds. The last sync says nothing of the next one if the disk has hung."""
 _THREAD_AGAIN_S = 1.0
-"""The time until a thread is asked for again, in seconds."""
+"""The delay before retrying to start a thread, in seconds."""
 _AGAIN_S = 1.0
 """The time between two looks at a full disk, in seconds."""
 _ASK_NS = 60_000_000_000
 """The time between two compactions on a full disk that still takes all requests, in nanoseconds."""
 _TRIES = 60
-"""The number of looks after which a start is tried again, though no more room is seen."""
+"""The number of checks after which a start that found the disk full is retried, even without more free space."""
 _MORE = 1.1
-"""How many times as much room there must be as what was too little."""
+"""The free space needed for a retry, as a multiple of the bytes that the failed attempt had written."""
 _HINTS_NS = 1_000_000_000
 """The time after the last sync until hints are synced alone, in nanoseconds."""
 
@@ -53,8 +55,8 @@ _logger = logging.getLogger("stretto.replica")
 class Disk:
     """The store of replica `index` in the directory `data`.
 
-    `owner`: the digest of the cluster and the index with which the data is marked, if these were others when it began. `on_failure(error)`:
-    called if a compaction fails. `on_full()`: asks for a compaction because room is scarce; at most once a second.
+    `owner`: the digest of the cluster and the index with which the data is marked, if they differ from the present ones.
+    `on_failure(error)`: called if a compaction fails. `on_full()`: asks for a compaction because room is scarce; at most once a second.
 
     When the disk is full, what has to be written waits for room; see `stretto.runtime.ballast`. A compaction is tried again later.
 
@@ -69,7 +71,7 @@ class Disk:
         self.files = DirectoryFiles(data)
         self.ballast = self.files.ballast
         self._look: asyncio.TimerHandle | None = None
-        self._postponed: tuple[Compaction, int] | None = None  # for want of room; and how much was too little, in bytes
+        self._postponed: tuple[Compaction, int] | None = None  # for lack of room; with the bytes that its last attempt wrote
         self._is_given_up = self._is_compacting = False
         try:
             if _MARK in self.files.names():
@@ -95,17 +97,17 @@ class Disk:
             self._store.compact(records)
 
     def begin_observing(self) -> None:
-        """An observer persists its state on this disk, which has no records. They do not count before `end_observing`."""
+        """Mark this empty disk as holding an observer's state. The next start discards its records, unless `end_observing` was called."""
         self.files.replace(_OBSERVED, [b""])
 
     def end_observing(self) -> None:
-        """The records count from now on, since they are a member's."""
+        """Remove the observer's mark: the records are a member's from now on."""
         if _OBSERVED in self.files.names():
             self.files.remove(_OBSERVED)
             self.files.sync_removals()
 
     def _discard_observed(self) -> None:
-        """Remove what an observer has left, unless it had become a member: then it has written the file of its epoch."""
+        """Remove an observer's data, unless the observer had become a member, which the epoch file shows."""
         names = self.files.names()
         if _OBSERVED in names and EPOCH not in names:
             for name in names:
@@ -127,7 +129,7 @@ class Disk:
                         break
 
     def _has_room_for(self, too_little: int) -> bool:
-        """Whether there is more room than what was too little."""
+        """Whether the free space is clearly more than `too_little`, the bytes that a failed attempt had written."""
         return self.ballast.free_bytes() > too_little * _MORE
 
     def take_records(self) -> Sequence[Message]:
@@ -149,8 +151,8 @@ class Disk:
     def gathering_ns(self) -> int:
         """For how long to gather records before the next `sync`, in nanoseconds; 0 on a fast disk, or if nothing is to be synced.
 
-        Clients that were answered together ask again together. On a slow disk the first of them would begin a sync, and all others, which
-        come a moment later, would wait for two.
+        Clients that were answered together send their next requests together. On a slow disk, the first request would start a sync, and the
+        others, a moment later, would wait for two syncs.
         """
         lasted_ns = self.files.last_sync_ns
         if lasted_ns < _SLOW_NS or not self._store.pending:
@@ -177,7 +179,7 @@ class Disk:
                 raise
             self._hints_due_ns = monotonic_ns() + _HINTS_NS
             if compaction is not None:
-                self._postponed = None  # this one replaces what that would have
+                self._postponed = None  # the new compaction supersedes a postponed one
                 self._begin_compaction(loop, compaction)
         if self._look is None and self._lacks_room:
             self._look = loop.call_later(0, self._look_for_room, loop)
@@ -191,7 +193,7 @@ class Disk:
         self._run_in_thread(loop, partial(self._compact, loop, compaction))
 
     def _compact(self, loop: asyncio.AbstractEventLoop, compaction: Compaction) -> None:
-        """In the thread: run the compaction. No other one begins before it is done, so a failure must not be lost."""
+        """Run a compaction in a worker thread. No other compaction begins before it is done, so a failure must not be lost."""
         try:
             try:
                 compaction.run()
@@ -205,7 +207,7 @@ class Disk:
                 loop.call_soon_threadsafe(self.on_failure, error)
 
     def _look_for_room(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Take room that is free again. Go on with a compaction that had too little, or ask for one that frees what was deleted."""
+        """Refill the ballast. Then resume a compaction that lacked room, or ask for a compaction that frees deleted data."""
         self._look = loop.call_later(_AGAIN_S, self._look_for_room, loop) if self._lacks_room else None
         if self._is_compacting:
             return
@@ -220,7 +222,7 @@ class Disk:
             self.on_full()
 
     def _run_in_thread(self, loop: asyncio.AbstractEventLoop, work: Callable[[], None]) -> None:
-        """If no thread can be had now, the work waits for the next one."""
+        """Run `work` in a thread. If no thread can be started now, the work stays queued until one can."""
         try:
             loop.run_in_executor(None, work)
         except RuntimeError:
@@ -231,7 +233,7 @@ class Disk:
         self.files.replace(_MARK, [reason.encode()])
 
     def metrics(self) -> dict[str, Any]:
-        """How much was written and synced, what is left if the disk is full, and whether somebody has deleted the data."""
+        """How much was written and synced, what is left if the disk is full, and whether the data has been deleted."""
         return {**self.files.metrics(), "disk_full": self.ballast.metrics(), "data_deleted": self.files.is_deleted()}
 
     def close(self) -> None:
@@ -246,7 +248,7 @@ def _raise(error: BaseException) -> None:
 
 
 def _nothing() -> None:
-    """Do nothing. As the work of a thread, it lets one begin, which takes up the work that waits."""
+    """Do nothing. Submitting this starts a worker thread, which then runs the queued work."""
 
 
 def is_damaged(data: Path) -> bool:

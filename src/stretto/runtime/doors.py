@@ -16,16 +16,16 @@ from stretto.runtime.renewal import Renewed
 
 
 def only_this_machine(host: str) -> bool:
-    """Whether nobody else can reach a server that listens at this host."""
+    """Whether only this machine can reach a server that listens at this host."""
     return host in ("localhost", "::1") or (is_ipv4(host) and is_loopback(endpoint_to_int((host, 0))))
 
 
 def tls_context(host: str, certificate: Path | None, key: Path | None, *, has_secret: bool, insecure: bool) -> ssl.SSLContext | None:
-    """How a server that listens at `host` encrypts; None if it does not. If the files are renewed, the next connection uses what they have.
+    """Return the TLS context of a server at `host`; None without a certificate. After the files are renewed, new connections use them.
 
     `certificate`, `key`: PEM files; the first may hold the key too. `has_secret`: clients have to give a password or a token. Raises
-    ConfigurationError if a file cannot be used, or if others than this machine reach the server without one of the two and that is not
-    said to be `insecure`.
+    ConfigurationError if a file cannot be used, or if other machines can reach a server that lacks a certificate or a secret, unless
+    `insecure` is set.
     """
     if not (only_this_machine(host) or insecure) and (certificate is None or not has_secret):
         given = {"a certificate": certificate is not None, "a password or token": has_secret}
@@ -37,7 +37,7 @@ def tls_context(host: str, certificate: Path | None, key: Path | None, *, has_se
     renewed = Renewed(files, partial(_context, certificate, key), logging.getLogger("stretto.doors"))
 
     def renew(connection: ssl.SSLObject | ssl.SSLSocket, name: str, context: ssl.SSLContext) -> None:
-        """A client says hello."""
+        """Give a new connection the latest certificate."""
         connection.context = renewed.value
 
     context = _context(certificate, key)

@@ -17,8 +17,8 @@ EPOCH = "epoch"
 class LastEpoch(msgspec.Struct, frozen=True):
     """What the file says: the members, and the incarnation in which the replica left the epoch before.
 
-    `owner`: how the data in the directory is marked, by the cluster's digest and the replica's index when it began; None without data.
-    `place`: where the replica itself is.
+    `owner`: the cluster digest and replica index with which the directory's data was first marked; None without data. `place`: where the
+    replica itself is.
     """
 
     membership: Membership

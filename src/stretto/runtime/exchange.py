@@ -1,4 +1,4 @@
-"""A question to several members and their equal answers, by the thread that waits for them: no other thread has to run.
+"""Sends a question to several members and collects their equal answers, all in the calling thread.
 
 This knows neither a protocol nor its messages. An answer is a frame of this cluster that comes from a member's endpoint and contains the
 `mark` of the question. Answers are equal if they have the same bytes after their senders. The C extension has the same class as the one
@@ -18,24 +18,24 @@ from stretto.runtime.batching import Datagram
 from stretto.security.frames import IN_C
 
 _SENDER, _BODY = 12, 20
-"""Where frames have their sender, and where their messages begin; see `stretto.core.framing`."""
+"""The offsets of the sender and of the messages in a frame, in bytes; see `stretto.core.framing`."""
 
 _MOST_STRAYS = 32
-"""Datagrams that are no equal answers, after which a question is given up: with each of them, the wait begins anew."""
+"""The number of unrelated datagrams after which a question is given up, since each of them restarts the wait."""
 
 
 _MOST_OTHERS = 64
-"""Datagrams that are kept for somebody else."""
+"""The most unrelated datagrams that are kept for the node."""
 
 
 class PlainExchange:
-    """Asks through a copy of the descriptor of `sock`, so that it can be closed meanwhile. Other readers of the socket must not wait.
+    """Asks through a copy of the descriptor of `sock`, so that `sock` may be closed meanwhile. Other readers of the socket must not block.
 
     Parameters: `destinations`, the endpoints that get each question; `members`, the endpoints that answer, in the order of their addresses;
     `max_bytes`, the size of the largest answer, longer ones are cut; `wait_us`, how long to wait for the next datagram, in microseconds.
 
-    Only in C, with keys: `sealer` for what is said to all, and `openers`, one for each member, for what that one says to this process. A
-    signal's handler might come in the middle of the same work in Python.
+    Only the C class takes keys: `sealer` for frames to all members, and `openers`, one for each member's frames to this process. In Python,
+    a signal handler could interrupt the sealing.
     """
 
     def __init__(
@@ -62,9 +62,9 @@ class PlainExchange:
     ) -> tuple[bytes, int] | None:
         """Send a frame, and wait until `wanted` members have answered with equal bytes, all members in the bits of `needed` among them.
 
-        Returns the first answer, and who has answered, as bits. None if answers differ, if nothing comes in time, or after too many other
-        datagrams. What else comes is appended to `received` as it is, or to `opened` if it was sealed and this has opened it. They keep a
-        few. Late answers to earlier questions are left out: these contain the first `shared` bytes of the mark.
+        Returns the first answer, and a bit for each member that has answered. Returns None if answers differ, after a timeout, or after too
+        many other datagrams. A few other datagrams are kept: in `received` as they came, or in `opened` if their seal was removed. Late
+        answers to earlier questions, which contain the first `shared` bytes of the mark, are dropped.
         """
         self.send(frame)
         return self._receive(frame, mark, shared, wanted, needed, received, self._wait_ms) or None
@@ -73,13 +73,13 @@ class PlainExchange:
         """The first half of `ask`, for a caller that must not wait."""
         self._answers, self._voters = [], 0
         for destination in self._destinations:
-            with suppress(OSError):  # it is lost, as it might be on its way
+            with suppress(OSError):  # the datagram is lost, as it might be in the network
                 self._sock.sendto(frame, socket.MSG_DONTWAIT, destination)
 
     def collect(
         self, frame: bytes, mark: bytes, shared: int, wanted: int, needed: int, received: list[Datagram], opened: list[Datagram]
     ) -> tuple[bytes, int] | Literal[False] | None:
-        """The second half: take what has come. Returns False if the question is still open; else as `ask`."""
+        """The second half of `ask`: take what has arrived. Returns False if the question is still open; else as `ask`."""
         return self._receive(frame, mark, shared, wanted, needed, received, 0)
 
     def _receive(

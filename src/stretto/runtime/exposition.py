@@ -14,9 +14,9 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 class Metric(NamedTuple):
     """A metric: its name, its kind, what it means, and where it comes from.
 
-    `source`: the keys that lead to it in the node's metrics; for a histogram, to what `Histogram.metrics` returns. With `label`, a
-    dictionary is there, and each of its items is a sample: its key is the label's value, and `then` leads on in it. `scale`: what a number
-    there is multiplied by.
+    `source`: the dotted keys of its value in the node's metrics; for a histogram, of the result of `Histogram.metrics`. With `label`, the
+    value is a dictionary with a sample per item: the key is the label's value, and the keys in `then` lead to the number. `scale`: a factor
+    for the number.
     """
 
     name: str

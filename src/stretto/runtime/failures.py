@@ -1,4 +1,4 @@
-"""What ends a process, and what ends only itself.
+"""Which failures end a process, and which end only the part that failed.
 
 | what fails | what ends |
 |---|---|
@@ -6,8 +6,8 @@
 | storing what the node persists | the process |
 | all else: a connection, a page, a question, a look at the network, a thread beside the node | that one thing |
 
-The last row is what a `Failures` takes. The exception handler of a process's event loop passes everything to it, so nothing ends a process
-by reaching the loop.
+A `Failures` handles the last row. The event loop's exception handler passes everything to it, so an exception that reaches the loop never
+ends the process.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _WARNINGS_NS = 60_000_000_000
 
 
 class Failures:
-    """Counts what has failed, by what it was, and writes to `log` about each at most once in a minute. Any thread may call it."""
+    """Counts failures by kind, and logs each kind to `log` at most once a minute. Any thread may call it."""
 
     def __init__(self, log: logging.Logger) -> None:
         self.counts: Counter[str] = Counter()
@@ -31,7 +31,7 @@ class Failures:
         self._warned_ns: dict[str, int] = {}
 
     def bear(self, what: str, error: BaseException | None) -> None:
-        """This has failed, and ends nothing else. What is no error of the system is a bug, so the log gets its traceback."""
+        """Count and log a failure of `what` that ends nothing else. Any error but an OSError is a bug, so its traceback is logged."""
         self.counts[what] += 1
         self.warn(f"failed {what}", f"{what} failed, and nothing else: {error!r}", None if isinstance(error, OSError) else error)
 
@@ -43,7 +43,7 @@ class Failures:
             self._log.warning(text, exc_info=error)
 
     def take_from(self, loop: AbstractEventLoop) -> None:
-        """From now on, what reaches the exception handler of this loop is counted here, and ends nothing."""
+        """Count the exceptions that reach this loop's exception handler from now on; they end nothing."""
         loop.set_exception_handler(self._on_loop_error)
 
     def _on_loop_error(self, loop: AbstractEventLoop, context: dict[str, Any]) -> None:

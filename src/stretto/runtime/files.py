@@ -24,15 +24,15 @@ _T = TypeVar("_T")
 _ENTRY_BYTES = 4_096
 """The room that an entry of the directory may need, in bytes."""
 _SPARES = 4
-"""Descriptors that are kept for opening files: a new segment, a checkpoint, and what replaces them."""
+"""The number of spare descriptors kept for opening files: a new segment, a checkpoint, and their replacements."""
 _FILES_PATIENCE_NS = 30_000_000_000
 """The longest wait until a file can be opened, in nanoseconds. Then the replica ends, which frees its files."""
 _FILES_AGAIN_S = 0.02
 """The time between two attempts during that wait, in seconds."""
 _UNFINISHED = ".unfinished"
-"""The end of the name of a file that is being written."""
+"""The suffix of a file that is being written."""
 _REMEMBERED_SYNCS = 1_024
-"""The number of last syncs whose durations the metrics are of."""
+"""The number of recent syncs whose durations the percentiles cover."""
 
 
 class ReadOnlyDirectory:
@@ -58,7 +58,7 @@ class ReadOnlyDirectory:
             return self._with_file(file.read_bytes)
 
     def _with_file(self, opening: Callable[[], _T]) -> _T:
-        """What `opening` returns, which opens one file."""
+        """Call `opening`, which opens one file, and return its result."""
         return opening()
 
     @contextmanager
@@ -97,7 +97,7 @@ def is_in_use(directory: Path) -> bool:
 class DirectoryFiles(ReadOnlyDirectory):
     """The files of `directory`, which is made if needed. This process has exclusive use of it until `close`.
 
-    `ballast` gives room to what is written when the disk is full.
+    `ballast` releases room for writes when the disk is full.
 
     Raises ConfigurationError if the directory cannot be made or opened, or if another process uses it.
     """
@@ -143,7 +143,7 @@ class DirectoryFiles(ReadOnlyDirectory):
                 self._spares.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
 
     def _with_file(self, opening: Callable[[], _T]) -> _T:
-        """See ReadOnlyDirectory. A descriptor that is kept makes room for one more file.
+        """See ReadOnlyDirectory. At the limit of open files, a spare descriptor is closed to make room.
 
         Another thread may take that room first. When no such descriptor is left, this waits until files can be opened again.
         """
@@ -219,7 +219,7 @@ class DirectoryFiles(ReadOnlyDirectory):
                 os.close(descriptor)
 
     def sync_removals(self) -> None:
-        """Make it durable that files were removed. Raises StorageFailure."""
+        """Make the removal of files durable. Raises StorageFailure."""
         self._fsync(self._descriptor, self.place)
 
     def metrics(self) -> dict[str, Any]:

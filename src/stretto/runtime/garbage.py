@@ -1,10 +1,10 @@
 """When Python's garbage collector looks for cycles in the process of a replica.
 
-A replica has many objects that live long: its state, and what undoes the last operations. By itself, Python looks through all of them now
-and then, which takes 20 ms for 100,000 and stops everything. Here, each is looked through once, and between two turns of the node. Then no
-operation needs anything, so all cycles that operations have made are found, and the answers have been sent.
+A replica has many long-lived objects: its state and its undo data. By default, Python scans all of them now and then, which stops
+everything for 20 ms per 100,000 objects. Here, each object is scanned once, between two turns of the node. At that point no operation is
+running, so all cycles that operations have made are found, and the answers have been sent.
 
-What is older is not looked through again. Values of a state do not change, so they cannot form cycles (`stretto.services.values`).
+Older objects are not scanned again. Values of a state do not change, so they cannot form cycles (`stretto.services.values`).
 """
 
 from __future__ import annotations
@@ -16,21 +16,22 @@ from contextlib import contextmanager
 from stretto.runtime.loop import DatagramLoop
 
 _WORK = 500
-"""Messages and operations, after which the objects made since are looked through: in a few tenths of a millisecond."""
+"""The number of messages and operations after which new objects are scanned, which takes a few tenths of a millisecond."""
 
 _YOUNG = 5_000
-"""New objects, after which that is done too, since a single operation may make many. Python only knows how many more were made than freed:
-where each operation replaces what an earlier one made, this number stays low, however many there are."""
+"""The number of new objects that also triggers a scan, since one operation may make many. This alone would not do: Python counts
+allocations minus deallocations, which stays low while each operation replaces an earlier one's objects.
+"""
 
 _MANY = 50_000
-"""New objects that are looked through also while an operation runs, and once more after it."""
+"""The number of new objects that triggers a scan even during an operation; they are scanned once more after it."""
 
 _NEVER = 1 << 30
 
 
 @contextmanager
 def collected_between_turns(loop: DatagramLoop, handled: Callable[[], int] = lambda: 0) -> Iterator[None]:
-    """Inside, cycles are looked for as this module says. `handled`: how many messages and operations the node has handled so far."""
+    """Collect cycles between turns while the context lasts. `handled`: how many messages and operations the node has handled so far."""
     former, last = gc.get_threshold(), handled()
 
     def collect() -> None:

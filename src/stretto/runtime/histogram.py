@@ -8,13 +8,13 @@ from itertools import accumulate
 from typing import Any
 
 BOUNDS_S = (5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
-"""They stay as they are: those who compare histograms of several processes, or of several releases, rely on them."""
+"""The upper bounds of the buckets, in seconds. They must not change: histograms are compared across processes and releases."""
 
 BOUNDS_NS = tuple(round(bound * 1e9) for bound in BOUNDS_S)
 
 
 class Histogram:
-    """Counts durations by their length. `counts`, `sum_ns`: those that were counted elsewhere, by the first bound that they keep."""
+    """Counts durations in buckets. `counts`, `sum_ns`: initial values that were counted elsewhere, with one count per bucket."""
 
     def __init__(self, counts: Sequence[int] = (0,) * (len(BOUNDS_NS) + 1), sum_ns: int = 0) -> None:
         self._counts = list(counts)
@@ -26,6 +26,6 @@ class Histogram:
         self._sum_ns += duration_ns
 
     def metrics(self) -> dict[str, Any]:
-        """`buckets`: by an upper bound in seconds, as text, how many lasted no longer; `sum`: of all, in seconds."""
+        """`buckets`: cumulative counts by upper bound, in seconds and as text; `sum`: the total duration, in seconds."""
         names = (*(f"{bound:g}" for bound in BOUNDS_S), "+Inf")
         return {"buckets": dict(zip(names, accumulate(self._counts), strict=True)), "sum": self._sum_ns / 1e9}

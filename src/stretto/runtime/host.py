@@ -39,9 +39,9 @@ from stretto.runtime.upkeep import Upkeep
 from stretto.storage.files import StorageFailure
 
 _SUCCEED_AGAIN_S = 0.1
-"""The time until a change of the members that has failed here is tried again, in seconds."""
+"""The delay before a change of members that has failed on this host is retried, in seconds."""
 _TCP_HEADER_IS_LONGER_BY = 12
-"""The difference to the header of UDP, in bytes."""
+"""The size of a TCP header minus that of a UDP header, in bytes."""
 
 Report = Callable[[str, dict[str, Any]], None]
 
@@ -141,7 +141,7 @@ class NodeHost:
         self.serve()
         self.bursts.start(node)
         if self.sealing is not None:
-            self.upkeep.look()  # the members get to know us before there is anything to say
+            self.upkeep.look()  # introduce this node to the members before its first message
 
     def serve(self) -> None:
         """Wait for datagrams on all sockets. If the system has no room for that now, upkeep tries it again."""
@@ -183,7 +183,7 @@ class NodeHost:
         self.bursts.call_node(call, *arguments)
 
     def tell(self, member: Address, notice: Message) -> None:
-        """Give the node a notice about a member, after the datagrams that have arrived: one from before it would seem to disprove it."""
+        """Give the node a notice about a member, after the queued datagrams: an older datagram would seem to disprove the notice."""
         if not self._closed:
             self.bursts.catch_up()
             if self.node is not None and not self.bursts.wire.stopped:
@@ -204,7 +204,7 @@ class NodeHost:
         self.serve()
 
     def follow(self, membership: Membership) -> None:
-        """The members are others now: a client goes on with those. It keeps its sockets and its address."""
+        """Switch a client to these members. It keeps its sockets and its address."""
         if self._closed:
             return
         config = self._config.with_members(membership)
@@ -231,13 +231,13 @@ class NodeHost:
         return self._config
 
     def place(self, endpoints: Mapping[Address, int]) -> None:
-        """These nodes are at these endpoints now."""
+        """Record the present endpoints of these nodes."""
         self.endpoints.update(endpoints)
         self.others[:] = [self.endpoints[replica] for replica in self.other_replicas]
 
     @property
     def other_replicas(self) -> list[Address]:
-        """The other replicas of which it is known where they are."""
+        """The other replicas whose endpoints are known."""
         return [replica for replica in range(self._config.n) if replica != self.address and replica in self.endpoints]
 
     @property
@@ -307,7 +307,7 @@ class NodeHost:
         """See `Port.multicasts`."""
         if self.bursts.group_receiver is None:
             return None
-        return self.bursts.group_receiver.received - self.upkeep.probing.group.echoes  # those say nothing of the network
+        return self.bursts.group_receiver.received - self.upkeep.probing.group.echoes  # echoes prove nothing about the network
 
     def rest(self, is_resting: bool) -> None:
         """See `Port.rest`."""
@@ -354,7 +354,7 @@ class NodeHost:
         self.loop.call_soon(self._succeed, membership)
 
     def _succeed(self, membership: Membership) -> None:
-        """Go on with these members. That opens sockets, and nothing else would begin it again, so it is tried until it works."""
+        """Switch to these members. That opens sockets and may fail; nothing else would retry it, so this does until it works."""
         if self._closed or (self._config.epoch is not None and membership.epoch <= self._config.epoch.number):
             return
         if self.node is not None and self.address < self._config.n:
@@ -369,7 +369,7 @@ class NodeHost:
             self.loop.call_later(_SUCCEED_AGAIN_S, self._succeed, membership)
 
     def stop(self, reason: str, *, distrust: bool = False) -> None:
-        """Stop calling the node, and send none of its messages any more. If its data is not to be trusted, that is written there."""
+        """Stop calling the node, and send none of its messages any more. With `distrust`, mark its data as not to be used again."""
         self.wire.stopped = True
         if distrust and self.disk is not None:
             try:

@@ -21,7 +21,7 @@ IDENTITY = "identity"
 
 
 def refuse_stored_log(directory: Path) -> None:
-    """Raise ConfigurationError if a replica with a disk has left its data here: it would become stale, and be trusted again one day."""
+    """Raise ConfigurationError if a replica with a disk has left its data here: it would become stale, and might later be trusted."""
     for file in sorted(directory.glob("*")):
         if is_data_file(file.name):
             reason = f'holds {file.name}, data of durability "disk": set that durability again, or move the directory away'
@@ -51,7 +51,7 @@ class IdentityFile:
             raise
 
     def _read(self, file: Path, n: int) -> tuple[int, ...] | None:
-        names = set(self.files.names()) - {"lost+found"}  # a new file system has that
+        names = set(self.files.names()) - {"lost+found"}  # a new file system has this directory
         if IDENTITY not in names:
             if names:
                 raise ConfigurationError(

@@ -1,4 +1,4 @@
-"""Asking whether the members have changed, when nobody answers any more.
+"""Asking whether the members have changed, when a node gets no answers any more.
 
 A member that goes to the next epoch tells the nodes that it heard lately. Others learn it here: a client that was idle, or a replica that
 was down. Any member answers, in whichever epoch it is.
@@ -34,7 +34,7 @@ def _nobody(membership: Membership) -> None:
 class Inquiry:
     """Asks the members of `config`, in a thread of its own. `succeed(membership)` is called in `loop` if there are others now.
 
-    `place`: that of the replica that asks; None for any other node.
+    `place`: the address of the replica that asks; None for any other node.
     """
 
     def __init__(
@@ -49,14 +49,14 @@ class Inquiry:
     def begin(self, endpoints: Collection[int], strangers: Collection[int] = ()) -> None:
         """Ask the members at these endpoints, unless an earlier question still runs. Does not wait.
 
-        `strangers`: those at which no member is known. They may belong to another cluster of the same name, so their answer counts only if
-        it names our place.
+        `strangers`: the endpoints at which no member is known. They may belong to another cluster of the same name, so their answer counts
+        only if it names our place.
         """
         if self._thread is None or not self._thread.is_alive():
             self._thread = threading.Thread(
                 target=partial(self._ask, tuple(endpoints), strangers), name="stretto asks for members", daemon=True
             )
-            with suppress(RuntimeError):  # no thread can be had now; it is tried again
+            with suppress(RuntimeError):  # no thread can be started now; a later call retries
                 self._thread.start()
 
     def _ask(self, endpoints: Collection[int], strangers: Collection[int]) -> None:
@@ -94,8 +94,8 @@ def why_not_to_follow(metrics: dict[str, Any], place: Place, membership: Members
 def present_members(config: ClusterConfig, tell: Callable[[Membership], object] = _nobody) -> tuple[ClusterConfig, list[Place]]:
     """The configuration with the members that the cluster has now, and where its observers are. Waits for the answers of all members.
 
-    `tell` is called with the members if they have changed. Raises ClusterUnavailable if none answers, and ConfigurationError if the key
-    file cannot be read.
+    `tell` is called with the members if they have changed. Raises ClusterUnavailable if no member answers, and ConfigurationError if the
+    key file cannot be read.
     """
     keys_of(config)  # or each question would fail with it, as if no member answered
     observers, has_answered = set[str](), False
@@ -115,7 +115,7 @@ def present_members(config: ClusterConfig, tell: Callable[[Membership], object] 
 
 
 def later_members(config: ClusterConfig, known: Iterable[Membership | None]) -> Membership | None:
-    """The latest of these members; None if the configuration has them already. (None among them: they have never changed.)"""
+    """Return the latest of the `known` memberships; None if the configuration has it already. A None in `known` is the first epoch."""
     last = max(filter(None, known), key=lambda membership: membership.epoch, default=None)
     return None if last is None or last.epoch <= (0 if config.epoch is None else config.epoch.number) else last
 

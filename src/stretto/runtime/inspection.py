@@ -26,9 +26,9 @@ _COUNTERS = ("bursts", *(f"{unit}_{what}" for unit in ("datagrams", "messages") 
 
 
 def occupation(host: NodeHost) -> dict[str, Any]:
-    """What the node is busy with: the disk, a query, or the last entry of its log, which is the one that it executes, if it does.
+    """Describe what the node is busy with: the disk, a query, or the entry that it executes or has executed last.
 
-    Any thread may ask; what it reads may be of a moment later.
+    Any thread may call this; the node may move on meanwhile.
     """
     if host.bursts.syncs:
         waits = host.disk is not None and host.disk.ballast.waits
@@ -53,7 +53,7 @@ def _occupation_with(request: Any, position: int) -> dict[str, Any]:
 
 
 def work_of(host: NodeHost) -> int:
-    """How many messages the node has got, and how many operations its log has had: one request may have a thousand."""
+    """The number of messages that the node has received plus the operations in its log so far: one request may hold a thousand."""
     state = getattr(host.node, "state", None)
     return host.wire.messages_received + (0 if state is None else int(state.operations))
 
@@ -87,13 +87,13 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
 
 
 def _described(operations: Sequence[bytes]) -> dict[str, Any]:
-    """For people: which methods these call, and how they begin."""
+    """Describe operations for an operator: the methods that they call, and their first bytes."""
     methods = ", ".join(dict.fromkeys(map(name_in, operations)))
     return {"method": methods, "operation": repr([operation[:_SHOWN_BYTES] for operation in operations])}
 
 
 def resident_bytes() -> int:
-    """How much memory this process has."""
+    """The resident memory of this process, in bytes."""
     try:
         with open("/proc/self/statm", encoding="ascii") as file:
             return int(file.read().split()[1]) * resource.getpagesize()

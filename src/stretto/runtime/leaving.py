@@ -1,6 +1,6 @@
 """The orderly end of a member: it tells the replicas that it is leaving, and serves on until they do without it.
 
-They do what they do after a death, but the member still answers and votes. So no call waits for a timeout.
+The replicas react as to a crash, but the member still answers and votes. So no call waits for a timeout.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from stretto.core.node import Ended, Replica
 from stretto.runtime.host import NodeHost
 
 _LEAST_S = 0.005
-"""The time for which every member serves on, in seconds: enough for the leader to stop waiting for it."""
+"""The least time for which a leaving member keeps serving, in seconds: enough for the leader to stop waiting for it."""
 _AFTER_LEADING_S = 0.02
-"""The time for which a former leader serves on, in seconds. It completes the majority while a follower still enters the new view."""
+"""The time for which a former leader keeps serving, in seconds. It completes the majority while a follower still enters the new view."""
 
 
 class Leaving:
-    """Calls `end(signal)` when the member of `host` may end. `signal`: the name of the one that asked for it; None until then."""
+    """Calls `end(signal)` when the member of `host` may end. `signal`: the name of the signal that asked for the end, or None."""
 
     def __init__(self, host: NodeHost, end: Callable[[str], None]) -> None:
         self.signal: str | None = None
@@ -27,7 +27,7 @@ class Leaving:
         self._end = end
 
     def begin(self, signal: str) -> None:
-        """A signal asks the process to end. After a second one, it ends at once."""
+        """Begin to leave, because of a signal. A second signal ends the process at once."""
         if self.signal is not None:
             return self._end(signal)
         self.signal = signal

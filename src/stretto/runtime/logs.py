@@ -1,4 +1,4 @@
-"""The log of a process. A thread writes it, so nobody waits for a disk that hangs, or for a pipe that nobody reads.
+"""The log of a process. A thread writes it, so a hung disk or an unread pipe blocks no caller.
 
 If the file is moved away, as logrotate does, the next line makes a new one. Standard output and error follow it, if they went to that file.
 """
@@ -21,7 +21,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.runtime.failures import Failures
 
 _MOST_LINES = 10_000
-"""The number of lines that wait to be written. Others are dropped."""
+"""The most lines that may wait to be written. Further lines are dropped."""
 _PATIENCE_S = 1.0
 """The time for which the end of a process waits until its last lines are written, in seconds."""
 _STANDARD = (1, 2)
@@ -29,7 +29,7 @@ _STANDARD = (1, 2)
 
 
 class LogThread(logging.Handler):
-    """Appends lines to `file`, or to standard error if that is None. What is dropped is counted in `failures`, and in the log itself.
+    """Appends lines to `file`, or to standard error if that is None. Dropped lines are counted in `failures`, and in the log itself.
 
     Raises ConfigurationError if the file cannot be opened.
     """
@@ -39,7 +39,7 @@ class LogThread(logging.Handler):
         self._file = None if file is None else Path(file)
         self._failures = failures
         self._lines: SimpleQueue[str | None] = SimpleQueue()  # a signal handler may log while the thread that it interrupts does
-        self._lost = self._told = 0  # how many lines were lost, and how many of them the log has told of
+        self._lost = self._told = 0  # lines lost, and lost lines that the log has reported
         self._descriptor = 2
         if self._file is not None:
             try:
@@ -68,7 +68,7 @@ class LogThread(logging.Handler):
 
     def _lose(self) -> None:
         assert self.lock is not None
-        with self.lock:  # a thread and a handler of signals may both lose one
+        with self.lock:  # a thread and a signal handler may both lose a line
             self._lost += 1
             self._failures.counts["a line of the log"] += 1
 
@@ -111,7 +111,7 @@ class LogThread(logging.Handler):
         while left:
             try:
                 left = left[os.write(self._descriptor, left) :]
-            except BlockingIOError:  # somebody has made the pipe so
+            except BlockingIOError:  # the pipe has been made non-blocking
                 select.select([], [self._descriptor], [])
 
 
@@ -134,7 +134,7 @@ class JsonLine(logging.Formatter):
             line["traceback"] = self.formatException(record.exc_info)
         try:
             return msgspec.json.encode(line, enc_hook=repr).decode()
-        except UnicodeEncodeError:  # half a character, as in the text of an exception
+        except UnicodeEncodeError:  # a lone surrogate, as in the text of an exception
             return json.dumps(line, default=repr)
 
 
@@ -142,7 +142,7 @@ class JsonLine(logging.Formatter):
 def logging_to(
     file: str | Path | None, formatter: logging.Formatter | None = None, failures: Failures | None = None
 ) -> Iterator[LogThread]:
-    """Inside, whatever this process logs goes to the end of `file`, or to standard error; see `LogThread`. By default, as text alone."""
+    """While the context lasts, append this process's log to `file` or standard error; see `LogThread`. The default is plain text."""
     root = logging.getLogger()
     handler = LogThread(file, failures or Failures(root))
     handler.setFormatter(formatter)

@@ -113,11 +113,11 @@ class DatagramLoop(asyncio.SelectorEventLoop):
         self._datagrams.unserve(sock)
 
     def pause(self, sock: Readable) -> None:
-        """Do not look whether `sock` is readable, until `resume`. It is served all the same, so `unserve` ends that."""
+        """Stop watching `sock` until `resume`. It still counts as served, so `unserve` is still needed."""
         self._datagrams.watch(sock, 0)
 
     def resume(self, sock: Readable) -> None:
-        """Look again whether `sock` is readable."""
+        """Watch `sock` again."""
         self._datagrams.watch(sock, select.EPOLLIN)
 
     def after_turns(self, callback: Turn | None) -> None:

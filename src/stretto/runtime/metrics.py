@@ -39,7 +39,7 @@ def fetch_metrics(config: ClusterConfig, index: int, timeout_s: float = 1.0, ski
 
 
 def require_admin(config: ClusterConfig, what: str) -> None:
-    """Raise NotPermitted if this process has the key of a client that is no admin; `what` only an admin may do."""
+    """Raise NotPermitted if this process has a client's key without the admin role. `what` names the action for the error."""
     keys = keys_of(config)
     if keys is not None and keys.role is not Role.ADMIN:
         raise NotPermitted(f"the key of {keys.name!r} is a {keys.role.name.lower()}'s, and only an admin may {what}")
@@ -48,7 +48,7 @@ def require_admin(config: ClusterConfig, what: str) -> None:
 def ask(
     config: ClusterConfig, name: str, endpoint: tuple[str, int], timeout_s: float, skipped: tuple[int, int] | None = None
 ) -> dict[str, Any]:
-    """The same, of the member at this endpoint; `name` is for the error."""
+    """Fetch the metrics of the member at this endpoint, as `fetch_metrics` does. `name` is for the error's text."""
     who = f"{name} at {endpoint[0]}:{endpoint[1]}"
     if skipped is not None:
         require_admin(config, "skip an operation")
@@ -76,7 +76,7 @@ def ask(
 def metrics_or_none(
     config: ClusterConfig, index: int, timeout_s: float = 1.0, skipped: tuple[int, int] | None = None
 ) -> dict[str, Any] | None:
-    """The metrics of a replica, as of `fetch_metrics`; None if it does not answer."""
+    """The metrics of a replica, as `fetch_metrics` returns them; None if it does not answer."""
     try:
         return fetch_metrics(config, index, timeout_s, skipped)
     except StrettoError:

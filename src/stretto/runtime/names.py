@@ -1,7 +1,7 @@
 """Where the members of a cluster are, by the hosts in its configuration.
 
-A name may get another address at any time, and a lookup may hang for a minute. So each lookup has a thread of its own, nobody waits for it
-for long, and the last answer counts until there is another one.
+A name may get another address at any time, and a lookup may hang for a minute. So each lookup has its own thread, callers wait only
+briefly, and the last answer counts until the next one.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ PATIENCE_S = 1.0
 class Names:
     """The endpoints of all members of `config`. Those whose host is an IPv4 address are known at once.
 
-    `file`: where the configuration is. With it, also hosts that are written there in another way by now are taken over, unless that
-    would cut off the member with the address `own`, whose names these are.
+    `file`: the configuration file. If it is given, hosts that are edited there are adopted, unless that would cut off the member `own`, in
+    whose process this runs.
     """
 
     def __init__(self, config: ClusterConfig, file: Path | None = None, own: Address = 0) -> None:
         self.answers = 0
         """How many lookups have ended."""
         self.refusals: list[str] = []
-        """Why the addresses that the file has now are not taken over."""
+        """The reasons why the file's edited addresses are not adopted."""
         self._file = file
         self._own = own
         self._digest = config.digest()
@@ -64,7 +64,7 @@ class Names:
 
     def look_up(self) -> None:
         """Begin to look up all names again, except those of which a lookup still runs. Does not wait."""
-        with self._ended, suppress(RuntimeError):  # no thread can be had now; it is tried again
+        with self._ended, suppress(RuntimeError):  # no thread can be started now; a later call retries
             for name in self._names - self._running:
                 threading.Thread(target=self._look_up, args=(name,), name=f"stretto looks up {name}", daemon=True).start()
                 self._running.add(name)
@@ -72,7 +72,7 @@ class Names:
                 threading.Thread(target=self._read, args=(self._file,), name="stretto reads members", daemon=True).start()
 
     def wait(self, needed: Collection[Address]) -> None:
-        """Wait for the lookups that run: for a moment, and until they have ended only as long as none of the members `needed` is known."""
+        """Wait for running lookups for `PATIENCE_S`, and beyond that only while none of the `needed` members is known."""
         names = {self._members[address].host for address in needed}
         with self._ended:
             self._ended.wait_for(lambda: not self._running, PATIENCE_S)
@@ -99,7 +99,7 @@ class Names:
     def _read(self, file: Path) -> None:
         try:
             config = load_config(file)
-        except ConfigurationError:  # somebody may be writing it
+        except ConfigurationError:  # the file may be half written
             return
         is_edited = config.digest() == self._digest and config.members != self._members
         reason = self._objection(config) if is_edited else ""
@@ -115,7 +115,8 @@ class Names:
     def _objection(self, config: ClusterConfig) -> str:
         """Why these addresses look like a mistake; empty if they do not.
 
-        A member whose own address is wrong keeps all former ones. So either those members or the others are a majority that stays in touch.
+        A member whose own address is wrong keeps all former ones. So either the members that adopt the edit or those that refuse it are a
+        majority that stays in touch.
         """
         for address, member in enumerate(config.members):
             if member != self._members[address] and member in self._members:

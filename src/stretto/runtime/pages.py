@@ -1,9 +1,9 @@
 """What a member answers over HTTP: `/metrics`, `/livez`, `/readyz` and `/status`.
 
 A thread of its own serves these pages. It asks the node as `stretto status` does, over the member's own port. So it gets an answer also
-while the node is busy, and never reads what the node is changing. However many ask, the node hears at most four questions a second.
+while the node is busy, and never reads what the node is changing. Under any load, the node gets at most four questions a second.
 
-What is wrong with the cluster, no member knows alone. So while somebody reads these pages, another thread asks all members each second.
+No member knows the health of the whole cluster. So while these pages are being read, another thread polls all members each second.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ _ANSWER_SECONDS = 2.0
 """The longest wait for an answer of the node, in seconds."""
 
 _LOOK_SECONDS = 1.0
-"""The pause between two looks at all members, in seconds, and the longest wait for the answer of each."""
+"""The pause between two polls of all members, in seconds, and the longest wait for each answer."""
 
 _READ_SECONDS = 60.0
-"""The time since a page was read, in seconds, after which nobody looks at the members any more."""
+"""The time after the last request for a page at which polling stops, in seconds."""
 
 
 def serving_pages(host: NodeHost, config: ClusterConfig) -> WebServer:
@@ -56,7 +56,7 @@ def serving_pages(host: NodeHost, config: ClusterConfig) -> WebServer:
 
 
 class _Lookout:
-    """Looks at all members each second, while somebody reads the pages: who probes a member does not wait for others that are dead."""
+    """Polls all members each second while the pages are being read, so that a health check never waits for a dead member."""
 
     def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
         self._host = host
@@ -67,7 +67,7 @@ class _Lookout:
         self._has_looked = Event()
 
     def warned(self) -> list[Warned]:
-        """What was wrong at the last look. Waits for the first one. One thread may call this at a time."""
+        """The warnings from the last poll. Waits for the first poll. Only one thread at a time may call this."""
         self._read = monotonic()
         if self._thread is None or not self._thread.is_alive():
             self._has_looked.clear()
@@ -120,7 +120,7 @@ class _Pages:
             return make(self._metrics, self._lookout.warned())
 
     def _ready(self, metrics: dict[str, Any], found: list[Warned]) -> Page:
-        """Ready is who serves in a cluster in which calls complete. Below that is everything that is wrong."""
+        """The page `/readyz`. A member is ready if it serves in a cluster in which calls complete. All warnings follow the first line."""
         role = role_of(self._config, self._host.address, metrics)
         texts = [text for _, text in found]
         if role not in ("leader", "follower", "sequencer") and not (role == "observer" and metrics["in_service"]):

@@ -1,4 +1,4 @@
-"""Ports of this machine: which are free for members, and who uses one, as the kernel tells in /proc."""
+"""Ports of this machine: finding free ones for members, and finding the process that uses a port, from /proc."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ _LISTENS = "0A"
 _FIRST_PORT = 10_000
 _MOST_RESERVED = 100
 _LOOKS, _BETWEEN_LOOKS_S = 20, 0.05
-"""The number of looks at a process that has sockets, but no files any more: it is just ending, and the sockets will be gone too."""
+"""The number of tries to find a socket's owner, and the pause between them in seconds. An exiting process has sockets but no files."""
 
 
 def free_ports(host: str, count: int) -> list[int]:
-    """Ports of a local IPv4 address that nobody uses now, for UDP or TCP. Nor does anybody use the next port of each, which is for HTTP.
+    """Return free UDP and TCP ports of a local IPv4 address. The port after each is free too, for HTTP.
 
-    They are below those that the kernel gives to sockets which name none. Otherwise any program's socket may get the port of a member that
-    is down. Other processes that look for free ports get other ones, as long as this process runs and has not found many more.
+    The ports lie below the kernel's ephemeral range, so no other socket is given the port of a member that is down. Other processes that
+    call this get different ports, as long as this process runs and has not reserved many more.
     """
     first_given = int((_PROC / "sys/net/ipv4/ip_local_port_range").read_text(encoding="ascii").split()[0])
     ports: list[int] = []
@@ -48,9 +48,9 @@ _reserved: deque[int] = deque()
 
 
 def _reserve(port: int) -> None:
-    """Keep a port from others who look for one before somebody listens there. Raises OSError if one of them has it.
+    """Keep other callers of `free_ports` from taking this port. Raises OSError if it is reserved already.
 
-    What is reserved is a name among the abstract addresses of Unix sockets: it is gone with the process, and leaves no file.
+    The reservation is an abstract Unix socket address: it ends with the process, and leaves no file.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as name:
         name.bind(f"\0stretto port {port}")
@@ -93,7 +93,7 @@ def _owner(inode: str) -> str | None:
         try:
             if any(str(opened.readlink()) == f"socket:[{inode}]" for opened in (process / "fd").iterdir()):
                 return f"process {process.name}, {_what(process)}"
-        except OSError:  # it has ended, or belongs to someone else
+        except OSError:  # the process has ended, or belongs to another user
             continue
     return None
 

@@ -1,4 +1,4 @@
-"""Probes: datagrams from host to host, which say who sends them and with which settings, and show what size a path carries.
+"""Probes: datagrams between hosts that carry the sender's address and settings, and measure the largest datagram that a path carries.
 
     offset  bytes  field
     0       2      magic, "Sp"
@@ -7,10 +7,10 @@
     5       -      the body, a Probe as MessagePack
     -       -      zeros, up to the size that is tried
 
-A path may carry less than the interfaces at its ends, and say nothing about it. So a host sends each member probes of several sizes, and
+A path may carry less than the interfaces at its ends, without reporting an error. So a host sends each member probes of several sizes, and
 the member answers each with as many bytes. If only smaller ones come back, several times in a row, the largest of those is the limit.
 
-Members also send probes to their multicast group. Where no switch passes multicasts, none come, and neither do the requests of clients.
+Members also send probes to their multicast group. If those do not arrive, the requests of clients do not either.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _SMALLEST = 512
 _USUAL_SIZES = (8_972, 1_472, 1_432, 1_372, 1_252, _SMALLEST)
 """The sizes, in bytes, that fit packets of 9,000, 1,500, 1,460, 1,400 and 1,280 bytes: Ethernet, and tunnels over it."""
 _ROUNDS = 5
-"""The number of rounds in a row that must agree that a path carries less than was thought."""
+"""The number of consecutive rounds that must lose the larger probes before a path's limit is lowered."""
 _GROUP_SECONDS = 1.0
 """The time between two probes of the multicast group, in seconds."""
 _MOST_CLIENTS = 1_024
@@ -49,8 +49,8 @@ _SHOWN_CHARACTERS = 80
 class Probe(msgspec.Struct, frozen=True, array_like=True):
     """The sender: its address, and its settings (`ClusterConfig.common`). It takes datagrams of up to `largest` bytes.
 
-    `asks`: whether it is to be answered, with as many bytes; `group`: whether the sender also
-    sends probes to the multicast group, and whether this is one of them.
+    `asks`: whether the receiver should answer, with as many bytes; `group`: whether the sender also sends probes to the multicast group,
+    and whether this is one of them.
     """
 
     asks: bool
@@ -61,7 +61,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True):
 
 
 _UNUSED, _USED, _SENT_THERE = 0, 1, 2
-"""What `Probe.group` says."""
+"""The values of `Probe.group`."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Probe).decode
@@ -87,8 +87,8 @@ def probe_in(frame: bytes) -> Probe | None:
 class GroupProbing:
     """Whether multicasts of other members reach this one: each sends a probe to the group once a second.
 
-    `silence_s`: for how long none has come; None if that says nothing, since there is no group, or nobody who has sent any. `echoes`: how
-    many of its own have come back, since the group has loopback.
+    `silence_s`: the time since the last such probe; None if there is no group, or no other member that probes it. `echoes`: how many of
+    this member's own probes have come back through the group's loopback.
     """
 
     def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
@@ -112,7 +112,7 @@ class GroupProbing:
         return self._group
 
     def on_probe(self, probe: Probe) -> None:
-        """Another member has sent this. If it has just come, its silence begins now."""
+        """Note a probe from another member. If no member was heard lately, the silence is counted from now."""
         now_s = monotonic()
         if probe.group == _SENT_THERE or now_s - self._others_s > 2 * _GROUP_SECONDS:
             self._heard_s = now_s
@@ -120,7 +120,7 @@ class GroupProbing:
 
     @property
     def silence_s(self) -> float | None:
-        """See above."""
+        """The time since the last multicast probe from another member, in seconds; see the class."""
         now_s = monotonic()
         return now_s - self._heard_s if self.is_used and now_s - self._others_s <= 2 * _GROUP_SECONDS else None
 
@@ -134,8 +134,8 @@ class Path:
         self.largest = largest
         self._sizes = (largest, *(size - overhead for size in _USUAL_SIZES if size - overhead < largest))
         self._answered = 0  # the largest answer of this round
-        self._fewer = 0  # rounds in a row in which only smaller ones than `largest` came back
-        self._most = 0  # the largest answer of those
+        self._fewer = 0  # consecutive rounds in which only probes smaller than `largest` came back
+        self._most = 0  # the largest answer in those rounds
 
     @property
     def is_in_doubt(self) -> bool:
@@ -165,11 +165,11 @@ class Path:
 class Probing:
     """What `host` learns by probes, and what it does with that.
 
-    - `paths`: those to the other members. The smallest decides how large the host's datagrams are; larger messages go over streams.
-    - Clients tell their address and their largest datagram. Answers go to the new address, and larger ones over a stream.
-    - Nodes with other settings do not hear each other, and both are told which. One of an earlier epoch asks for the present members.
+    - `paths`: those to the other members. The smallest decides how large the host's datagrams are; larger messages go over streams. -
+      Clients tell their address and their largest datagram. Answers go to the new address, and larger ones over a stream. - Nodes with
+      other settings do not hear each other, and both log the setting. A node of an earlier epoch asks for the present members.
 
-    `warn(kind, text)` writes to the log, rarely enough; `on_stranger` is called if a member answers from another endpoint than its own.
+    `warn(kind, text)` writes to the log, with a rate limit; `on_stranger` is called if a member answers from another endpoint than its own.
     """
 
     def __init__(
@@ -184,7 +184,7 @@ class Probing:
         self.paths = {address: Path(host.largest_datagram, self._overhead) for address in others}
         self.group = GroupProbing(host, config)
         self._pass_on = host.wire.pass_on
-        self._clients: dict[Address, int] = {}  # where those clients are that have moved, or take only small datagrams
+        self._clients: dict[Address, int] = {}  # endpoints of clients that have moved, or take only small datagrams
         self._largest: dict[int, int] = {}  # the largest datagrams that they take, by their endpoints
 
     def begin_round(self) -> None:
@@ -247,7 +247,7 @@ class Probing:
     # Clients
 
     def _place_client(self, client: Address, endpoint: int, largest: int) -> None:
-        """A client is at this endpoint now, and takes datagrams of up to `largest` bytes. Only what is unusual is kept.
+        """Record a client's endpoint and its `largest` datagram, in bytes, if the client has moved or takes only small datagrams.
 
         With keys, clients prove where they are (`Sealing.place`), and nothing else is believed.
         """
@@ -270,7 +270,7 @@ class Probing:
                 del self._host.endpoints[client]
 
     def _pass_on_by_size(self, sock: socket.socket, datagrams: list[Datagram]) -> int:
-        """In place of the host's `pass_on`, while there are such clients."""
+        """Replaces `pass_on` while such clients are known: a datagram that is too large for its client goes over a stream."""
         passed, largest = [], self._largest
         for endpoint, frame in datagrams:
             if len(frame) > largest.get(endpoint, len(frame)):

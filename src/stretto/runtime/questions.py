@@ -7,8 +7,8 @@
     4       8      the cluster                      4: the cluster of the key, 8: random
     12/16   -      the body                         2: length of what follows, 4: who asks; then the body, sealed
 
-The body is empty, or has the session and number of a request that an operator gives up. The answer is JSON; that to a sealed question is
-sealed for the asker. A question may be repeated by others without harm: they cannot read the answer, and a request is skipped once.
+The body is empty, or has the session and number of a request that an operator gives up. The answer is JSON, sealed for the asker if the
+question was. Replaying a question does no harm: an eavesdropper cannot read the answer, and a request is skipped once.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Questions:
         self.most_bytes = len(self.prefix) + _REQUEST.size
 
     def ask(self, skipped: tuple[int, int] | None) -> tuple[bytes, Callable[[bytes], bytes]]:
-        """A question, and what opens its answer."""
+        """Return a question, and the function that opens its answer."""
         return self.prefix + _body(skipped), bytes
 
     def read(self, frame: bytes) -> Question:
@@ -107,7 +107,7 @@ class SealedQuestions(Questions):
 
 
 def _seal_answer(secret: bytes, answer: bytes) -> bytes:
-    """Seal an answer with a key of its own: others may repeat the question, and the answer is then another one."""
+    """Seal an answer with a fresh key, because a replayed question gets a different answer."""
     salt = os.urandom(_NONCE_BYTES)
     return salt + seal_once(derive(secret, salt), answer)
 

@@ -14,9 +14,9 @@ T = TypeVar("T")
 
 
 class Renewed(Generic[T]):
-    """What `read()` makes of `files`. It is read again when one of them has changed. Any thread may ask.
+    """The value that `read()` makes of `files`, read again whenever one of the files changes. Any thread may use it.
 
-    If they cannot be used then, what they said before still counts, and the log says why. The first `read` raises what it does.
+    If the changed files cannot be used, the former value stays and the log says why. An error of the first `read` is raised.
     """
 
     def __init__(self, files: Sequence[Path], read: Callable[[], T], log: logging.Logger) -> None:
@@ -34,12 +34,12 @@ class Renewed(Generic[T]):
             self._seen = seen
             try:
                 self._value = self._read()
-            except (ConfigurationError, OSError) as error:  # somebody may be writing them, which changes them again
+            except (ConfigurationError, OSError) as error:  # they may be half written; the next change retries
                 self._failures.warn("renewal", f"{error}; what was there before still counts")
         return self._value
 
     def _marks(self) -> list[tuple[int, int, int]]:
-        """What changes with the files."""
+        """The inode, modification time and size of each file."""
         return [_mark(file) for file in self._files]
 
 

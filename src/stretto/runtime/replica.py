@@ -74,9 +74,9 @@ def run_replica(
 ) -> None:
     """Run the replica that listens at `place` in this process, until SIGTERM or SIGINT, or until it is no member any more.
 
-    - `place`: that of a replica in `config`. Any other one is that of a process that wants to become a member, and waits for it.
-    - `bootstrap`: begin a cluster without an operator, if no replica has state and all have this flag. Otherwise the replica continues
-      from its data on disk or, if it has none, recovers from its peers, or waits for `stretto begin`.
+    - `place`: the address of a replica in `config`. At any other address, the process observes the cluster until it is made a member.
+    - `bootstrap`: begin a cluster without an operator, if no replica has state and all have this flag. Otherwise the replica continues from
+      its data on disk or, if it has none, recovers from its peers, or waits for `stretto begin`.
     - `data`: the directory for persisted data; required with durability "disk". Otherwise it is for the replica's identity alone.
     - `repair`: if the data is damaged, set it aside and recover from the peers.
     - `log`: the file that JSON lines are appended to; None for standard error.
@@ -117,7 +117,7 @@ def _check_first_start(config: ClusterConfig, place: Place, has_backup: bool) ->
 
 
 def _with_readable_backup(config: ClusterConfig, start: Start) -> Start:
-    """A start line whose backup cannot be read begins nothing. Raises ConfigurationError if there is no cluster to recover from."""
+    """Drop `bootstrap` if its backup cannot be read. Raises ConfigurationError if there is then no cluster to recover from."""
     if start.bootstrap and start.first is None and start.membership is None and callable(start.backup):
         try:
             start.backup()
@@ -129,7 +129,7 @@ def _with_readable_backup(config: ClusterConfig, start: Start) -> Start:
 
 
 class _Member:
-    """The replica at one place, in one epoch after the other. Its disk, its state, its sockets and its tripwires go with it."""
+    """The replica at one place, across epochs. Its disk, state, sockets and tripwires carry over from one epoch to the next."""
 
     def __init__(
         self,
@@ -155,7 +155,7 @@ class _Member:
         self._opened: Disk | IdentityFile | DirectoryFiles | None = None
 
     def join(self, runner: asyncio.Runner, config: ClusterConfig, start: Start) -> tuple[ClusterConfig, Start | None]:
-        """Observe the cluster until this process is a member and knows how its epoch began, if it has to. Returns as `run` does."""
+        """If necessary, observe the cluster until this process is a member and knows how its epoch began. Returns as `run` does."""
         if self._place in config.places and (config.epoch is None or start.membership is not None):
             return config, start
         await_network(partial(_check_member, config, self._place), _tell_of_waiting)
@@ -194,12 +194,12 @@ class _Member:
             _report("left", {"epoch": membership.epoch, "members": len(config.places)})
             return config, None
         incarnation = node.remembered
-        # If it has not learned yet whether its data is the newest, it asks for that in the next epoch.
+        # A replica that has not yet learned whether its data is the newest asks again in the next epoch.
         written = self._disk.found if self._disk is not None and node.standing is None and incarnation else None
         return config, Start(membership=membership, incarnation=incarnation, former=node if incarnation else None, written=written)
 
     def open(self, config: ClusterConfig, start: Start, repair: bool) -> Start:
-        """Open what the replica has on disk, and add it to how it starts. Raises what `Disk` and `IdentityFile` do."""
+        """Open what the replica has on disk, and return `start` with that added. Raises what `Disk` and `IdentityFile` do."""
         data, is_member = self._data, self._place in config.places
         if data is None:
             return start
@@ -212,9 +212,9 @@ class _Member:
             if aside is not None:
                 _report("damaged data set aside", {"replica": index, "directory": str(aside)})
             records = disk.take_records()
-            if not records:  # what the file says of an incarnation is of data that is gone
+            if not records:  # the epoch file's incarnation refers to data that is gone
                 return start
-            # This is no first start, whatever the start line says.
+            # This is no first start, even with --bootstrap.
             incarnation = 0 if self._known is None else self._known.incarnation
             return replace(start, bootstrap=False, records=records, written=disk.found, incarnation=incarnation)
         refuse_stored_log(data)
@@ -225,7 +225,7 @@ class _Member:
         return replace(start, first=identity.first)
 
     def _disk_for_observer(self, start: Start) -> Disk | None:
-        """The disk on which an observer persists its state. None if that has a member's data, which may still be needed."""
+        """The disk on which an observer persists its state. None if the disk has a member's data, which may still be needed."""
         if self._disk is None or start.records or self._known is not None:
             return None
         self._disk.begin_observing()
@@ -265,7 +265,7 @@ async def _observe(
     observer = definition.observer
     if observer is None:
         raise ConfigurationError(f"the members of a cluster with the protocol {config.protocol} cannot change", key="protocol")
-    if config.epoch is not None:  # others may have come into the file by hand: let a member say what it knows of this epoch
+    if config.epoch is not None:  # the file may have been edited by hand: ask a member about this epoch
         config = msgspec.structs.replace(config, epoch=Epoch(config.epoch.number - 1, config.epoch.cluster))
     own, stopped, failed = config.observed_at(place), partial(_stop, ended), partial(_fail, ended)
 
@@ -302,7 +302,7 @@ async def _observe(
 
 
 def _check_member(config: ClusterConfig, place: Place) -> None:
-    """Raise ConfigurationError if no replica could run here. It must not turn out when the process is a member already."""
+    """Raise ConfigurationError if no replica could run here. This must be known before the process becomes a member."""
     if config.keys:
         read_ring(Path(config.keys))
     own = msgspec.structs.replace(config, replicas=(Member(*place),), sequencers=())
@@ -422,7 +422,7 @@ def _patiently(failures: Failures, patience_s: float, step: Callable[[], _T]) ->
 
 
 def _begin_to_leave(loop: asyncio.AbstractEventLoop, leaving: Leaving, directory: Disk | IdentityFile | None, number: int) -> None:
-    """Handle the signal with this number. The node may be waiting for room on its disk, and has to stop that first."""
+    """Handle the signal with this number. First end any wait of the node for room on its disk."""
     if directory is not None:
         directory.files.ballast.end()
     loop.call_soon_threadsafe(leaving.begin, signal.Signals(number).name)
@@ -431,8 +431,8 @@ def _begin_to_leave(loop: asyncio.AbstractEventLoop, leaving: Leaving, directory
 class _Succession:
     """What a member does when its epoch is over: it goes to the next one, or waits until the others can do without it.
 
-    A replica that leaves may be needed by one that stays, and has not seen the end of the epoch yet. So it ends only when a call has
-    completed in the next epoch: then a majority of those members has the state.
+    A leaving replica may still be needed by a staying replica that has not seen the end of the epoch. So it ends only when a call has
+    completed in the next epoch: then a majority of the new members has the state.
     """
 
     def __init__(self, definition: ProtocolDefinition, config: ClusterConfig, role: _Role, ended: asyncio.Future[Any]) -> None:
@@ -443,7 +443,7 @@ class _Succession:
         self._client: ClientHost | None = None
 
     def begin(self, membership: Membership) -> None:
-        """These are the members of the next epoch."""
+        """Go to the epoch of `membership`; or, if this replica is not in it, begin the call after which the replica may end."""
         if self._config.places[self._role.number] in membership.replicas:
             _resolve(self._ended, membership)
         elif self._client is None:
@@ -452,7 +452,7 @@ class _Succession:
             self._call(membership)
 
     def _call(self, membership: Membership) -> None:
-        """No service has an operation without a name, so this one changes nothing."""
+        """Make an empty call in the next epoch. No service has an operation without a name, so the call changes nothing."""
         assert self._client is not None
         self._client.call(b"", partial(self._on_end, membership))
 
@@ -463,7 +463,7 @@ class _Succession:
             _resolve(self._ended, membership)
 
     def close(self) -> None:
-        """Ask no more."""
+        """Stop calling the next epoch."""
         if self._client is not None:
             self._client.close()
 
@@ -476,7 +476,7 @@ def _report_start(host: NodeHost, definition: ProtocolDefinition, role: _Role) -
 
 
 def _pages(host: NodeHost, config: ClusterConfig) -> AbstractContextManager[object]:
-    """What serves this member's pages over HTTP, if the configuration asks for that."""
+    """Return the HTTP server for this member's pages, if the configuration has one."""
     if config.http is None:
         return nullcontext()
     from stretto.runtime.pages import serving_pages  # most processes do without it, and without what it imports
@@ -494,13 +494,13 @@ def _tell_supervisor() -> None:
 
 @contextmanager
 def _ended_by_signals(end: Callable[[int], object]) -> Iterator[None]:
-    """Inside, SIGTERM and SIGINT call `end` with their number.
+    """While the context lasts, SIGTERM and SIGINT call `end` with their number.
 
     (The loop's own handlers need room in a pipe, which the alarms of a busy node's watchdog would fill.)
     """
 
     def handle(number: int, frame: object) -> None:
-        with suppress(RuntimeError):  # the loop has ended. Whatever a handler raises, it raises in the middle of the node's work
+        with suppress(RuntimeError):  # the loop has ended; an exception here would hit the node in the middle of its work
             end(number)
 
     formerly = {number: signal.signal(number, handle) for number in (signal.SIGTERM, signal.SIGINT)}
@@ -523,7 +523,7 @@ def _stop(ended: asyncio.Future[Any], reason: str) -> None:
 
 
 def _fail(ended: asyncio.Future[Any], error: BaseException) -> None:
-    """The node has failed, or storing what it persists. No message leaves any more, since it could be wrong."""
+    """End the process because the node or its disk has failed. No further message leaves, since it could be wrong."""
     if ended.done():
         return
     if isinstance(error, StorageFailure):
@@ -540,7 +540,7 @@ def _report(event: str, details: dict[str, Any]) -> None:
 
 @contextmanager
 def _process(log: str | Path | None) -> Iterator[tuple[Failures, asyncio.Runner]]:
-    """What the process of a member has, whichever node runs in it: its log, which SIGHUP opens again, and its event loop."""
+    """Set up a member's process, for any node: its log, which SIGHUP reopens, and its event loop."""
     failures = Failures(logger)
     allow_connections(MOST_CONNECTIONS)
     notice_failed_starts()

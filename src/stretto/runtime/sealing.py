@@ -30,9 +30,9 @@ _held: list[dict[str, Keys]] = []
 
 @contextmanager
 def holding_keys() -> Iterator[None]:
-    """Inside, a key file that is gone, damaged or of somebody else changes nothing: `keys_of` returns what it had before.
+    """While the context lasts, `keys_of` returns the former keys if a key file is missing, damaged or has another owner's keys.
 
-    This is for processes that serve for long. Their pages and new connections then use the same keys as their nodes.
+    This is for long-running processes. Their pages and new connections then use the same keys as their nodes.
     """
     _held.append({})
     try:
@@ -44,7 +44,7 @@ def holding_keys() -> Iterator[None]:
 def keys_of(config: ClusterConfig) -> Keys | None:
     """The key file that the configuration names; None if it names none. Raises ConfigurationError.
 
-    An observer, and those who ask it, use the same keys as if for another cluster: so nothing that it seals passes for a member's.
+    An observer and its clients use keys derived as if for another cluster, so an observer's frames never pass for a member's.
     """
     if not config.keys:
         return None
@@ -106,7 +106,7 @@ class Sealing:
         self.questions = SealedQuestions(keys)
 
     def read_again(self) -> None:
-        """Go on with the keys that the file has now. Then all nodes get to know each other anew, which takes a round trip."""
+        """Reload the key file if it has changed. With new keys, all nodes repeat their handshakes, which takes a round trip."""
         changed_ns = _changed_ns(self._file)
         if changed_ns == self._changed_ns and not self.problems:
             return
@@ -132,7 +132,7 @@ class Sealing:
         self.seals.name_life(bytes.fromhex(self._host.node.metrics().get("life", "")))
 
     def follow(self, members: int) -> None:
-        """The cluster has other members now; `members` is their number. They introduce themselves."""
+        """Switch to a new epoch with this number of `members`. They will introduce themselves."""
         self._members = members
         self.seals.follow(members)
 

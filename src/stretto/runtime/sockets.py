@@ -16,7 +16,7 @@ from stretto.runtime.addresses import check_address, endpoint_of, endpoint_to_in
 from stretto.runtime.names import Names
 
 _BUFFER_BYTES = 4 << 20
-"""The room for datagrams that the kernel is asked for, in bytes."""
+"""The size of the socket buffers that the kernel is asked for, in bytes."""
 _ATTEMPTS = 32
 _AGAIN_S = 1.0
 """The time between two looks whether the network is there, in seconds."""
@@ -28,7 +28,7 @@ class NetworkMissing(ConfigurationError):
 
 
 def await_network(attempt: Callable[[], object], tell: Callable[[str], object]) -> None:
-    """Make this attempt until the network is there for it. `tell` gets each new reason to wait."""
+    """Repeat `attempt` until it no longer raises NetworkMissing. `tell` gets each new reason to wait."""
     told = ""
     while True:
         try:
@@ -69,7 +69,7 @@ class NodeSockets:
         return endpoint_to_int(self.datagrams.getsockname())
 
     def duplicate(self) -> NodeSockets:
-        """The same sockets once more. They stay open, with all that has arrived at them, when these are closed."""
+        """Duplicate the sockets. The duplicates stay open, with all queued data, when the originals are closed."""
         return NodeSockets(self.names, self.datagrams.dup(), self.streams.dup(), self.group and self.group.dup())
 
     def close(self) -> None:
@@ -82,7 +82,7 @@ class NodeSockets:
 def open_member_sockets(config: ClusterConfig, address: int, file: Path | None = None, kept: NodeSockets | None = None) -> NodeSockets:
     """Open the sockets of the replica or sequencer with this address. Raises ConfigurationError.
 
-    The members' names are looked up, but only this one's has to be found. `file`: see `Names`. `kept`: the member's sockets of the
+    The members' names are looked up, but only this member's own has to be found. `file`: see `Names`. `kept`: the member's sockets of the
     epoch before, which are used again.
     """
     if kept is not None:
@@ -159,7 +159,7 @@ def open_again(config: ClusterConfig, sockets: NodeSockets, member: int | None) 
     if config.multicast is not None:
         _send_multicast_from(sockets.datagrams, config.multicast, host)
         if sockets.group is not None:
-            with suppress(ConfigurationError):  # nearly always: it is a member
+            with suppress(ConfigurationError):  # nearly always fails: the socket is in the group already
                 _join(config.multicast, host, sockets.group)
     return None
 
@@ -201,7 +201,7 @@ def join_anew(config: ClusterConfig, sockets: NodeSockets) -> None:
 
 
 def exposures(config: ClusterConfig, host: str) -> list[str]:
-    """What others can do who reach a node at this host, because there are no keys; nothing if the configuration allows it."""
+    """Warnings that other machines can reach a node at this host without keys; none if the configuration allows it."""
     if config.keys or config.security == "none" or is_loopback(endpoint_to_int((host, 0))):
         return []
     reason = f"{host} can be reached by others, and there are no keys: whoever reaches the members can read and change everything"
@@ -316,7 +316,7 @@ def _local_host_towards(config: ClusterConfig, names: Names) -> str:
     """The local address from which packets to the replicas are sent: to the first of them that has an address and a route."""
     known = {replica: endpoint for replica, endpoint in names.known().items() if replica < config.n}
     error = None if known else NetworkMissing(names.problems()[0], key=f"{config.name_of(0)}.host")
-    for replica, endpoint in sorted(known.items(), key=lambda item: is_loopback(item[1])):  # others are not reached from a loopback address
+    for replica, endpoint in sorted(known.items(), key=lambda item: is_loopback(item[1])):  # a loopback address reaches no other machine
         host = endpoint_of(endpoint)
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             try:

@@ -53,7 +53,7 @@ def ask_present_members(config: ClusterConfig, timeout_s: float = 1.0) -> tuple[
 
 
 def ask_observers(config: ClusterConfig, members: Sequence[dict[str, Any]], timeout_s: float = 1.0) -> list[dict[str, Any]]:
-    """Ask the observers that these members know, one after the other. Each is as of `described`; those that do not answer are left out."""
+    """Ask the observers that these members know, one after the other. Returns those that answer, as `described` does."""
     places = sorted({place for member in members for place in (member["metrics"] or {}).get("joining", ())})
     most = max(((member["metrics"] or {}).get("committed", 0) for member in members), default=0)
     observers: list[dict[str, Any]] = []
@@ -72,7 +72,7 @@ def described(config: ClusterConfig, members: Sequence[dict[str, Any]]) -> list[
     - `view`, and `committed`, the last committed position of its log;
     - `lag`: how many requests fewer it has committed than the replica that has committed the most;
     - `clock_ms`: how far its clock is ahead of the median, in milliseconds;
-    - `clock_error_ms`: how wrong its kernel takes that clock to be; None if nothing synchronises it;
+    - `clock_error_ms`: its kernel's estimate of that clock's error; None if nothing synchronises it;
     - `durability`, and `version`, the active one of the service.
 
     What is not known is None.
@@ -109,5 +109,5 @@ def role_of(config: ClusterConfig, address: int, metrics: dict[str, Any]) -> str
 
 
 def clocks_ms(replicas: Sequence[dict[str, Any]]) -> dict[str, float]:
-    """By replica, how far its clock is ahead of the median, as the first one says that knows most of them."""
+    """How far each replica's clock is ahead of the median, as reported by the replica that knows the most clocks."""
     return max(((replica["metrics"] or {}).get("clock_offsets_ms", {}) for replica in replicas), key=len, default={})

@@ -3,8 +3,8 @@
 Each frame is preceded by its length, four bytes. A connection carries frames in one direction, from the node that opened it; the peer
 answers over its own connection. The exception is a question to the runtime itself (`stretto.runtime.questions`), which is answered on the
 same connection. If a peer is down, only the frames to that peer are lost. A message is not sent while an equal one is still on its way:
-nodes send again what is not answered, and over a slow link that would fill the queue with copies of what the connection delivers anyway.
-What is queued has a bound in bytes, for each peer and in all, which is checked before a message is packed.
+nodes retransmit unanswered messages, and over a slow link that would fill the queue with copies of what the connection delivers anyway. The
+queues have limits in bytes, for each peer and in total, which are checked before a message is packed.
 """
 
 from __future__ import annotations
@@ -25,34 +25,35 @@ from stretto.runtime.failures import Failures
 from stretto.runtime.questions import Questions
 
 LENGTH_BYTES = 4
-_PREFIX_BYTES = 12  # by these it is seen whether a frame is of this cluster
+_PREFIX_BYTES = 12  # enough to tell whether a frame belongs to this cluster
 _MAX_PEERS = 1_024
-"""The number of peers to which the node has connections, or opens them."""
+"""The most peers to which the node has connections, or is opening them."""
 _MAX_CONNECTIONS = 1_024
-"""The number of connections that peers opened. For one more, that which has been silent for longest is closed."""
+"""The most connections that peers may open. Beyond it, the connection that has been silent longest is closed."""
 MOST_CONNECTIONS = _MAX_PEERS + _MAX_CONNECTIONS
-"""The number of all connections of a node."""
+"""The most connections of a node, in both directions together."""
 _CONNECT_TIMEOUT_S = 0.25
 _LOOK_S = 0.25
 _LOST_AFTER = 2
-"""The number of times that TCP sends something again without an acknowledgement, until the connection is closed, and what waits for it
-dropped. That is after about half a second. TCP would double its retransmission timeout each time, so a peer that was unreachable for
-seconds would receive nothing for more seconds after that."""
+"""The number of unacknowledged TCP retransmissions after which a connection is closed and its queue dropped: about half a second. TCP
+doubles its timeout each time, so a peer that was unreachable for seconds would otherwise receive nothing for seconds more.
+"""
 _RETRANSMITS = 2
-"""Where the kernel's `tcp_info` has that number, a byte."""
+"""The offset of the byte that counts retransmissions in the kernel's `tcp_info`."""
 _BUSY_MS = 10_000
 """The time, in milliseconds, after which a peer is given up whose machine acknowledges, but whose process reads nothing."""
 _PIECE_BYTES = 262_144
 _QUEUED_BYTES = 16_777_216
-"""The bytes in the queue of a peer from which on it gets nothing more for now."""
+"""The limit of one peer's queue, in bytes. Beyond it, further messages to that peer are dropped."""
 _ALL_QUEUED_BYTES = 67_108_864
-"""The same for all peers together. Then the peer with the longest queue is given up for another one that has none."""
+"""The limit of all queues together, in bytes. Beyond it, only a peer with an empty queue gets a message, and the longest queue is dropped.
+"""
 _MOST_PARTS = 2
-"""The size of all frames that have come in part, in units of `max_stream_bytes`. Beyond it, the one that is silent longest is given up."""
+"""The limit of all partly received frames together, in units of `max_stream_bytes`. Beyond it, the stalest connection is closed."""
 _SILENT_S = 10.0
 """The time without a byte in the middle of a frame after which a connection is closed, in seconds."""
 _IDLE_S = 30.0
-"""The time without a frame after which a connection is closed by the node that opened it, in seconds. The other one waits twice as long."""
+"""The idle time after which a node closes a connection that it opened, in seconds. The accepting node waits twice as long."""
 _FIRST_BACKOFF_S = 0.05
 _MAX_BACKOFF_S = 0.25
 
@@ -75,11 +76,11 @@ class StreamOwner(Protocol):
 
     @property
     def questions(self) -> Questions:
-        """How questions to the runtime look."""
+        """The format of questions to the runtime."""
 
     @property
     def failures(self) -> Failures:
-        """Takes what fails on a connection."""
+        """Counts the failures of connections."""
 
     def refuse(self, reason: str) -> None:
         """Count refused input."""
@@ -114,7 +115,7 @@ class Streams:
         self.counters: Counter[str] = Counter()
         self.largest_segment = 0
         self.queued_bytes = 0
-        """How many bytes wait here, for all peers."""
+        """The bytes queued for all peers together."""
         self._listener = listener
         self._taking: set[asyncio.Task[Any]] = set()
         self._accepting = Accepting(loop, listener, self.take, owner.failures, self.make_room)
@@ -141,7 +142,7 @@ class Streams:
             self.owner.failures.bear("a connection", error)
 
     def _close_silent(self) -> None:
-        """Close connections on which nothing has come for long: those who open them would have closed them, if they were there."""
+        """Close incoming connections that have long been silent: a live peer would have closed them itself."""
         self._sweep = self.loop.call_later(_IDLE_S, self._close_silent)
         latest = self.loop.time() - 2 * _IDLE_S
         for incoming in list(self.incoming):
@@ -152,7 +153,7 @@ class Streams:
     def takes(self, endpoint: int, message: Message | bytes) -> bool:
         """Whether to pack and `send` this message, or this frame, now.
 
-        If not, it is counted: the peer is down or slow, or an equal one is on its way.
+        If not, the message is counted as dropped (the peer is down or slow) or repeated (an equal message is on its way).
         """
         peer = self.peers.get(endpoint)
         if peer is None:
@@ -172,7 +173,7 @@ class Streams:
         return True
 
     def send(self, endpoint: int, message: Message | bytes, frame: bytes | bytearray) -> None:
-        """Send a message that the endpoint `takes`, as this frame, and connect first if needed. One that is too large is dropped."""
+        """Send a message that the endpoint `takes`, as this frame, and connect first if needed. A frame that is too large is dropped."""
         if len(frame) > self.max_bytes:
             self.counters["dropped"] += 1
         else:
@@ -208,7 +209,7 @@ class _Incoming(asyncio.Protocol):
         self._streams = streams
         self._buffer = bytearray()
         self.heard = streams.loop.time()
-        """When something has come last, by the loop's clock."""
+        """When data last arrived, by the loop's clock."""
         self._end_of_patience: asyncio.TimerHandle | None = None
         self._host = 0
         self._transport: asyncio.Transport | None = None
@@ -236,7 +237,7 @@ class _Incoming(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self.heard = self._streams.loop.time()
         if self._streams.incoming.pop(self, self) is None:
-            self._streams.incoming[self] = None  # at the end
+            self._streams.incoming[self] = None  # move it to the end
         self._buffer += data
         while self._take_frame():
             pass
@@ -247,7 +248,7 @@ class _Incoming(asyncio.Protocol):
             self._wait_for_the_rest()
 
     def _wait_for_the_rest(self) -> None:
-        """A frame has come in part. Anybody can begin one, so neither time nor memory is given without end."""
+        """Wait for the rest of a partly received frame. Any sender can begin a frame, so both the time and the memory are limited."""
         streams = self._streams
         self._end_of_patience = streams.loop.call_later(_SILENT_S, self.refuse, "silent in the middle of a frame")
         if len(self._buffer) > _PIECE_BYTES:
@@ -322,7 +323,7 @@ class _Peer(asyncio.Protocol):
 
     @property
     def queued_bytes(self) -> int:
-        """How many bytes wait here. (The transport has a few more, and the kernel.)"""
+        """The bytes queued here, not counting those in the transport and the kernel."""
         return self._end - self._written
 
     def takes(self, message: Message | bytes) -> bool:
@@ -368,7 +369,7 @@ class _Peer(asyncio.Protocol):
         self._is_full = True
 
     def resume_writing(self) -> None:
-        """The kernel has taken most of it. Writing comes later: asyncio ends a connection twice that breaks within this call."""
+        """Resume writing in the next iteration: asyncio would end the connection twice if it broke within this call."""
         self._is_full = False
         self._streams.loop.call_soon(self._write)
 
@@ -424,7 +425,7 @@ class _Peer(asyncio.Protocol):
             del self._streams.peers[self._endpoint]
 
     def _drop(self) -> None:
-        """Forget what waits. It is lost, like a datagram."""
+        """Drop the queued frames. They are lost, like datagrams."""
         self._streams.counters["dropped"] += len(self._unwritten) // 2
         self._streams.queued_bytes -= self.queued_bytes
         self._on_the_way.clear()
@@ -432,7 +433,7 @@ class _Peer(asyncio.Protocol):
         self._end = self._written
 
     def give_up(self) -> None:
-        """Drop what waits, and the connection, which may end within a frame."""
+        """Drop the queued frames and abort the connection, possibly within a frame."""
         self._drop()
         if self._transport is not None:
             self._transport.abort()

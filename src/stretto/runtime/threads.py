@@ -1,4 +1,4 @@
-"""A thread that cannot start must not stop the one that starts it.
+"""Keeps a thread that fails to start from blocking the thread that starts it.
 
 `Thread.start` waits until the new thread says that it runs. If that thread finds no memory for its first frame, it ends without a word,
 and CPython waits for ever (python/cpython#140746). Executors and HTTP servers start their threads in the same way, so the remedy is in
@@ -28,7 +28,7 @@ def notice_failed_starts() -> None:
 
 
 def _launch(launcher: Callable[..., object], bootstrap: Any, *arguments: object, **options: object) -> object:
-    """Only the new thread refers to `entry`. So if that is gone and the thread has not said that it runs, it has died."""
+    """Start a thread and wait until it runs. Only the new thread refers to `entry`: if that is freed first, the thread has died."""
     entry = partial(bootstrap)
     held, started = weakref.ref(entry), getattr(getattr(bootstrap, "__self__", None), "_started", None)
     launched = launcher(entry, *arguments, **options)

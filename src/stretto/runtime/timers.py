@@ -11,9 +11,9 @@ from time import monotonic_ns
 from stretto.runtime.alarm import Alarm
 
 _SHORT_NS = 1_000_000
-"""The lateness of the loop's own timers, in nanoseconds. A timer that is due sooner is the kernel's."""
+"""The shortest delay left to the loop's own timers, in nanoseconds: they may be that late. Shorter precise timers use the kernel's."""
 _LATE_NS = 2_000_000
-"""The lateness of a timer, in nanoseconds, from which it fires after what has arrived meanwhile."""
+"""The lateness of a timer beyond which waiting input is handled before it fires, in nanoseconds."""
 
 
 class _Timer:
@@ -35,10 +35,10 @@ class _Timer:
 class Timers:
     """Calls `fire(name)` at a timer's deadline or later, never earlier.
 
-    `late_ns`: how late the timer was that fired last.
+    `late_ns`: the lateness of the timer that fired last.
 
-    `catch_up()`: called before a late timer fires, and may cancel it, or set it again. Most timers ask whether something has come in time.
-    So what has come, and was not looked at yet, has to be handled first.
+    `catch_up()`: called before a late timer fires, and may cancel or reset it. Most timers are timeouts for a message, so messages that
+    have arrived meanwhile must be handled first.
 
     `precise`: timers of less than a millisecond are the kernel's, and late by microseconds only. They cost more.
 
@@ -92,7 +92,7 @@ class Timers:
         timer.wakes_ns = deadline_ns
         timer.handle = None
         if self._precise and deadline_ns - monotonic_ns() < _SHORT_NS:
-            with suppress(OSError):  # the system has no more timers, and a node must not lose one
+            with suppress(OSError):  # no kernel timer is left: fall back to the loop's
                 timer.handle = self._alarm_at(name, timer, deadline_ns)
         if timer.handle is None:
             timer.handle = self._loop.call_at(deadline_ns / 1e9, self._wake, name, timer)

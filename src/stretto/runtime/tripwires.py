@@ -25,7 +25,7 @@ from stretto.runtime.host import NodeHost
 _CONNECT_S = 0.25
 """The longest wait for a connection, in seconds."""
 _PAUSE_S = 0.25
-"""The pause after an attempt that has failed, in seconds. A connection that lasts less than this has ended at once."""
+"""The pause after an attempt that has failed, in seconds. A connection that lasts less than this counts for `_ENDS_AT_ONCE`."""
 _ENDS_AT_ONCE = 3
 """The number of connections in a row that may end at once before a pause. A dying process may close its listening socket last."""
 _RENEW_S = 15.0

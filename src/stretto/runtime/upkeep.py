@@ -1,13 +1,13 @@
 """The upkeep of a node's network: what was true when the node started may change while it runs.
 
-- A member's name gets another address. It is looked up from time to time, and soon if somebody elsewhere speaks as the member, or if nobody
-  answers.
+- A member's name gets another address. It is looked up from time to time, and soon if another endpoint uses the member's address, or if no
+  member answers.
 - A socket cannot be read any more. The node gets new ones.
 - The machine gets another address, or its interface is made again. The node gets new sockets, or joins its group again. A client's address
   stays its name, and the members are told where it is now.
 - A path carries less than the interfaces say, which probes show.
 - The key file has other keys.
-- The members have changed, so that nobody answers any more.
+- The members have changed, so the former ones no longer answer.
 
 Upkeep has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an idle
 client does nothing. Upkeep never waits.
@@ -34,17 +34,17 @@ if TYPE_CHECKING:
 
 _MS = 1_000_000
 _INTERVAL_NS = 100 * _MS
-"""The time between two looks at whether something is wrong, in nanoseconds."""
+"""The time between two checks of the network, in nanoseconds."""
 _ANSWERS_NS = 25 * _MS
 """The time for the answers to a round of probes, in nanoseconds. If a path is in doubt then, the next round follows at once."""
 _PROBES_NS = 200 * _MS
-"""The time between two rounds of probes of a member, or of a client that sends requests again, in nanoseconds."""
+"""The time between two rounds of probes by a member, or by a client that is retransmitting, in nanoseconds."""
 _SILENCE_NS = 500 * _MS
-"""The time, in nanoseconds, for which a node that has timers hears nobody until something may be wrong."""
+"""The silence after which a node with running timers suspects a problem, in nanoseconds."""
 _AGAIN_NS = 1_000 * _MS
-"""The time between two lookups while something is wrong, and between two looks at a member's own address, in nanoseconds."""
+"""The time between two lookups while something is wrong, and between two checks of a member's own address, in nanoseconds."""
 _MOST_ASKED = 16
-"""The number of endpoints that wait to be asked for the present members, at which no more are taken."""
+"""The most endpoints that may wait to be asked for the present members."""
 _CLIENT_PROBES_NS = 2_000 * _MS
 _LOOKUPS_NS = 10_000 * _MS
 
@@ -60,12 +60,12 @@ class Upkeep:
         self._config = config
         self._member = host.address if host.address < len(config.members) else None
         self._log = logging.getLogger("stretto.client" if self._member is None else "stretto.replica")
-        self._answers = -1  # lookups that have been taken note of
-        self._named = host.sockets.names.known()  # their last answers
-        self._strangers: dict[Address, int] = {}  # who spoke as a member, and from where, since the last lookup
-        self._former_strangers: dict[Address, int] = {}  # and before it
+        self._answers = -1  # the number of lookups handled so far
+        self._named = host.sockets.names.known()  # the endpoints that those lookups gave
+        self._strangers: dict[Address, int] = {}  # members' addresses used from an unexpected endpoint since the last lookup
+        self._former_strangers: dict[Address, int] = {}  # the same for the interval before
         self._heard = self._heard_ns = self._refused = self._probed_ns = self._placed_ns = 0
-        self._repeated = 0  # what a client had sent again at the last round of probes
+        self._repeated = 0  # a client's retransmissions at the last round of probes
         self._looked_up_ns = monotonic_ns()
         place = config.places[host.address] if host.address < config.n else None
         self._inquiry = Inquiry(host.loop, config, host.succeed, place)
@@ -73,12 +73,12 @@ class Upkeep:
         self._inquired_ns = 0
 
     def wake(self) -> None:
-        """The node has something to do: look at the network when that is due."""
+        """Schedule the next check of the network, because the node is active."""
         if self._timer is None:
             self._timer = self._host.loop.call_at(self._due_ns / 1e9, self.look)
 
     def look(self) -> None:
-        """Look at the network. If that fails, the next look is as good."""
+        """Check the network. A failure is only counted; the next check tries again."""
         self._timer = None
         try:
             self.run()
@@ -86,14 +86,14 @@ class Upkeep:
             self._host.failures.bear("a look at the network", error)
 
     def close(self) -> None:
-        """Look no more."""
+        """Cancel the next check."""
         if self._timer is not None:
             self._timer.cancel()
 
     def run(self) -> None:
         """Look whether something is wrong, and do what is due."""
         host, now_ns = self._host, monotonic_ns()
-        if host.wire.messages_received != self._heard or now_ns - self._due_ns > _SILENCE_NS:  # it heard somebody, or had nothing to ask
+        if host.wire.messages_received != self._heard or now_ns - self._due_ns > _SILENCE_NS:  # a message came, or the node was idle
             self._heard, self._heard_ns = host.wire.messages_received, now_ns
         self._due_ns = now_ns + _INTERVAL_NS
         host.serve()
@@ -123,7 +123,7 @@ class Upkeep:
             self._due_ns = now_ns + _ANSWERS_NS
 
     def inquire(self, endpoints: Sequence[int]) -> None:
-        """Ask the members at these endpoints whether there are others now, but not all the time."""
+        """Ask the members at these endpoints whether the members have changed, at most once in `_SILENCE_NS`."""
         now_ns = monotonic_ns()
         if len(self._to_ask) < _MOST_ASKED:
             self._to_ask |= dict.fromkeys(endpoints)
@@ -136,20 +136,20 @@ class Upkeep:
     # Where the members are
 
     def on_stranger(self, sender: Address, source: int) -> None:
-        """Somebody at the endpoint `source` speaks as the node `sender`, which is not there as far as is known.
+        """Note that a frame from the endpoint `source` claims to be from the node `sender`, which is not known to be there.
 
-        A member that is known at no address is taken to be where it speaks from, until its name says something else. Without keys, others
-        cannot move without their names, as they could not prove who they are.
+        A member without a known endpoint is assumed to be at `source`, until a lookup of its name says otherwise. Without keys, other
+        members move only when their names do, since they cannot prove who they are.
         """
         if sender >= len(self._config.members):
             return
         if sender in self._host.endpoints:
             self._strangers[sender] = source
-        elif source & 0xFFFF:  # the port of a stream says nothing
+        elif source & 0xFFFF:  # a stream gives no port
             self._host.place({sender: source})
 
     def _place_members(self) -> None:
-        """Follow the names that mean another place than before. Members that have proved where they are stay there otherwise."""
+        """Adopt the endpoints of names that resolve differently now. Other members keep their endpoints, which they may have proved."""
         host, known = self._host, self._host.sockets.names.known()
         moved = {address: endpoint for address, endpoint in known.items() if self._named.get(address) != endpoint}
         self._named = known
@@ -166,7 +166,7 @@ class Upkeep:
         return [f"{self._config.name_of(address)}.host: {problem}" for address, problem in names.problems().items()] + names.refusals
 
     def _warn_of_strangers(self) -> None:
-        """Tell of those whom the last lookup has not explained."""
+        """Warn of endpoints that still claim a member's address, although the last lookup has not placed the member there."""
         for address, source in self._strangers.items():
             if self._former_strangers.get(address) == source != self._host.endpoints[address]:
                 member, place = self._config.name_of(address), text_of(self._host.endpoints[address])
@@ -180,7 +180,7 @@ class Upkeep:
     # Where this node is
 
     def _follow_own_address(self) -> bool:
-        """Get new sockets if this machine has another address by now; if it has none, that is tried again. Returns whether it has."""
+        """Open new sockets if this machine's address has changed, and return whether it has. Without an address, a later check retries."""
         host = self._host
         try:
             sockets = open_again(self._config, host.sockets, self._member)
@@ -210,7 +210,7 @@ class Upkeep:
         self.probing.begin_round()
         if isinstance(node, RepeatingClient):
             if self._host.largest_datagram < largest:
-                self._host.call_node(node.send_again)  # what was too large goes another way now
+                self._host.call_node(node.send_again)  # oversize requests go over a stream now
             self._repeated = node.retransmissions
         if self._host.largest_datagram != largest:
             for text in self._narrow_paths() or ["datagrams of all sizes reach all members again"]:
@@ -222,7 +222,7 @@ class Upkeep:
         limit = f"datagrams of more than {self._host.largest_datagram} bytes"
         return [f"{limit} do not reach {', '.join(members)}; larger messages go over TCP"] if members else []
 
-    # Telling
+    # Reporting
 
     def tell_of_move(self, member: Address, former: int) -> None:
         """Write to the log where a member is now, and where it was."""
@@ -241,5 +241,5 @@ class Upkeep:
         return {"multicast_silence_s": silence_s, "largest_datagram_bytes": self._host.largest_datagram, "warnings": warnings}
 
     def exposures(self) -> list[str]:
-        """What others than this machine can do here for want of keys."""
+        """Warnings that other machines can reach this node without keys."""
         return exposures(self._config, endpoint_of(self._host.sockets.endpoint)[0])

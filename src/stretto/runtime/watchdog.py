@@ -1,16 +1,16 @@
 """The watchdog of a replica process: a thread that speaks for the node while that is busy, and interrupts an operation that does not end.
 
-A node is called from one thread. While it executes a long operation, or waits for its disk, it sends nothing, and to the others that looks
-like the end of its process. So a thread of its own looks at regular intervals whether the node still handles the same thing. If so, it
-tells the other members that the process is alive, and for how long the node has been busy. It answers questions for metrics, which then
-say what the node is busy with. After a second, the log says so too: an operation that never ends has a name then.
+A node is called from one thread. During a long operation or a wait for its disk it sends nothing, which looks like a crash to the other
+members. So the watchdog checks regularly whether the node is still in the same burst. If so, it tells the other members that the process is
+alive, and for how long the node has been busy. It answers questions for metrics, which then say what the node is busy with. After a second
+it logs that too, so an endless operation can be identified.
 
 If an operator wants an operation interrupted (`stretto log skip`), the thread sets an alarm: a signal, which Python handles in the main
-thread, where the node is. That reaches an operation that waits, too. An alarm also helps if one call of C code keeps Python's lock, so that
-the thread does not run: regular expressions, for example, look for signals now and then. (A call that does not silences the thread.)
+thread, where the node is. That reaches an operation that waits, too. An alarm also helps if one call of C code holds the GIL, so that the
+thread does not run: regular expressions, for example, check for signals now and then. (A call that never checks silences the thread.)
 
-A query that takes longer than a second is interrupted in the same way, without being asked: it then comes again as an operation, which has
-a name by which it can be skipped.
+A query that takes longer than a second is interrupted in the same way, automatically. The client then resends it as an operation, which has
+a session and number by which it can be skipped.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from stretto.runtime.inspection import occupation
 from stretto.runtime.while_busy import Reception
 
 LONG_SECONDS = 1.0
-"""The time after which the log says what the node is busy with, in seconds. Each time after that is ten times as long."""
+"""The time after which the log says what the node is busy with, in seconds. Each further report comes after ten times as long."""
 
 _RESTING_SECONDS = 2.0
 """The time between two looks at a node that rests, in seconds."""
@@ -39,10 +39,10 @@ _ALONE_SECONDS = 0.1
 
 _AT_ONCE_SECONDS = 0.001
 _PATIENT_LOOKS = 3
-"""The number of intervals in which the thread did not run, until an alarm lets it run."""
+"""The number of intervals that the watchdog's thread may miss before an alarm makes the main thread yield to it."""
 
 _SHARE = 0.2
-"""The share of an interval for which it does: each of its system calls gives the lock away, and it needs some of them to say anything."""
+"""The fraction of an interval for which the main thread then sleeps. The watchdog needs several system calls, and each releases the GIL."""
 
 
 class Watchdog:
@@ -91,7 +91,7 @@ class Watchdog:
         signal.signal(signal.SIGALRM, self._former_handler)
 
     def _on_rest(self, is_resting: bool) -> None:
-        """A node that wakes may begin a long operation at once, and keep Python's lock: then only the alarm lets the thread run."""
+        """Note that the node rests or wakes. A waking node may hold the GIL in a long operation at once, so the alarm is set here."""
         if is_resting:
             self._awake.clear()
         else:
@@ -112,7 +112,7 @@ class Watchdog:
         self._reception.end()
 
     def _look(self) -> None:
-        """Look whether the node still handles the same thing as at the last look, and speak for it if so."""
+        """Check whether the node is still in the same burst as at the last check, and if so, speak for it."""
         at_once = self._skipped is not None or self._is_long
         _set_alarm(_AT_ONCE_SECONDS if at_once else _PATIENT_LOOKS * self._interval_s)
         now, mark = monotonic(), self._host.bursts.progress()
@@ -132,10 +132,10 @@ class Watchdog:
     def _on_alarm(self, number: int, frame: FrameType | None) -> None:
         """This runs in the main thread: interrupt the operation or query there, or let the watchdog's thread run, which was late.
 
-        The next alarm is set before anything is interrupted: the next operation may keep Python's lock before the thread runs.
+        The next alarm is set before anything is interrupted: the next operation may hold the GIL before the thread runs.
 
-        Whatever this raised would look like a mistake of the operation that it interrupts, on this replica alone. So it raises nothing but
-        Interrupted.
+        Any other exception from here would look like a mistake of the interrupted operation, on this replica alone. So this raises nothing
+        but Interrupted.
 
         On a starved machine the next alarm may ring before this has returned. Each such alarm doubles the pause, or the node would never
         run again.
@@ -160,7 +160,7 @@ class Watchdog:
             sleep(self._interval_s * _SHARE)
 
     def _interrupts(self, frame: FrameType) -> bool:
-        """Interrupt what runs in `frame`, if it should be. True if that was not possible; False if it need not be."""
+        """Interrupt the code in `frame` if that is wanted. Returns whether the interruption must be tried again."""
         node, skipped = self._host.node, self._skipped  # the thread may change that meanwhile
         if not isinstance(node, SkippingReplica):
             return False
@@ -175,7 +175,7 @@ class Watchdog:
         frames, _ = self._framing.pack([Busy(for_ms)])
         for replica in host.other_replicas:
             for frame in frames if host.sealing is None else host.sealing.seals.seal(replica, frames):
-                with suppress(OSError):  # it is said again
+                with suppress(OSError):  # the next check sends it again
                     host.sockets.datagrams.sendto(frame, endpoint_of(host.endpoints[replica]))
 
 

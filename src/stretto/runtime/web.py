@@ -1,7 +1,7 @@
 """A small HTTP server in threads of its own, for pages that a process has beside its real work.
 
 It must not disturb that work, so everything about it is bounded: connections are taken one after the other with a pause between them, each
-carries one request, and when there are too many, the oldest is closed for the newest. So nobody can occupy it by being slow.
+carries one request, and when there are too many, the oldest is closed for the newest. So slow clients cannot occupy it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from stretto.core.errors import ConfigurationError
 
 _MOST_CONNECTIONS = 16
 _PAUSE_SECONDS = 0.02
-"""The time between two connections, in seconds. A page costs up to a millisecond of the processor, all of them at most a twentieth."""
+"""The pause between two connections, in seconds. A page costs up to 1 ms of processor time, so pages take at most 5% of it."""
 _SILENCE_SECONDS = 5.0
 """The time without a byte after which a connection is closed, in seconds."""
 
@@ -43,10 +43,10 @@ NOT_FOUND = Page(b"there is no such page\n", status=HTTPStatus.NOT_FOUND)
 
 
 class WebServer:
-    """Serves GET at (host, port) while it is used as a context manager; `port` is where. `key`: the setting that says where.
+    """Serves GET at (host, port) while it is used as a context manager; `port` is the bound port. `key`: the setting named in errors.
 
-    `answer(path)` makes the page of a path, with its query; threads call it. With `token`, only who shows it gets an answer. With `tls`,
-    connections are encrypted.
+    `answer(path)` makes the page of a path, with its query; threads call it. With `token`, only requests that carry it are answered. With
+    `tls`, connections are encrypted.
 
     Raises ConfigurationError if nothing can listen there.
     """
@@ -81,7 +81,7 @@ class WebServer:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        with suppress(OSError):  # wakes the thread, which would look only after half a second. Calls wait for it when the members change
+        with suppress(OSError):  # wakes the thread, which polls only twice a second; calls wait for this when the members change
             self._server.socket.shutdown(socket.SHUT_RDWR)
         self._server.shutdown()
         self._server.server_close()
@@ -100,7 +100,7 @@ class _Server(ThreadingTCPServer):
         super().__init__(place, handler)
 
     def get_request(self) -> tuple[Any, Any]:
-        """Accept a connection. If the system has no room for one, it stays there, and is tried again after a pause."""
+        """Accept a connection. If the system lacks resources, it stays in the backlog and is accepted after a pause."""
         try:
             return super().get_request()
         except OSError:
@@ -108,7 +108,7 @@ class _Server(ThreadingTCPServer):
             raise
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        """Begin a thread for the connection. If the system has none, serve it here: a probe without an answer restarts the process."""
+        """Start a thread for the connection, or serve it here if none can start: an unanswered health check would restart the process."""
         request.settimeout(_SILENCE_SECONDS)
         if self._tls is not None:
             request = self._tls.wrap_socket(request, server_side=True, do_handshake_on_connect=False)
@@ -123,13 +123,13 @@ class _Server(ThreadingTCPServer):
         sleep(_PAUSE_SECONDS)
 
     def shutdown_request(self, request: Any) -> None:
-        """The connection has ended."""
+        """Forget and close a connection that has ended."""
         with suppress(ValueError):
             self._open.remove(request)
         super().shutdown_request(request)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Nothing that comes from a network is worth a traceback."""
+        """Log a failed connection at debug level only: any sender can cause such a failure."""
         self._log.debug("connection for HTTP failed", exc_info=True)
 
 
@@ -140,7 +140,7 @@ class _Handler(BaseHTTPRequestHandler):
     server_version, sys_version = "Stretto", ""
 
     def do_GET(self) -> None:
-        """Answer."""
+        """Check the token, and send the page."""
         shown = self.headers.get("Authorization", "")
         if self.token and not compare_digest(shown.encode("utf-8", "replace"), f"Bearer {self.token}".encode()):
             page = Page(b"show the token: Authorization: Bearer TOKEN\n", status=HTTPStatus.UNAUTHORIZED)

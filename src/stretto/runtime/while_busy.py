@@ -1,7 +1,7 @@
 """Reception: questions to the runtime are answered while the node is busy, and its event loop accepts no connection.
 
-A thread accepts the connections meanwhile. Most belong to the node: peers send it frames. So the first bytes of a connection are only
-looked at, and what is no question is given to the event loop as it is.
+A thread accepts the connections meanwhile. Most belong to the node: peers send it frames. So the thread only peeks at the first bytes, and
+hands every connection without a question to the event loop unread.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from stretto.runtime.host import NodeHost
 from stretto.runtime.streams import LENGTH_BYTES, with_length
 
 _PAUSE_SECONDS = 0.005
-"""The time between two looks at connections that have not said yet what they are for, in seconds."""
+"""The time between two checks of connections that have sent nothing yet, in seconds."""
 
 
 class Reception:
@@ -24,7 +24,7 @@ class Reception:
 
     def __init__(self, host: NodeHost) -> None:
         self._host = host
-        self._open: list[socket.socket] = []  # connections that have not said yet what they are for
+        self._open: list[socket.socket] = []  # connections that have sent nothing yet
 
     def serve(self, busy: dict[str, Any], seconds: float) -> tuple[int, int] | None:
         """Answer questions for this time, or until the node goes on; `busy` is part of the answers.
@@ -53,7 +53,7 @@ class Reception:
             sleep(_PAUSE_SECONDS)
 
     def _hear(self, connection: socket.socket, busy: dict[str, Any]) -> tuple[int, int] | None:
-        """Answer a connection, or give it to the node, if it has said enough. Returns the request that it names, if it names one."""
+        """Answer a connection's question, or hand the connection to the node, once data has come. Returns the request to skip, if any."""
         questions = self._host.questions
         try:
             heard = connection.recv(LENGTH_BYTES + questions.most_bytes, socket.MSG_PEEK)[LENGTH_BYTES:]
@@ -73,6 +73,6 @@ class Reception:
         return question.skipped
 
     def end(self) -> None:
-        """The node is not busy any more: it serves the connections that are still open."""
+        """Hand the remaining connections to the node, which is no longer busy."""
         while self._open:
             self._host.take(self._open.pop())

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from stretto.runtime.sealing import Sealing
 
 _MESSAGES_A_BURST = 1_024
-"""The number of messages from one socket after which the burst goes on, and from all sockets after which the turn ends."""
+"""The most messages that a burst takes from one socket, and the number from all sockets after which the turn ends."""
 _BURSTS_A_TURN = 8
 
 Receive = Callable[[], list[Datagram]]
@@ -36,13 +36,13 @@ class WireOwner(Protocol):
     """What a wire leaves to Python; see `stretto.runtime.bursts.Bursts`."""
 
     def ask_for_turn(self) -> None:
-        """There is work, and no turn is running."""
+        """Schedule a turn: there is work, and no turn is running."""
 
     def on_datagram(self, source: int, data: bytes) -> None:
         """Handle any datagram."""
 
     def on_opened(self, peer: Any, frame: bytes) -> None:
-        """Handle a frame that was opened with the key of this process, and is no usual one. Only C calls this."""
+        """Handle a frame that C has unsealed already but cannot deliver by its fast path. Only C calls this."""
 
     def end_burst(self) -> bool:
         """Empty `to_self` and `at_end`. Returns whether the node got messages."""
@@ -54,7 +54,7 @@ class WireOwner(Protocol):
         """The datagrams for any messages to a node; None stands for the replica group."""
 
     def fail(self, error: BaseException) -> None:
-        """The node has raised this."""
+        """Handle an exception that the node has raised."""
 
     def on_receive_error(self, error: Exception) -> None:
         """A socket could not be read, or a datagram could not be handled."""
@@ -76,7 +76,7 @@ class PlainWire:
     node: Node
     framing: Framing
     socket: socket.socket
-    """Where datagrams leave."""
+    """The socket through which datagrams are sent."""
     pass_on: Send
     """Passes datagrams to the kernel, and returns how many it accepted."""
     receivers: tuple[Receive, ...]
@@ -128,11 +128,11 @@ class PlainWire:
             self.owner.ask_for_turn()
 
     def turn_of_group(self) -> None:
-        """Multicasts have arrived. Requests come that way, and each look at another socket is a system call."""
+        """Take a turn for multicasts. Only the group's socket is read: requests come that way, and another socket costs a system call."""
         self.take_turn(self.receivers[:1])
 
     def turn(self) -> None:
-        """Other datagrams have arrived. Those from replicas refer to multicasts, which are therefore handled first."""
+        """Take a turn for other datagrams. Messages from replicas refer to multicasts, so the group's socket is read first."""
         self.take_turn(self.receivers)
 
     def take_turn(self, receivers: tuple[Receive, ...]) -> None:
@@ -158,7 +158,7 @@ class PlainWire:
             self.owner.ask_for_turn()
 
     def take_input(self, receivers: tuple[Receive, ...]) -> bool:
-        """Handle the input that there is, and what ends with the burst. Returns whether there is likely to be more."""
+        """Handle the waiting input, then the work due at the end of the burst. Returns whether more input is likely."""
         self.begun += 1
         before = self.datagrams_received
         for receive in receivers:
