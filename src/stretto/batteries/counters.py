@@ -19,7 +19,7 @@ from stretto.services.containers import Cell, Map
 from stretto.services.service import Service, operation, query
 
 MOST_AT_ONCE = 1_000_000
-"""Numbers that one call may take: the timestamps of a millisecond, so that they stay near the time."""
+"""The most ids or timestamps that one call may take: the timestamps of a millisecond, so that they stay near the time."""
 _END = 1 << 63
 
 
@@ -48,7 +48,7 @@ class Counters(Service):
 
     @query
     def read_counter(self, name: str) -> int:
-        """What a counter is."""
+        """The value of a counter."""
         return self.counters.get(name, 0)
 
     @operation
@@ -61,7 +61,7 @@ class Counters(Service):
 
     @operation
     def take_ids(self, name: str, count: int = 1) -> int:
-        """The first of `count` successive numbers that nobody else gets, from 1 on."""
+        """Take `count` successive numbers that no other caller gets, and return the first. Numbers begin at 1."""
         _check(count)
         taken = self.ids_taken.get(name, 0)
         if taken + count >= _END:
@@ -90,7 +90,7 @@ def _check(count: int) -> None:
 
 
 class Ids:
-    """Unique numbers: `next(ids)`, from any thread, is one that nobody else gets for this name.
+    """Unique numbers: `next(ids)`, from any thread, returns a number that no other caller gets for this name.
 
     `block`: how many are taken with one call of the cluster. They increase in each client, but not from one client to another; those that
     are left when the program ends are never used. `next` raises what `cluster.call` raises, and can be tried again.
@@ -118,7 +118,7 @@ class Ids:
 
 
 class AsyncIds:
-    """The same for asyncio: `await anext(ids)`."""
+    """`Ids` for asyncio: `await anext(ids)`."""
 
     def __init__(self, cluster: AsyncCluster, name: str, block: int = 1_000) -> None:
         self._cluster = cluster
@@ -132,7 +132,7 @@ class AsyncIds:
         return self
 
     async def __anext__(self) -> int:
-        if self._process != os.getpid():  # as above
+        if self._process != os.getpid():  # see `Ids.__next__`
             self._left, self._lock, self._process = iter(range(0)), asyncio.Lock(), os.getpid()
         async with self._lock:
             if (number := next(self._left, None)) is None:

@@ -1,7 +1,7 @@
 """What the sequential models of the ready-made services have in common.
 
-A history does not say what time it was. So the models know only calls whose results do not depend on that: in a history of minutes, a lease
-of an hour does not end. Of such results, they compare what time does not change.
+A history has no times. So the models cover only calls whose results do not depend on the time: in a history of minutes, a lease of an hour
+does not end. They compare only the parts of results that time does not change.
 """
 
 from __future__ import annotations

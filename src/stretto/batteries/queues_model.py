@@ -8,8 +8,9 @@ from stretto.batteries.modelling import HOUR_MS, Answer, Items, StepsModel, get,
 from stretto.batteries.queues import DEAD, LONGEST_MS, MOST_ATTEMPTS, MOST_PRIORITY, BadTime, Job, Queues
 
 State: TypeAlias = tuple[int, Items, Items]
-"""The last number; by queue, priority (negative) and number, the jobs to be taken, each with its value and how often it was taken; and by
-number, those that workers have: their place among the others, and the same."""
+"""The last job number; the ready jobs by queue, negated priority and number, each with its value and attempts; and the taken jobs by
+number, each with its key among the ready jobs, its value and its attempts.
+"""
 
 
 def model() -> StepsModel:

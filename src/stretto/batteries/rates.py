@@ -1,9 +1,9 @@
-"""Limits of how often something is done by all clients together, as token buckets.
+"""Rate limits that all clients share, as token buckets.
 
     wait_ms = cluster.call(RateLimits.take_tokens, "api", size=100, refill_ms=60_000)     # 100 a minute
     if wait_ms: ...                                                                       # refused
 
-Of a bucket, only the time at which it is full again is kept. So a full one, which is as good as new, needs no memory.
+A bucket is stored as the time at which it is full again. So a full bucket, which equals a new one, needs no memory.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ class RateLimits(Service):
     def take_tokens(self, bucket: str, size: int, refill_ms: int, count: int = 1) -> int:
         """Take `count` tokens of a bucket that holds `size`, and that is refilled evenly, from empty to full in `refill_ms` milliseconds.
 
-        Returns 0 if they were there. Else nothing is taken, and the result is after how many milliseconds they are there if nobody else
-        takes any.
+        Returns 0 if the tokens were taken. Otherwise nothing is taken, and the result is the milliseconds until they are there, if no other
+        caller takes any.
         """
         if not (1 <= count <= size and 1 <= refill_ms <= LONGEST_REFILL_MS):
             raise BadRate(f"{count} tokens of {size} in {refill_ms} ms; at least one, at most all, and 1 ms to a day are possible")

@@ -1,4 +1,4 @@
-"""Records that several programs read and change: with versions, so that nobody overwrites what another has written; expiry; and `watch`.
+"""Records that several programs read and change: with versions, so that no write is overwritten unseen; expiry; and `watch`.
 
 version = cluster.call(Records.write_record, "config", b"blue")
 cluster.call(Records.write_record, "config", b"green", expected=version)       # WrongVersion if somebody was faster
@@ -65,7 +65,7 @@ class Records(Service):
 
     @operation
     def delete_record(self, key: str, expected: int | None = None) -> bool:
-        """Delete a record. Returns whether there was one. `expected`: as of `write_record`."""
+        """Delete a record. Returns whether there was one. `expected`: as for `write_record`."""
         self.__check(key, expected)
         existed = self.read_record(key) is not None
         self.records.pop(key, None)
@@ -96,14 +96,14 @@ class Records(Service):
 
     @query
     def present_record(self, key: str) -> tuple[Record | None, int | None]:
-        """The record of a key. Made for `watch`, which says what the second result is."""
+        """The record of a key, and the milliseconds until it expires. Made for `watch`."""
         record = self.read_record(key)
         if record is None or record.ends_ns is None:
             return record, None
         return record, -(-(record.ends_ns - self.now_ns) // 1_000_000)
 
     def __lasts(self, record: Record) -> bool:
-        """Whether a record has not expired. Only one that can expire needs the time, without which a query is cheaper."""
+        """Whether a record has not expired. The time is read only if the record can expire: a query without the time is cheaper."""
         return record.ends_ns is None or record.ends_ns > self.now_ns
 
     def __check(self, key: str, expected: int | None) -> None:

@@ -1,4 +1,4 @@
-"""Giving back what was taken for a caller who has been cancelled meanwhile: nobody else would get it before its lease ends."""
+"""Giving back a lock or job that was taken for a cancelled caller. Otherwise it would stay taken until its lease ends."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from stretto.core.errors import StrettoError
 T = TypeVar("T")
 
 _returning: set[asyncio.Future[None]] = set()
-"""What still waits for an answer, to give back what it brings."""
+"""The tasks that wait for an answer in order to give back what it brings."""
 
 
 async def unless_cancelled(asking: Coroutine[Any, Any, T], give_back: Callable[[T], Awaitable[Any]]) -> T:
-    """What a call returns. If the caller is cancelled before, `give_back` is called with it when it comes."""
+    """Await a call and return its result. If the caller is cancelled first, `give_back` gets the result when it arrives."""
     answer = asyncio.ensure_future(asking)
     try:
         return await asyncio.shield(answer)

@@ -1,7 +1,7 @@
-"""Removing what has ended by itself, a little with each addition.
+"""Removing expired items, a few with each addition.
 
-An index by time would find what has ended at once. But most leases are given back before they end, and each operation would pay for the
-index. Nobody needs it: each item has its time, which shows whether it has ended. Only the memory has to come back.
+An index by time would find expired items at once. But most leases are given back before they end, and each operation would pay for the
+index. Correctness does not need it, since each item carries its own end. Only the memory has to be freed.
 
 Every `EVERY` additions, a sweep looks at twice as many items in the order of their keys, and the next one goes on from there. All items
 have been looked at before there are half as many again. So there are at most three times as many items as have not ended.
@@ -18,7 +18,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 EVERY = 16
-"""Additions between two calls of `sweep`."""
+"""The number of additions between two calls of `sweep`."""
 
 
 def sweep(items: SortedMap[K, V], place: Cell[K | None], has_ended: Callable[[V], bool]) -> None:

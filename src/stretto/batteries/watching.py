@@ -3,9 +3,9 @@
     for leaders in watch(cluster, Locks.lock_holders, "leader"):
         ...
 
-Any method can be watched that takes a name and returns two things: what there is, and after how many milliseconds that may end by itself,
-as a lease does (None: never). All other changes are told by an event of the topic `changes_of(method, name)`. So nothing is asked again and
-again, and what ends is noticed in time though nobody else calls the service.
+A method can be watched if it takes a name and returns two things: the present value, and the milliseconds after which that may change by
+itself, as when a lease ends (None: never). Every other change publishes an event of the topic `changes_of(method, name)`. So `watch` does
+not poll, and notices an expiry in time even if no other client calls the service.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def changes_of(method: Callable[..., Any], name: str) -> str:
 
 
 def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> Generator[T, None, None]:
-    """What `method` knows of `name`: now, and again whenever it has changed.
+    """Yield the value that `method` returns for `name`: now, and again whenever it has changed.
 
     Of changes that follow each other closely, only the last is seen. It never ends by itself, and raises what `cluster.call` and
     `cluster.subscribe` raise.
@@ -45,11 +45,11 @@ def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], 
                     yield known
                 wait = None if lasts_ms is None else lasts_ms / 1_000
                 while events.wait(wait) is not None:
-                    wait = 0  # one look is enough for all events that are there
+                    wait = 0  # one call covers all queued events
 
 
 async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> AsyncGenerator[T, None]:
-    """The same for asyncio: `async for leaders in watch_async(cluster, Locks.lock_holders, "leader")`."""
+    """`watch` for asyncio: `async for leaders in watch_async(cluster, Locks.lock_holders, "leader")`."""
     seen = _NOTHING
     while True:
         with suppress(EventsMissed):

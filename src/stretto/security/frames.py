@@ -1,4 +1,4 @@
-"""Sealing and opening single frames: the cipher, and the numbers that let each frame count once. `stretto.security.seals` has the layout.
+"""Sealing and opening single frames: the cipher, and the sequence numbers that reject replays. `stretto.security.seals` has the layout.
 
 The C extension has the same classes as the ones here, with the cipher of libcrypto. Both give and take the same bytes. `IN_C` says which
 are in use.
@@ -16,11 +16,11 @@ NUMBER_BYTES = 8
 HEADER_BYTES = START_BYTES + NUMBER_BYTES
 TAG_BYTES = 16
 OVERHEAD_BYTES = HEADER_BYTES + TAG_BYTES
-"""The bytes by which a sealed frame is longer."""
+"""The size that a seal adds to a frame, in bytes."""
 
 _NONCE_OFFSET = HEADER_BYTES - 12
 _WINDOW = 2_048
-"""The numbers by which a frame may be late. What is later is lost."""
+"""The replay window, in frame numbers. A frame that is further behind the newest one is dropped."""
 
 _ALL_SEEN = (1 << _WINDOW) - 1
 
@@ -48,9 +48,9 @@ class PlainSealer:
 
 
 class PlainOpener:
-    """Opens the frames that come one way, each once, if their numbers are higher than `last` was at first.
+    """Opens the frames of one way, each at most once, and only those with numbers above the initial `last`.
 
-    `_seen`: which of the numbers up to `_last` have come, as bits, the last one first.
+    `_seen`: a bit for each number up to `_last` that has arrived; the lowest bit stands for `_last`.
     """
 
     __slots__ = ("_changed", "_decrypt", "_is_retired", "_last", "_seen")

@@ -6,7 +6,7 @@ the ring by the client's role and name; so the members know every client's key w
     secret (generation) --derive("client", role, name)--> the client's secret
     secret (generation) --derive("members")-------------> the secret of frames between members
 
-Several generations may stand in a ring, so that keys can be replaced while the cluster runs: members hear all of them, and speak with one.
+A ring may hold several generations, so keys can be replaced while the cluster runs: members accept all of them, and seal with one.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ Cluster: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=CLUSTER_BYTES, max
 
 
 def derive(secret: bytes, *parts: Any) -> bytes:
-    """A secret that shows nothing of `secret`, and is another one for other parts (BLAKE2b with a key)."""
+    """Derive a secret from `secret` and `parts` (keyed BLAKE2b). It reveals nothing of `secret`, and differs for other parts."""
     return blake2b(msgspec.msgpack.encode(parts), key=secret, digest_size=SECRET_BYTES).digest()
 
 
@@ -47,8 +47,8 @@ class Ring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forbid_
     """The keys of the members.
 
     - `cluster`: tells rings apart, and is no secret;
-    - `secrets`: by generation; `used`: the generation that the members speak with;
-    - `revoked`: the names of clients that are not heard any more;
+    - `secrets`: by generation; `used`: the generation that the members seal with;
+    - `revoked`: the names of clients that are refused;
     - `made`: the names for which keys were made with this file. Members do not need them.
     """
 
@@ -62,7 +62,7 @@ class Ring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forbid_
     name = OPERATOR
 
     def is_revoked(self, name: str) -> bool:
-        """Whether the client with this name is not heard any more."""
+        """Whether the client with this name is revoked."""
         return name in self.revoked
 
     def __repr__(self) -> str:
@@ -71,7 +71,7 @@ class Ring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forbid_
 
     @property
     def generation(self) -> int:
-        """The generation that this file's owner speaks with."""
+        """The generation with which this file's owner seals."""
         return self.used
 
     def members_secret(self, generation: int) -> bytes | None:
@@ -95,7 +95,7 @@ class ClientKey(msgspec.Struct, frozen=True, tag_field="stretto", tag="client", 
     secret: Secret
 
     def is_revoked(self, name: str) -> bool:
-        """False: a client does not know that."""
+        """Always False: a client's key has no list of revoked names."""
         return False
 
     def __repr__(self) -> str:
@@ -103,11 +103,11 @@ class ClientKey(msgspec.Struct, frozen=True, tag_field="stretto", tag="client", 
         return f"<key of the {self.role.name.lower()} {self.name!r}>"
 
     def members_secret(self, generation: int) -> bytes | None:
-        """None: a client does not hear what members say to each other."""
+        """Always None: a client cannot open frames between members."""
         return None
 
     def client_secret(self, generation: int, role: Role, name: str) -> bytes | None:
-        """The secret, if it is asked for that of this client."""
+        """This client's secret, if the arguments name this client; otherwise None."""
         return self.secret if (generation, role, name) == (self.generation, self.role, self.name) else None
 
 
@@ -171,20 +171,20 @@ def read_ring(file: Path) -> Ring:
 
 
 def apart(keys: Keys) -> Keys:
-    """The same keys for another cluster, that of an observer: what is sealed in one is not heard in the other."""
+    """Return the same keys for an observer's separate cluster: frames sealed for one cluster are refused in the other."""
     return msgspec.structs.replace(keys, cluster=cluster_apart(keys.cluster))
 
 
 def cluster_apart(cluster: bytes) -> bytes:
-    """What keys of this `cluster` name instead, if they are for its observers."""
+    """The cluster id that the observers of `cluster` use in their keys."""
     return blake2b(cluster, digest_size=CLUSTER_BYTES, person=b"observer").digest()
 
 
 def rotated(ring: Ring) -> tuple[Ring, str]:
     """The ring after the next of three steps that replace its keys, and what has to be done after it.
 
-    The first adds a generation, the second uses it, the third removes the one before. So no member ever speaks with keys that another
-    has not got, if the ring is copied to all members after each step.
+    The first adds a generation, the second uses it, the third removes the one before. So no member ever seals with keys that another member
+    lacks, if the ring is copied to all members after each step.
     """
     newest = max(ring.secrets)
     if len(ring.secrets) == 1:
@@ -197,12 +197,12 @@ def rotated(ring: Ring) -> tuple[Ring, str]:
 
 
 def with_name(ring: Ring, name: str) -> Ring:
-    """The ring, which knows that a key was made for this name."""
+    """Return the ring with this name added to `made`."""
     return ring if name in ring.made else msgspec.structs.replace(ring, made=(*ring.made, name))
 
 
 def revoked(ring: Ring, name: str) -> Ring:
-    """The ring, in which the client with this name is not heard any more. Raises ConfigurationError if it cannot be revoked by name."""
+    """Return the ring with this client's name revoked. Raises ConfigurationError for a name that cannot be revoked."""
     if name == OPERATOR:
         raise ConfigurationError(
             f"{name!r} is whoever has the ring; to take that away from somebody, replace the keys: stretto keys rotate"

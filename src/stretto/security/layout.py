@@ -1,4 +1,4 @@
-"""How sealed frames begin, and how a node says why it does not hear another. Nodes without keys know this too, so that they can say so."""
+"""The header of sealed frames, and refusals, which tell a node why it is not heard. Nodes without keys send refusals too."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from stretto.core.node import Address
 MAGIC = b"Ss"
 VERSION = 1
 START_BYTES = 16
-"""Magic, version, what it is, the cluster, and the process."""
+"""The size of the start of a frame, in bytes: magic, version, kind, cluster and process."""
 
 TO_ONE, TO_ALL, BY_STREAM = 0, 1, 2
 WAYS = 3
@@ -19,7 +19,7 @@ CHALLENGE, INTRODUCTION, REFUSAL, QUESTION = 3, 4, 5, 6
 
 
 ALL: Address = -1
-"""In place of a node: all replicas."""
+"""The destination that stands for all replicas."""
 
 
 class Why(IntEnum):
@@ -54,14 +54,14 @@ def start_of(kind: int, cluster: bytes, process: bytes) -> bytes:
 
 
 def refusal_of(data: bytes) -> bytes | None:
-    """What a node without keys answers to this datagram; None if that is no sealed frame."""
+    """Return the refusal that a node without keys sends for this datagram; None if the datagram needs none."""
     if len(data) <= START_BYTES or not data.startswith(MAGIC) or data[3] not in (TO_ONE, BY_STREAM):
-        return None  # what is said to all may come from another cluster in the same multicast group
+        return None  # a multicast may come from another cluster in the same group
     return start_of(REFUSAL, data[4:8], data[8:START_BYTES]) + bytes((Why.HAS_KEYS,))
 
 
 def refusal_in(data: bytes) -> Why | None:
-    """Why somebody does not hear us, if this datagram says so. It may be a lie: it is good for a line in the log, no more."""
+    """The reason in a refusal; None if the datagram is no refusal. Refusals are not authenticated, so they are only logged."""
     if len(data) != START_BYTES + 1 or data[:2] != MAGIC or data[3] != REFUSAL or data[START_BYTES] >= len(Why):
         return None
     return Why(data[START_BYTES])

@@ -9,7 +9,7 @@ TAG_BYTES = 16
 
 
 def seal_once(key: bytes, text: bytes, shown: bytes = b"") -> bytes:
-    """Encrypt and authenticate `text`, and authenticate what is `shown` with it."""
+    """Encrypt and authenticate `text`, and authenticate the unencrypted `shown` with it."""
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
     return AESGCM(key).encrypt(_NONCE, text, shown)

@@ -8,8 +8,8 @@ its place moves only within one life. A process that wants to be heard as a memb
 2. it is at the place that the configuration lists for the member;
 3. it names no life yet: it has lost its state, is a sequencer, or runs an earlier release.
 
-One that names another life from another place is never heard. A weaker claim than that of the present process counts only when that has
-stopped answering. A node that has no life of its own takes the one that most members at listed places name.
+A process that names another life from another place is never heard. A claim weaker than the present process's counts only when that process
+has stopped answering. A node without a life of its own adopts the life that most members at listed places name.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from enum import Enum, IntEnum
 from stretto.core.node import Address
 
 _QUESTION_NS = 250_000_000
-"""The shortest time between two questions whether a member's process is alive, in nanoseconds."""
+"""The shortest time between two liveness checks of a member's process, in nanoseconds."""
 
 _QUESTIONS = 3
-"""The least number of such questions in a row that a process leaves unanswered before it counts as ended."""
+"""The least number of consecutive liveness checks that a process leaves unanswered before it counts as ended."""
 
 _SILENCE_NS = 3_000_000_000
 """The shortest silence after which a process counts as ended, in nanoseconds."""
@@ -49,8 +49,9 @@ class Verdict(Enum):
 
 @dataclass
 class Holder:
-    """The process that is heard as a member. `heard_ns`: when it last spoke;
-    `unanswered`: the questions since, the last at `asked_ns`."""
+    """The process that is heard as a member. `heard_ns`: when it last spoke; `unanswered`: the liveness checks since then, the last one at
+    `asked_ns`.
+    """
 
     process: bytes
     place: int
@@ -63,7 +64,7 @@ class Holder:
 class Places:
     """The members' processes, as one node sees them. `listed(member)` returns the place that the configuration has now, if it is known.
 
-    - `own_life`: that of this node, if it is a replica that knows it; otherwise empty.
+    - `own_life`: this node's life, if it is a replica that knows its life; otherwise empty.
     - `holders`: by member, the process that is heard.
     - `on_stranger(place)` is called when a process with our keys speaks as a member and is not heard: the members may have changed.
     """
@@ -74,7 +75,7 @@ class Places:
         self.own_life = b""
         self.holders: dict[Address, Holder] = {}
         self._named: dict[Address, bytes] = {}  # by member, the last life that was named at its listed place
-        self._former_life = b""  # that of the members before the last change
+        self._former_life = b""  # the life before the last change of members
 
     @property
     def life(self) -> bytes:
@@ -85,13 +86,13 @@ class Places:
         return b"" if others and others[0][1] == count else most
 
     def follow(self) -> None:
-        """The members have changed, and so have their numbers. The life stays."""
+        """Forget all holders after a change of members, which renumbers them. The life stays."""
         self._former_life = self.life
         self._named.clear()
         self.holders.clear()
 
     def judge(self, member: Address, new: Holder) -> Verdict:
-        """A process has proved that it is alive, and where. If it is heard, it is the member's holder from now on."""
+        """Decide whether to hear a process that has proved its place. If it is heard, it becomes the member's holder."""
         if new.life and new.place == self.listed(member):
             self._named[member] = new.life
         holder, claim = self.holders.get(member), self._claim(member, new)
@@ -114,12 +115,12 @@ class Places:
         return _Claim.NONE if holder.life else _Claim.NO_LIFE
 
     def hear(self, member: Address, now_ns: int) -> None:
-        """The member's holder has said something."""
+        """Note that the member's holder has been heard."""
         if (holder := self.holders.get(member)) is not None:
             holder.heard_ns, holder.unanswered = now_ns, 0
 
     def is_to_be_asked(self, member: Address, now_ns: int) -> bool:
-        """Whether to ask now if the holder is alive. That counts as unanswered until it is heard again."""
+        """Whether a liveness check of the holder is due. If so, it counts as unanswered until the holder is heard again."""
         holder = self.holders[member]
         if now_ns - holder.asked_ns < _QUESTION_NS:
             return False
@@ -128,7 +129,7 @@ class Places:
         return True
 
     def drop_strangers(self) -> list[Address]:
-        """Forget the holders that have no claim by what is known of the life now. Returns their members."""
+        """Forget the holders that have no claim, now that the life is known better. Returns their members."""
         if not (self.life or self._named):
             return []
         dropped = [member for member, holder in self.holders.items() if self._claim(member, holder) is _Claim.NONE]

@@ -10,10 +10,10 @@
     24      -      the frame, encrypted, and 16 bytes that authenticate all of this (AES-256-GCM)
 
 A process makes a random *instance* when it starts, and its keys depend on that. So no two processes ever use one key, and the number can be
-the nonce. A key depends on the receiver too: what was said to one node is not heard by another.
+the nonce. A key depends on the receiver too: a frame for one node cannot be opened by another.
 
-A receiver does not know a process that it hears for the first time, or one that speaks from a new place. It asks it to prove that it is
-alive, and hears nothing of it until then:
+A receiver challenges a process that it hears for the first time, or from a new place, to prove that it is alive. Until then it drops the
+frames of an unknown process:
 
     sender                       receiver
       |----sealed frame---------->|   not known: nothing is kept
@@ -21,8 +21,8 @@ alive, and hears nothing of it until then:
       |----Introduction---------->|   role, name and instance, the cookie, and the numbers that its frames have reached
       |----the last frames again->|
 
-The cookie is made from the place that the frame came from, so the receiver keeps nothing for those who do not answer. Frames with lower
-numbers than the introduction says are old, and are dropped: a record of them is worth nothing. After that, each number counts once.
+The cookie is derived from the place that the frame came from, so the receiver keeps no state for senders that do not answer. Frames with
+lower numbers than the introduction names are dropped, so recorded frames cannot be replayed. After that, each number counts once.
 
 A member also names its life. `stretto.security.places` decides by that whether it is heard from its place.
 
@@ -65,10 +65,10 @@ INSTANCE_BYTES = 16
 _COOKIE_BYTES = 16
 _MOST_CLIENTS = 16_384
 _COOKIE_NS = 2_000_000_000
-"""A cookie is good for this time, and at most for twice as long."""
+"""The least time for which a cookie is valid, in nanoseconds. It is valid for at most twice as long."""
 _PERIOD_NS = 100_000_000
 _ANSWERS = 200
-"""The number of answers to strangers that leave in a period, about."""
+"""The approximate limit on answers to unknown senders in one `_PERIOD_NS`."""
 _PLACE_AND_SLOT = struct.Struct(">QQ")
 _CHALLENGE = struct.Struct(f">Q{_COOKIE_BYTES}s")
 _NOT_KNOWN = "sealed by a process that is not known yet"
@@ -86,15 +86,16 @@ class SealsOwner(Protocol):
         """Send a datagram as it is."""
 
     def place(self, node: Address, endpoint: int) -> None:
-        """This node has proved that it is there: put it into `endpoints`."""
+        """Record in `endpoints` that this node has proved to be at this endpoint."""
 
     def warn_of(self, place: int, what: str) -> None:
-        """Write to the log: "the node at this place `what`". The same is written rarely."""
+        """Log "the node at this place `what`", with a rate limit."""
 
 
 class _Introduction(msgspec.Struct, frozen=True, array_like=True):
-    """A process' identity. `asker`: the node that asked for it; `numbers`: by way, those that its frames to the asker have reached;
-    `life`: that of a member's cluster, empty if it knows none."""
+    """The identity of a process. `asker`: the node that sent the challenge; `numbers`: by way, the numbers that the process's frames to the
+    asker have reached; `life`: the life of a member's cluster, empty if it knows none.
+    """
 
     generation: int
     role: Annotated[int, msgspec.Meta(ge=0, le=_MEMBER)]
@@ -111,7 +112,7 @@ _decode_introduction = msgspec.msgpack.Decoder(_Introduction).decode
 
 
 class _Thrift:
-    """Answers only some of very many questions, so that a flood costs little: every n-th, so that none is sure to be left out."""
+    """Limits the cost of a flood: under load it answers only every n-th question, so that no sender is sure to be left out."""
 
     __slots__ = ("_asked", "_every", "_until_ns")
 
@@ -194,25 +195,25 @@ class Seals:
         self._id = _process_id(self._role, self._name, self.instance, keys.generation)
         self._cookie_key = random_bytes(INSTANCE_BYTES)
         self._to_strangers, self._to_members, self._about_us = _Thrift(), _Thrift(), _Thrift()
-        self._peers: dict[bytes, _Peer] = {}  # by what frames call a process
+        self._peers: dict[bytes, _Peer] = {}  # by the process id in frames
         self._clients: dict[Address, _Client] = {}
         self._member_ids: dict[Address, bytes] = {}
-        self._succeeded: set[Address] = set()  # the members that have not been replaced since the members have changed
+        self._succeeded: set[Address] = set()  # members whose process has not been replaced since the last change of members
         self._sealers: tuple[dict[Address, Sealer], ...] = tuple({} for _ in range(WAYS))
         self._recent: list[tuple[Address, Sequence[bytes | bytearray]]] = []  # what this burst has sealed
-        self._repeated: set[Address] = set()  # the nodes that were sent that again
+        self._repeated: set[Address] = set()  # the nodes to which those frames were resent
         self._sealers[TO_ONE][ALL] = self._new_sealer(self._secret, TO_ALL, ALL)
         self.parts = self._peers, self._sealers[TO_ONE], self._recent, self._repeated
         """What `stretto.runtime._wire` needs for the usual case of `open`, `begin_burst` and `seal`: these objects, and no copies."""
 
     def follow(self, members: int) -> None:
-        """There are other members now, this number of them. Each may be another process than the one with its number before."""
+        """Switch to a new epoch with this number of `members`. Each index may now belong to another process."""
         self._members = members
         self._succeeded = set(range(members))
         self.places.follow()
 
     def name_life(self, life: bytes) -> None:
-        """This member is of this life of the cluster. It takes a new instance, so that everybody asks it for a new introduction."""
+        """Set this member's life. It takes a new instance, so that all peers ask it for a new introduction."""
         if life == self.places.own_life:
             return
         self.places.own_life = life
@@ -231,18 +232,18 @@ class Seals:
     # For a direct line, which seals and opens by itself
 
     def for_line(self) -> tuple[Sealer, tuple[Opener, ...]] | None:
-        """What seals frames for all, and what opens those of each member to us; None unless each has been heard."""
+        """The sealer for frames to all replicas, and an opener for each member's frames; None until every member has been heard."""
         peers = [self._peers.get(self._member_ids.get(member, b"")) for member in range(self._members)]
         openers = tuple(opener for peer in peers if peer is not None and (opener := peer.openers[TO_ONE]) is not None)
         return (self._sealers[TO_ONE][ALL], openers) if len(openers) == self._members else None
 
     def repeat(self, frame: bytes | bytearray) -> None:
-        """A line has sealed this frame for all. Members that do not know this client yet get it again."""
+        """Keep a frame that a line has sealed for all, so that it is resent to members that do not know this client yet."""
         self.begin_burst()
         self._recent.append((ALL, [frame]))
 
     def retire(self) -> None:
-        """Others take the place of these seals. A direct line that still has some of them hears nobody any more."""
+        """Stop opening frames, because new seals replace these. This also stops a direct line that still holds their openers."""
         for peer in self._peers.values():
             peer.retire()
 
@@ -254,7 +255,7 @@ class Seals:
         self._repeated.clear()
 
     def seal(self, node: Address, frames: Sequence[bytes | bytearray], way: int = TO_ONE, *, again: bool = True) -> list[bytes]:
-        """Seal frames for one node, or for ALL. Those for a client that has not introduced itself are dropped."""
+        """Seal frames for one node, or for ALL. Frames for a client that has not introduced itself are dropped."""
         if again and way != BY_STREAM:
             self._recent.append((node, frames))
         sealer = self._sealers[way].get(node) or self._sealer_for(node, way)
@@ -281,8 +282,8 @@ class Seals:
     def open(self, datagrams: Iterable[tuple[int, bytes]], refuse: Callable[[str], None]) -> list[tuple[int, bytes]]:
         """Open datagrams, each with the endpoint that it came from. Returns the frames for the node, with their senders' endpoints.
 
-        Such an endpoint is where the sender is known to be. So a frame that names another sender does not match its endpoint.
-        `refuse(reason)` is called for the others, except for what the seals say to each other.
+        That endpoint is the sender's known one, not the datagram's source. `refuse(reason)` is called for all other datagrams, except the
+        messages of the handshake.
         """
         peers, opened = self._peers, []
         for place, sealed in datagrams:
@@ -303,7 +304,7 @@ class Seals:
         return opened
 
     def open_from_stream(self, sealed: bytes) -> tuple[int, bytes]:
-        """The same for one frame that came over a stream: there the place says nothing. Raises Refused."""
+        """Open one frame that came over a stream, whose source port proves nothing. Returns as `open` does; raises Refused."""
         peer = self._peers.get(sealed[8:START_BYTES])
         if peer is None or sealed[3] >= WAYS:
             raise Refused(_NOT_KNOWN)
@@ -323,7 +324,7 @@ class Seals:
         return opener
 
     def _hear_other(self, place: int, data: bytes) -> None:
-        """Handle a datagram that is no sealed frame of a known process. Raises Refused if it says nothing to the seals either."""
+        """Handle a datagram that is no sealed frame of a known process. Raises Refused if it is no message of the handshake either."""
         if not data.startswith(MAGIC):
             if data.startswith(PROBE_MAGIC):  # other clusters may share the multicast group, but they do not send us probes
                 self._refuse(place, Why.NO_KEYS)
@@ -347,10 +348,10 @@ class Seals:
             raise Refused(_NOT_KNOWN)
 
     def _is_apart(self, cluster: bytes) -> bool:
-        """Whether one of us is an observer, and the other speaks to a member. That happens while an observer is being made one."""
+        """Whether one side has an observer's keys and the other a member's. That happens while an observer becomes a member."""
         return cluster == cluster_apart(self._keys.cluster) or self._keys.cluster == cluster_apart(cluster)
 
-    # Getting to know each other
+    # The handshake
 
     def _challenge(self, place: int, process: bytes) -> None:
         """Ask the node at this place to prove that it is this process. The question is shorter than any sealed frame."""
@@ -368,7 +369,9 @@ class Seals:
         return blake2b(_PLACE_AND_SLOT.pack(place, slot), key=self._cookie_key, digest_size=_COOKIE_BYTES).digest()
 
     def _may_answer(self, place: int) -> bool:
-        """Whether to answer somebody there whom we do not know. Junk from elsewhere does not keep members from knowing each other."""
+        """Whether to answer an unknown sender at this place. Members' places have their own budget, so a flood cannot block their
+        handshakes.
+        """
         is_members = any(self._owner.endpoints.get(member) == place for member in range(self._members))
         return (self._to_members if is_members else self._to_strangers).answers(self._now_ns())
 
@@ -386,7 +389,7 @@ class Seals:
         body = _encode(_Introduction(*who, asker, cookie, numbers, self.places.own_life))
         start = start_of(INTRODUCTION, self._keys.cluster, self._id)
         self._owner.send_control(place, start + _proof(secret, start, body) + body)
-        if asker not in self._repeated and self._owner.endpoints.get(asker) == place:  # anybody can ask; only it gets them
+        if asker not in self._repeated and self._owner.endpoints.get(asker) == place:  # resend only to the proven place
             self._repeated.add(asker)
             for node, frames in self._recent:
                 for frame in frames if node in (asker, ALL) else ():
@@ -415,7 +418,7 @@ class Seals:
             self._meet(process, told, place, secret)
 
     def _hears_member(self, member: Address, new: Holder) -> bool:
-        """Whether this process is heard as the member. If another one stands in its way, ask that whether it is alive."""
+        """Whether this process is heard as the member. If another process holds the place, check whether that one is alive."""
         places = self.places
         verdict = places.judge(member, new)
         self._drop_strangers()
@@ -429,7 +432,7 @@ class Seals:
         return False
 
     def _drop_strangers(self) -> None:
-        """Hear no process any more that has turned out to be of another life. Its member is looked for at the listed place again."""
+        """Stop hearing processes that have turned out to be of another life. Their members are expected at the listed places again."""
         for member in self.places.drop_strangers():
             former = self._peers.pop(self._member_ids.pop(member, b""), None)
             if former is not None:
@@ -439,7 +442,7 @@ class Seals:
                 self._owner.place(member, listed)
 
     def _secret_of(self, told: _Introduction) -> tuple[bytes | None, Why]:
-        """The secret that a process must have to be who it says it is; None if nobody is heard by that name, and why."""
+        """The secret that the introduced process must have, or None if its name is not accepted; and the reason to give for a refusal."""
         keys = self._keys
         if told.role == _MEMBER:
             is_one = told.name in map(str, range(self._members))
@@ -468,7 +471,7 @@ class Seals:
         self._owner.place(node, place)
 
     def _replace_member(self, node: Address, process: bytes, place: int) -> None:
-        """A member runs in another process now; the former one is not heard any more."""
+        """Record that a member runs in another process now, and stop hearing the former process."""
         former = self._peers.pop(self._member_ids.get(node, b""), None)
         self._member_ids[node] = process
         if former is not None:
@@ -482,7 +485,7 @@ class Seals:
             )
 
     def _make_room(self, node: Address) -> None:
-        """Forget what this client had with a former key; or the client that came first, if there are too many. It is asked again."""
+        """Forget this client's former process; or the oldest client, if there are too many. A forgotten client is challenged again."""
         if node not in self._clients:
             if len(self._clients) < _MOST_CLIENTS:
                 return
@@ -494,19 +497,19 @@ class Seals:
             sealers.pop(node, None)
 
     def _refuse(self, place: int, why: Why, process: bytes = bytes(8)) -> None:
-        """Say why a node is not heard: in our log, and to it."""
+        """Log why a node is not heard, and send it a refusal."""
         if self._may_answer(place):
             self._owner.warn_of(place, f"is not heard: {why.text}")
             self._owner.send_control(place, start_of(REFUSAL, self._keys.cluster, process) + bytes((why,)))
 
 
 def _process_id(role: int, name: str, instance: bytes, generation: int) -> bytes:
-    """What frames call a process. It follows from who the process is, so nobody can take another's."""
+    """The id of a process in frames. It is derived from the process's identity, so no process can take another's."""
     return blake2b(_encode((role, name, instance, generation)), digest_size=8).digest()
 
 
 def _client_address(role: int, name: str, instance: bytes) -> Address:
-    """The address of a client. Nobody can take another's, and it stays if the client gets a new key."""
+    """The address of a client. No client can take another's, and it stays if the client gets a new key."""
     return address_for(Role(role), int.from_bytes(blake2b(_encode((role, name, instance)), digest_size=8).digest(), "big"))
 
 

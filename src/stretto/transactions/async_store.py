@@ -104,7 +104,7 @@ class AsyncStore:
         await self.close()
 
     async def _run(self, steps: Steps[T]) -> T:
-        """Take steps to their end."""
+        """Run steps to their end, and return their result."""
         answers: list[Any] | None = None
         while True:
             try:

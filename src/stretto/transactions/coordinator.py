@@ -2,8 +2,8 @@
 
     keys are read, without locks ---> prepare: all groups but one, at once ---> commit: the last one, which decides ---> finish: all others
 
-Nobody waits for a client that may be dead. A client that meets a locked key asks the group that decides what has become of the
-transaction, and has it given up if it stays undecided.
+No client waits for another client, which may be dead. A client that meets a locked key asks the deciding group for the transaction's
+outcome, and aborts the transaction if it stays undecided.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Step
 
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.000_5, 0.25
 _ASKED_AFTER = 2
-"""Pauses for one transaction before its record is looked for."""
+"""The number of pauses for one blocking transaction before the deciding group is asked for its outcome."""
 _GIVEN_UP_AFTER = 10
-"""Pauses for one transaction, half a second in all at least, before it is given up unless it is decided."""
+"""The number of pauses for one blocking transaction, at least half a second in all, before it is aborted if still undecided."""
 _MOST_PAUSES = 150
-"""Pauses of one transaction before it ends with an error."""
+"""The most pauses that a transaction makes before it ends with an error."""
 _HELPED_AFTER = 4
-"""Pauses for a range that moves before this client finishes the move."""
+"""The number of pauses for a moving range before this client finishes the move itself."""
 
 
 Part: TypeAlias = tuple[dict[str, int], dict[str, bytes | None]]
@@ -40,7 +40,7 @@ Part: TypeAlias = tuple[dict[str, int], dict[str, bytes | None]]
 
 
 class Waiting:
-    """How long to wait for what stands in the way: longer each time, and never as long as others."""
+    """Exponential backoff with jitter, for a transaction that is blocked."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -59,7 +59,7 @@ class Waiting:
         return Pause(min(_SHORTEST_PAUSE_S * 2**self.pauses, _LONGEST_PAUSE_S) * self._random.uniform(0.5, 1))
 
     def meet(self, transaction: str) -> int:
-        """A transaction is in the way. Returns how often it was so in succession."""
+        """Note that `transaction` blocks this one. Returns how many times in succession it has done so."""
         self._met = self._met + 1 if transaction == self._transaction else 1
         self._transaction = transaction
         return self._met
@@ -75,9 +75,9 @@ class Coordinator:
         self._places: Places | None = None
         self._lateness = dict.fromkeys(self._groups, 0)  # higher for a group whose time seemed far behind that of another
         self.attempts = 0
-        """How often a transaction was committed, or was to be."""
+        """The number of attempts to end a transaction."""
         self.aborts = 0
-        """How often that was prevented, mostly by others."""
+        """The number of those attempts that failed, mostly because of other transactions."""
         if not self._groups:
             raise ConfigurationError("a store has no groups; it needs at least one")
         if splits is not None and (len(splits) != len(self._groups) - 1 or list(splits) != sorted({*splits} - {""})):
@@ -107,8 +107,8 @@ class Coordinator:
     def check(self, reads: Mapping[str, Seen]) -> Steps[None]:
         """Raise Conflict unless there was an instant, after the last of these reads, at which all of them were right.
 
-        Versions never come back. So what is now as it was read has been so meanwhile. A transaction that was decided by then, but had not
-        written everything yet, had locked the rest; so that has changed by now.
+        Versions never repeat, so a key that still has the version that was read has had it all the time. A transaction that was decided by
+        then but had not written everything held locks on the rest, so those keys have changed by now.
         """
         self.attempts += 1
         now, _ = yield from self.read(reads)
@@ -152,10 +152,10 @@ class Coordinator:
                 checked += unchecked
                 move = yield from call(self._groups[0], Directory.begin_move, start, stop, target)
                 piece = yield from self._complete(move)
-                if piece is not None and (move.start, move.target) == (start, target):  # else it was another one, before ours
+                if piece is not None and (move.start, move.target) == (start, target):  # else it was an earlier move, not ours
                     if piece.stop is None:
                         return
-                    start = piece.stop  # even if somebody moves it back at once
+                    start = piece.stop  # even if another client moves it back at once
 
     def read_places(self) -> Steps[Places]:
         """The map as it is now. A new store is spread over the groups first."""
@@ -207,10 +207,10 @@ class Coordinator:
         return parts
 
     def _try(self, parts: Mapping[str, Part]) -> Steps[tuple[str, Any] | None]:
-        """Commit once. Returns None; or the group where it could not, with the reason: then nothing has happened, or will.
+        """Try to commit once. Returns None on success; else the group that refused, with the reason: then nothing has happened, or will.
 
-        Any group may decide. The one that writes most does, unless another's time is far behind: the limit that this one sets would have
-        passed already for a group that is ahead.
+        Any group may decide. The group with the most writes does, unless another group's clock is far behind: the deadline that the late
+        group sets would have passed already for a deciding group that is ahead.
         """
         transaction = f"{self._random.getrandbits(96):024x}"
         *others, decides = sorted(parts, key=lambda group: (self._lateness[group], len(parts[group][1])))
@@ -255,7 +255,7 @@ class Coordinator:
             yield [Ask(decides, Participant.forget_transaction, (decision.transaction,))]
 
     def _overcome(self, group: str, obstacle: Any, waiting: Waiting) -> Steps[None]:
-        """Wait for what has stopped a read, a commit or a move in a group, and do something about it if that takes long."""
+        """Wait for the obstacle to a read, a commit or a move in a group. If it lasts, finish the move or settle the transaction."""
         if isinstance(obstacle, OutcomeUnknown):
             raise GroupUnavailable(f"the group {group!r} did not answer: {obstacle}") from obstacle
         if not isinstance(obstacle, Holder | NotHere):

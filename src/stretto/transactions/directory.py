@@ -1,7 +1,7 @@
 """Which group has which keys. The first group replicates this map, and with it the one move of a range that is under way.
 
-A move has numbered steps that anybody may take, more than once: `begin_move` here, `give_range` at the source, `take_range` at the target,
-`end_move` here. So a move survives the client that began it.
+A move has numbered steps that any client may take, more than once: `begin_move` here, `give_range` at the source, `take_range` at the
+target, `end_move` here. So a move survives the client that began it.
 """
 
 from __future__ import annotations
@@ -73,7 +73,8 @@ class Directory(Service):
     def begin_move(self, start: str, stop: str | None, target: str, by_hash: bool = False) -> Move:
         """Begin to move keys to the group `target`: those from `start` on that one group has. Returns the move that is under way.
 
-        That is another one if it had begun before. `by_hash` counts for a new store, which begins with the move of all keys to one group.
+        If a move was under way already, that move is returned. `by_hash` counts for a new store, which begins with the move of all keys to
+        one group.
         """
         self.__check_open()
         if self.move.value is None:
@@ -102,7 +103,7 @@ class Directory(Service):
 
     @operation(since=2)
     def freeze_places(self, least: int) -> tuple[int, Places]:
-        """Begin to mend the store: refuse all other calls. Returns a generation of at least `least` that nobody else gets, and the map."""
+        """Begin to mend the store: refuse all other calls. Returns a unique generation of at least `least`, and the map."""
         self.places_generation.value = max(least, self.places_generation.value + 1)
         self.places_frozen.value = True
         return self.places_generation.value, self.__places()

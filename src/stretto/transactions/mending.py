@@ -2,13 +2,13 @@
 
     freeze the map, then all groups ---> end prepared transactions ---> drop and keep ranges ---> open the groups, then the map
 
-Each group claims the ranges that it owns, and the piece that it gave away last, of which it has a copy. A group that was not restored
-keeps what it owns. Otherwise the latest claim wins. Moves happen one at a time and are numbered, so the last move that a group took part in
-dates all that it owns. A range that nobody claims is empty, and goes where the map says.
+Each group claims the ranges that it owns, and the piece that it gave away last, of which it has a copy. A group that was not restored keeps
+what it owns. Otherwise the latest claim wins. Moves happen one at a time and are numbered, so the last move that a group took part in dates
+all that it owns. A range that no group claims is empty, and goes where the map says.
 
 Each mending begins a *generation*. It is in the high bits of the numbers of moves, so no number is used again, and older backups lose. It
 also fences: a group refuses the steps of an earlier mending. No step drops a claim that wins, so a client may die after any of them, and
-the next one begins from the start.
+the next client begins from the start.
 """
 
 from __future__ import annotations
@@ -160,7 +160,7 @@ def _end_prepared(holdings: Mapping[str, Holdings]) -> Steps[int]:
 
 
 def _plan(holdings: Mapping[str, Holdings], places: Places, first: str) -> list[MendedRange]:
-    """All keys, in ranges within which neither the claims nor the map change, each with the group that is to have it."""
+    """Divide all keys into ranges within which neither the claims nor the map change, each with the group that is to own it."""
     spans = [span for held in holdings.values() for span in (*held.owned, held.given)]
     bounds = sorted({"", *(bound for span in spans for bound in span if bound is not None), *(bound for bound, _ in places.ranges)})
     ranges = []
@@ -205,7 +205,7 @@ def _is_by_hash(places: Places, holdings: Iterable[Holdings], default: bool) -> 
 
 
 def _joined(ranges: Iterable[MendedRange]) -> tuple[MendedRange, ...]:
-    """The ranges, with neighbours as one if the same is said of them."""
+    """The ranges, with neighbours merged if they have the same group and `as_of`."""
     joined: list[MendedRange] = []
     for part in ranges:
         if joined and (joined[-1].group, joined[-1].as_of) == (part.group, part.as_of):

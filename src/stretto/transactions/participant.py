@@ -6,11 +6,10 @@
     finish_transaction    -> the locks end, and the writes take effect                  (at all groups but one)
     forget_transaction    -> the record of the decision ends                            (at the group that decides)
 
-A transaction happens when its record is made. Until then, anybody may have it given up by `settle_transaction`, which makes the opposite
-record. A client that was paused for long must not commit what others have given up and forgotten. So each group that prepares says until
-when the transaction can be committed. The group that decides compares the earliest of these times with its own clock, and keeps the record
-of what was given up at least until then. However far the clocks of groups differ, both follow one clock; only the time that a client has
-depends on the others.
+A transaction commits when its record is made. Until then, any client may abort it by `settle_transaction`, which makes the opposite record.
+A client that was paused for long must not commit a transaction that others have aborted and forgotten. So each group that prepares sets a
+deadline for the commit. The deciding group compares the earliest deadline with its own clock, and keeps the record of an abort at least
+until then. Both rules use that one clock, so skew between groups affects only how much time a client has.
 """
 
 from __future__ import annotations
@@ -26,18 +25,18 @@ from stretto.transactions.ranges import assign, is_within, owner
 from stretto.transactions.resets import GroupReset, check_mending, check_open, first_number, reset
 
 LASTS_NS = 60_000_000_000
-"""Nanoseconds after it was prepared in which a transaction can be committed."""
+"""The time after its prepare within which a transaction can be committed, in nanoseconds."""
 TOO_LATE = "others have given the transaction up, since it took too long"
 """The text of the `Conflict` of a transaction that can no longer be committed."""
 LONGEST_KEY = 500
 MOST_VALUE_BYTES = 32_768
 _MOST_MOVED_BYTES = 16_384
-"""Bytes of a piece of a range that moves, besides its last value. It fits into one request, and its keys are not away for long."""
+"""The size limit of a moving piece without its last value, in bytes. The piece fits one request, and its keys are not away for long."""
 _MOST_MOVED = 200
 _MOST_DROPPED = 2_000
-"""Keys that one call drops when the store is mended, at most."""
+"""The most keys that one call drops when the store is mended."""
 _SWEPT = 10
-"""Old records that each decision looks at, at most."""
+"""The most old records that each decision checks."""
 _HERE = "here"
 
 
@@ -50,14 +49,14 @@ class NotHere(ApplicationError):
 
 
 class Item(msgspec.Struct, frozen=True):
-    """A value, and the number of the write that it is from: it never has the same version as another value of its key."""
+    """A value and its version: the number of the write that stored it. No two values of a key have the same version."""
 
     version: int
     value: bytes
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """What was read. A key without a value has a version that is not positive, and another one whenever any value was deleted meanwhile."""
+    """The result of a read. A key without a value has a version of 0 or less, which changes whenever any value is deleted."""
 
     version: int
     value: bytes | None
@@ -185,7 +184,7 @@ class Participant(Service):
 
     @operation
     def prepare_transaction(self, transaction: str, decides: str, reads: dict[str, int], writes: dict[str, bytes | None]) -> Holder | int:
-        """Lock what was read, by its versions, and what will be written (None: deleted). Returns until when the transaction may commit.
+        """Validate the `reads` by their versions, and lock them and the `writes` (None deletes). Returns the deadline for the commit.
 
         Or returns a transaction that has locked one of the keys; then nothing is locked.
         """
@@ -207,10 +206,10 @@ class Participant(Service):
     def commit_transaction(
         self, transaction: str, until_ns: int, groups: list[str], reads: dict[str, int], writes: dict[str, bytes | None]
     ) -> tuple[Holder | None, Decision | None]:
-        """Decide that a transaction happens, which is prepared at all other `groups`, and do its part here at once.
+        """Commit a transaction that is prepared at all other `groups`, and apply its part here at once.
 
-        Returns a transaction that has locked one of the keys, if that prevents it; and an old record of another one, which not all groups
-        may have been told of. Without other groups, there is no record.
+        Returns the transaction whose lock prevents the commit, if any; and an old record of another transaction, which some groups may not
+        have finished yet. Without other groups, no record is made.
         """
         self.__check_open()
         if groups and (transaction in self.decisions or self.now_ns >= until_ns):
@@ -233,7 +232,7 @@ class Participant(Service):
         decision, is_over = self.decisions.get(transaction), self.now_ns >= until_ns
         if decision is not None and (decision.committed or not is_over):
             return decision.committed
-        if not give_up or is_over:  # it may have happened, and have been forgotten before somebody with a later time gave it up
+        if not give_up or is_over:  # it may have committed and been forgotten, before an abort with a later deadline came
             return None
         self.__record(Decision(transaction, False, until_ns, ()))
         return False
@@ -266,9 +265,9 @@ class Participant(Service):
 
     @operation
     def give_range(self, number: int, start: str, stop: str | None) -> tuple[Holder | None, Piece | None]:
-        """Give the first keys of a range away. From now on they are not here; who reads them is told to look elsewhere.
+        """Give the first keys of a range away. From now on, calls for those keys fail with NotHere.
 
-        Returns a prepared transaction for whose end they must wait, or the keys; neither if this move is over.
+        Returns the prepared transaction that the move must wait for, or the piece with the keys; neither if this move is over.
         """
         self.__check_open()
         piece = self.piece_given.value
@@ -321,7 +320,7 @@ class Participant(Service):
 
     @operation(since=2)
     def keep_range(self, generation: int, start: str, stop: str | None) -> None:
-        """Own a range that nobody has a better claim to, with what the piece that was given away last has of it."""
+        """Own a range to which no group has a better claim, and restore its items from the piece that was given away last."""
         self.__check_mending(generation)
         assign(self.items_owned, start, stop, _HERE)
         for key, item in (self.piece_given.value or _nothing(0)).items or ():
@@ -410,7 +409,7 @@ class Participant(Service):
         self.decision_ends.add((decision.until_ns, decision.transaction))
 
     def __sweep(self) -> Decision | None:
-        """Forget what was given up and cannot be committed any more. Returns an old record of what has happened, for its groups."""
+        """Forget aborted transactions whose deadline has passed. Returns an old record of a commit, so that its groups are told again."""
         for _, transaction in self.decision_ends.range(stop=(self.now_ns, ""), limit=_SWEPT):
             decision = self.decisions[transaction]
             self.forget_transaction(transaction)

@@ -1,4 +1,4 @@
-"""What the groups of a store and their clients share about a group that has begun again; see `stretto.transactions.mending`."""
+"""Helpers for groups and clients that deal with a group which has begun again; see `stretto.transactions.mending`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class GroupReset(ApplicationError):
 
 
 def reset(what: str) -> GroupReset:
-    """The error that says what was noticed, and names the way back."""
+    """The error that says what was noticed, and how to mend the store."""
     return GroupReset(f"{what}; nothing happened. Mend the store: `stretto store mend`, or `Store.mend()`")
 
 

@@ -33,7 +33,7 @@ class Pause(NamedTuple):
 
 
 class Later(NamedTuple):
-    """Steps for whose end nobody waits. If they end early, others do what is left."""
+    """Steps that run in the background. If they end early, other clients do the rest."""
 
     steps: Steps[None]
 

@@ -24,7 +24,7 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 _FINISHING = 8
-"""Transactions that are finished in the background at the same time, at most."""
+"""The most transactions that are finished in the background at the same time."""
 
 
 class Transaction(Draft):
@@ -83,10 +83,10 @@ class Store:
         self._run(made._end())
 
     def run(self, function: Callable[Concatenate[Transaction, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call a function with a transaction, and again after each Conflict, with pauses. Returns what it returns when that has happened.
+        """Call a function with a transaction, and again after each Conflict, with pauses. Returns its result once it has committed.
 
-        So the function must do nothing else that may not be repeated. What it raises counts only if all that it has read was right at one
-        instant. Raises Conflict after half a minute of conflicts, and as `transaction` does.
+        So the function must do nothing else that may not be repeated. Its exception propagates only if its reads were consistent. Raises
+        Conflict after half a minute of conflicts, and as `transaction` does.
         """
         waiting = Waiting(self._random)
         while True:
@@ -150,7 +150,7 @@ class Store:
         return Transaction(self._coordinator, self._run)
 
     def _run(self, steps: Steps[T]) -> T:
-        """Take steps to their end."""
+        """Run steps to their end, and return their result."""
         answers: list[Any] | None = None
         while True:
             try:
@@ -162,7 +162,7 @@ class Store:
             if isinstance(step, Pause):
                 sleep(step.seconds)
             elif isinstance(step, Later):
-                with suppress(RuntimeError):  # the store was closed meanwhile: others finish it
+                with suppress(RuntimeError):  # the store was closed meanwhile: other clients finish it
                     self._background.submit(self._run, step.steps)
             else:
                 answers = [_outcome(call) for call in [self._groups[group].start(method, *given) for group, method, given in step]]

@@ -75,7 +75,7 @@ class Draft:
             yield from self._coordinator.check(self._reads)
 
     def _end(self) -> Steps[None]:
-        """Let the transaction happen."""
+        """Commit the transaction, or only check its reads if it has no writes."""
         self._is_over = True
         if self._writes:
             yield from self._coordinator.commit(self._reads, self._writes)

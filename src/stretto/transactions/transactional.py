@@ -21,9 +21,9 @@ def transactional(
 @overload
 def transactional(function: Callable[Concatenate[Transaction, P], R], /) -> Callable[Concatenate[Store | Transaction, P], R]: ...
 def transactional(function: Callable[..., Any], /) -> Callable[..., Any]:
-    """Make a function whose first parameter is a transaction one that is called with a store: `transfer(store, "Ada", "Bob", 10)`.
+    """Turn a function whose first parameter is a transaction into one that is called with a store: `transfer(store, "Ada", "Bob", 10)`.
 
-    It is run again after each conflict; see `Store.run`. Called with a transaction, it is a part of that.
+    It is run again after each conflict; see `Store.run`. Called with a transaction, it becomes part of that transaction.
     """
 
     @wraps(function)
