@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import os
+import shlex
 import subprocess
 import sys
 import time
@@ -15,13 +16,14 @@ from pathlib import Path
 from shutil import which
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from stretto import connect
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.state_machine import encode
 from stretto.lab.bench.measure import Progress
+from stretto.lab.bench.redis_tasks import reported_bytes, tasks
 from stretto.redis.store import RedisStore
 from stretto.runtime.inspection import resident_bytes
 from stretto.runtime.local_cluster import LocalCluster
@@ -81,6 +83,55 @@ def check_programs() -> None:
             raise ConfigurationError(
                 f"needs {program}, which is not installed; on Debian it is in the packages redis-server and redis-tools"
             )
+
+
+def comparison(
+    config: ClusterConfig, progress: Progress, *, requests: int, keys: int, elements: int, large: int, program: Sequence[str]
+) -> dict[str, Any]:
+    """Measure a new cluster with a gateway, and Redis with and without its disk. The parameters are the options of `stretto redis bench`."""
+    with gateway(config) as ours, real_redis() as theirs, real_redis(is_durable=False) as fast:
+        servers = {"gateway": ours, "redis": theirs, "redis without disk": fast}
+        speeds = list(_speed_rows(servers, requests, progress))
+        direct_set_ms = direct_ms(config)
+        programs = list(_program_rows(servers, program, progress)) if program else []
+        heavy = list(_task_rows(servers, large, progress))
+        memory = [
+            {"key": kind, "bytes": here, "redis_bytes": there, "ratio": here / there}
+            for kind, (here, there) in memory_of(theirs, keys, elements, progress).items()
+        ]
+        info = {"bytes": reported_bytes(ours.port), "redis_bytes": reported_bytes(fast.port)}  # late, as a gateway asks every 10 s
+    return {"speed": speeds, "program": programs, "tasks": heavy, "direct_set_ms": direct_set_ms, "memory": memory, "info": info}
+
+
+def _speed_rows(servers: Mapping[str, Server], requests: int, progress: Progress) -> Iterator[dict[str, Any]]:
+    cases = [(load, name) for load in LOADS for name in ("SET", "GET")] + [("50 clients", name) for name in COMMANDS]
+    for number, (load, name) in enumerate(cases):
+        progress(f"{name}, {load}", number / len(cases))
+        here, there, at_best = (speed(server, load, name, requests) for server in servers.values())
+        yield {
+            "load": load,
+            "command": name,
+            **here,
+            "redis_per_second": there["per_second"],
+            "redis_without_disk": at_best["per_second"],
+            "redis_p50_ms": there["p50_ms"],
+            "redis_us": at_best["redis_us"],
+        }
+
+
+def _program_rows(servers: Mapping[str, Server], program: Sequence[str], progress: Progress) -> Iterator[dict[str, Any]]:
+    for name, server in servers.items():
+        progress(f"{shlex.join(program)}, on {name}", 1.0)
+        output, spent_us = observed(server, [*program, str(server.port)])
+        seconds = ", ".join(f"{kind} {total / 1e6:.2f} s" for kind, total in spent_us.items())
+        yield {"server": name, "output": "; ".join(output.splitlines()), "processor_time": seconds}
+
+
+def _task_rows(servers: Mapping[str, Server], large: int, progress: Progress) -> Iterator[dict[str, Any]]:
+    timed = zip(*(tasks(server.port, large) for server in servers.values()), strict=True)
+    for (task, here_ms), (_, there_ms), (_, best_ms) in timed:
+        progress(task, 1.0)
+        yield {"task": task, "ms": here_ms, "redis_ms": there_ms, "redis_without_disk_ms": best_ms}
 
 
 @contextmanager
@@ -184,7 +235,7 @@ def direct_ms(config: ClusterConfig) -> float:
     return median(times) * 1e3
 
 
-def memory(server: Server, keys: int, elements: int, progress: Progress) -> dict[str, tuple[float, float]]:
+def memory_of(server: Server, keys: int, elements: int, progress: Progress) -> dict[str, tuple[float, float]]:
     """For each of the `kinds`, how many bytes a key takes in the state of a replica, and in this Redis."""
     found, commands = {}, kinds(elements)
     for number, (kind, command) in enumerate(commands.items()):

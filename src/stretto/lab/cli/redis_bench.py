@@ -43,55 +43,26 @@ def command(
     Needs the programs of Redis.
     """
     from stretto.cli.redis_clusters import redis_config
-    from stretto.lab.bench import redis as bench
-    from stretto.lab.bench.redis_tasks import reported_bytes, tasks
+    from stretto.lab.bench.redis import check_programs, comparison
 
     words = [] if program is None else _words(program)
-    bench.check_programs()
+    check_programs()
     config = redis_config(replicas, protocol, durability=durability)
-    cases = [(load, name) for load in bench.LOADS for name in ("SET", "GET")] + [("50 clients", name) for name in bench.COMMANDS]
-    speeds: list[dict[str, Any]] = []
-    heavy: list[dict[str, Any]] = []
-    programs: list[dict[str, Any]] = []
-    with (
-        ended_by_signals(),
-        progress_line() as progress,
-        bench.gateway(config) as ours,
-        bench.real_redis() as theirs,
-        bench.real_redis(is_durable=False) as fast,
-    ):
-        servers = {"gateway": ours, "redis": theirs, "redis without disk": fast}
-        for number, (load, name) in enumerate(cases):
-            progress(f"{name}, {load}", number / len(cases))
-            here, there, at_best = (bench.speed(server, load, name, requests) for server in servers.values())
-            others = {"redis_per_second": there["per_second"], "redis_without_disk": at_best["per_second"]}
-            speeds.append(
-                {"load": load, "command": name, **here, **others, "redis_p50_ms": there["p50_ms"], "redis_us": at_best["redis_us"]}
-            )
-        direct_ms = bench.direct_ms(config)
-        for name, server in servers.items() if words else ():
-            progress(f"{program}, on {name}", 1.0)
-            output, spent_us = bench.observed(server, [*words, str(server.port)])
-            seconds = ", ".join(f"{kind} {total / 1e6:.2f} s" for kind, total in spent_us.items())
-            programs.append({"server": name, "output": "; ".join(output.splitlines()), "processor_time": seconds})
-        timed = zip(*(tasks(server.port, large) for server in servers.values()), strict=True)
-        for (task, here_ms), (_, there_ms), (_, best_ms) in timed:
-            progress(task, 1.0)
-            heavy.append({"task": task, "ms": here_ms, "redis_ms": there_ms, "redis_without_disk_ms": best_ms})
-        memory = [
-            {"key": kind, "bytes": here, "redis_bytes": there, "ratio": here / there}
-            for kind, (here, there) in bench.memory(theirs, keys, elements, progress).items()
-        ]
-        reported = {"bytes": reported_bytes(ours.port), "redis_bytes": reported_bytes(fast.port)}  # late, as a gateway asks every 10 s
+    with ended_by_signals(), progress_line() as progress:
+        report = comparison(config, progress, requests=requests, keys=keys, elements=elements, large=large, program=words)
     if as_json:
-        print_json({"speed": speeds, "program": programs, "tasks": heavy, "direct_set_ms": direct_ms, "memory": memory, "info": reported})
-        return
-    for rows in filter(None, (speeds, programs, heavy, memory)):
-        print_table([_rounded(row) for row in rows])
-    click.echo(f"a SET without a gateway takes {direct_ms:.2f} ms")
-    click.echo(
-        f"after the heavy requests, INFO tells of {reported['bytes'] / 1e6:,.0f} MB; Redis of {reported['redis_bytes'] / 1e6:,.0f} MB"
-    )
+        print_json(report)
+    else:
+        _print(report)
+
+
+def _print(report: dict[str, Any]) -> None:
+    for table in ("speed", "program", "tasks", "memory"):
+        if report[table]:
+            print_table([_rounded(row) for row in report[table]])
+    click.echo(f"a SET without a gateway takes {report['direct_set_ms']:.2f} ms")
+    ours, theirs = report["info"]["bytes"], report["info"]["redis_bytes"]
+    click.echo(f"after the heavy requests, INFO tells of {ours / 1e6:,.0f} MB; Redis of {theirs / 1e6:,.0f} MB")
 
 
 def _words(program: str) -> list[str]:
