@@ -8,7 +8,7 @@ import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 from multiprocessing import get_context
@@ -88,17 +88,14 @@ def check_programs() -> None:
 def comparison(
     config: ClusterConfig, progress: Progress, *, requests: int, keys: int, elements: int, large: int, program: Sequence[str]
 ) -> dict[str, Any]:
-    """Measure a new cluster with a gateway, and Redis with and without its disk. The parameters are the options of `stretto redis bench`."""
+    """Measure a new cluster with a gateway, and Redis with and without its disk. `stretto redis bench` explains the parameters."""
     with gateway(config) as ours, real_redis() as theirs, real_redis(is_durable=False) as fast:
         servers = {"gateway": ours, "redis": theirs, "redis without disk": fast}
         speeds = list(_speed_rows(servers, requests, progress))
         direct_set_ms = direct_ms(config)
         programs = list(_program_rows(servers, program, progress)) if program else []
         heavy = list(_task_rows(servers, large, progress))
-        memory = [
-            {"key": kind, "bytes": here, "redis_bytes": there, "ratio": here / there}
-            for kind, (here, there) in memory_of(theirs, keys, elements, progress).items()
-        ]
+        memory = list(_memory_rows(keys, elements, progress))
         info = {"bytes": reported_bytes(ours.port), "redis_bytes": reported_bytes(fast.port)}  # late, as a gateway asks every 10 s
     return {"speed": speeds, "program": programs, "tasks": heavy, "direct_set_ms": direct_set_ms, "memory": memory, "info": info}
 
@@ -235,15 +232,15 @@ def direct_ms(config: ClusterConfig) -> float:
     return median(times) * 1e3
 
 
-def memory_of(server: Server, keys: int, elements: int, progress: Progress) -> dict[str, tuple[float, float]]:
-    """For each of the `kinds`, how many bytes a key takes in the state of a replica, and in this Redis."""
-    found, commands = {}, kinds(elements)
+def _memory_rows(keys: int, elements: int, progress: Progress) -> Iterator[dict[str, Any]]:
+    """For each of the `kinds`, how many bytes a key takes in the state of a replica, and in Redis."""
+    commands = kinds(elements)
     for number, (kind, command) in enumerate(commands.items()):
         progress(f"memory of {keys:,} keys: {kind}", number / len(commands))
         with ProcessPoolExecutor(1, get_context("spawn")) as fresh:  # what is free in this process would be used first
             ours = fresh.submit(_state_bytes, number, elements, keys).result()
-        found[kind] = ours / keys, _redis_bytes(server, command, keys) / keys
-    return found
+        theirs = _redis_bytes(command, keys)
+        yield {"key": kind, "bytes": ours / keys, "redis_bytes": theirs / keys, "ratio": ours / theirs}
 
 
 def _state_bytes(number: int, elements: int, keys: int) -> int:
@@ -257,13 +254,14 @@ def _state_bytes(number: int, elements: int, keys: int) -> int:
     return resident_bytes() - before
 
 
-def _redis_bytes(server: Server, command: Callable[[int], str], keys: int) -> int:
-    def used() -> int:
-        facts = subprocess.run([*client, "INFO", "memory"], capture_output=True, text=True, check=True).stdout
-        return int(facts.partition("used_memory:")[2].split()[0])
+def _redis_bytes(command: Callable[[int], str], keys: int) -> int:
+    """The memory of these keys in a new Redis. In one that has other keys, they may double the table of all."""
+    with real_redis(is_durable=False) as server:
 
-    client = ["redis-cli", "-p", str(server.port)]
-    before = used()
-    commands = "".join(f"{command(key)}\r\n" for key in range(keys))
-    subprocess.run([*client, "--pipe"], input=commands.encode(), stdout=subprocess.DEVNULL, check=True)
-    return used() - before
+        def used_after(commands: Iterable[str]) -> int:
+            lines = "".join(f"{line}\r\n" for line in commands).encode()
+            subprocess.run(["redis-cli", "-p", str(server.port), "--pipe"], input=lines, stdout=subprocess.DEVNULL, check=True)
+            return reported_bytes(server.port)
+
+        before = used_after([command(0), "INFO", "FLUSHALL"])  # Redis allocates statistics at the first use of a command
+        return used_after(map(command, range(keys))) - before
