@@ -192,3 +192,14 @@ def test_a_late_word_about_an_earlier_position_does_not_stop_an_observer():
     node.on_message(0, Entries(1, [opening(1)]))
     node.on_message(0, Origin(0, bytes(16)))
     assert port.stopped is None
+
+
+def test_an_observer_writes_each_checkpoint_to_its_disk_once():
+    port, compactions = RecordingPort(OWN, durable=True), []
+    port.compact = compactions.append
+    node = following(port)
+    node.on_message(0, Entries(1, [opening(1), opening(2)]))
+    assert len(compactions) == 1
+    node.state.watch()
+    node.on_message(0, Entries(3, [opening(3)]))
+    assert len(compactions) == 1

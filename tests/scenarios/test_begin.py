@@ -350,3 +350,11 @@ def test_no_life_begins_without_an_operator_whatever_is_replaced(seed):
             stage.restart(index)
         lives |= {replica.group.life for replica in stage.replicas if replica.group.in_service}
         assert len(lives) <= sum(bool(node.tickets) for node in operators)
+
+
+def test_a_cluster_that_an_operator_has_begun_does_not_count_as_begun_by_a_start_line():
+    stage = blank()
+    made_new(stage, 0, start=FLAG)
+    operator(stage)
+    stage.run(100 * MS)
+    assert (statuses(stage), stage.replicas[0].metrics()["began_empty_s"]) == ([SERVING] * 3, None)

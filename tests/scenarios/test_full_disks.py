@@ -13,8 +13,8 @@ from stretto.lab.simulation.spec import SimulationSpec
 from stretto.protocols.adaptive import ADAPTIVE
 from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.protocols.speculative import SPECULATIVE
-from stretto.replication.messages import Suspect
-from stretto.testing.stage import Stage, StagePort
+from stretto.replication.messages import Request, Suspect
+from stretto.testing.stage import CLIENT_BASE, Stage, StagePort
 
 
 @pytest.fixture(params=[ADAPTIVE, MULTIPAXOS, SPECULATIVE], ids=lambda definition: definition.name)
@@ -73,3 +73,18 @@ def test_a_new_leader_without_room_gives_the_others_time_to_say_that_they_have_n
     sent = []
     stage.run(200 * MS, lambda flight: not sent.append(type(flight.message)))
     assert ({replica.view for replica in stage.replicas}, Suspect in sent) == ({1}, False)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "is_taken"),
+    [([999], True), ([1_000], False), ([1, 1_000], False), ([*[900] * 10, 191], True), ([*[900] * 10, 192], False)],
+)
+def test_a_full_disk_takes_small_operations_and_somewhat_more_of_them_together(sizes, is_taken, monkeypatch):
+    stage = Stage(MULTIPAXOS, 1, NullMachine)
+    open_sessions(stage, 1)
+    monkeypatch.setattr(StagePort, "room_bytes", 1_000)
+    replica = stage.replicas[0]
+    (session,), last = replica.state.sessions.records, replica.state.log.last
+    replica.on_message(CLIENT_BASE, Request(CLIENT_BASE, session, 2, 0, 0, tuple(map(bytes, sizes))))
+    stage.run(MS)
+    assert replica.state.log.last == last + is_taken

@@ -11,7 +11,7 @@ from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.protocol import Start
 from stretto.replication import reconfiguration
-from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Join, Reconfigure, ReconfigureReply
+from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Follow, Join, NewEpoch, Reconfigure, ReconfigureReply
 from stretto.replication.observing import Observer
 from stretto.replication.records import EpochBegan
 from stretto.services.service import ServiceCodec, newest
@@ -190,3 +190,41 @@ def test_a_new_member_has_its_state_on_disk_once(observers_write):
     cluster.become_members()
     records = cluster.replica(places(1)[0]).port.records
     assert (EpochBegan(1, False) in records) != observers_write
+
+
+def test_an_observer_that_has_all_before_the_log_lacks_no_checkpoint():
+    leader = Growing(1).replica(places(0)[0])
+    start, lacking = leader.state.log.start, []
+    for position in (start - 1, start):
+        leader.on_message(OPERATOR, Join(places(1)[0], 1 << 41, position))
+        lacking.append(leader.reconfiguration.joining[places(1)[0]].state_bytes)
+    assert lacking[0] == leader.state.checkpoints.size > 0 == lacking[1]
+
+
+@pytest.mark.parametrize("keeps", ["observed", "former"])
+def test_a_reader_of_a_checkpoint_holds_no_log_back_in_the_next_epoch(keeps):
+    cluster = Growing(1)
+    for place in places(1, 2):
+        cluster.observe(place)
+    cluster.last.run(500 * MS)
+    assert cluster.ask(0, 1, 2).reason == ""
+    cluster.stages[0].run(50 * MS)
+    former = cluster.replica(places(0)[0])
+    state = former.state if keeps == "former" else cluster.observers[places(1)[0]][1].state
+    state.checkpoints.kept_after["a reader"] = state.committed
+    membership = cluster.stages[0].ports[0].successor
+    member = cluster.stage_of(membership).enter(1, Start(membership=membership, **{keeps: former if keeps == "former" else state}))
+    assert member.state is state
+    assert state.checkpoints.kept_after == {}
+
+
+def test_a_member_of_an_epoch_that_is_over_tells_an_observer_the_next_members():
+    cluster = Growing(1)
+    for place in places(1, 2):
+        cluster.observe(place)
+    stage, member = cluster.last, cluster.replica(places(0)[0])
+    stage.run(500 * MS)
+    assert cluster.ask(0, 1, 2).reason == ""
+    stage.run(50 * MS)
+    member.on_message(OPERATOR, Follow(member.group.life, 0, member.group.life))
+    assert [flight.message for flight in stage.waiting(to=OPERATOR)] == [NewEpoch(stage.ports[0].successor)]

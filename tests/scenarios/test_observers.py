@@ -445,3 +445,13 @@ def test_an_observer_counts_in_no_quorum_and_answers_no_call() -> None:
     assert sent == {"Join", "Follow"}
     assert observed.own.take_sent() == []
     assert observed.observer.state.committed == observed.observer.state.log.last
+
+
+def test_an_observer_makes_the_next_mark_at_once_for_a_question_that_came_after_the_last_one():
+    observed = Observed()
+    observed.add(1)
+    for number in (1, 2):
+        observed.stage.now_ns += 1
+        observed.observer.reads.on_message(PROGRAM, LateQuery(number, 0, READ))
+    observed.stage.run(100 * MS)
+    assert [message.number for _, message in observed.own.take_sent()] == [1, 2]

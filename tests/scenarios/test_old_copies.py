@@ -464,3 +464,16 @@ def test_who_still_asks_when_the_members_change_asks_in_the_next_epoch(heard: in
     assert after.group.status is Status.RESUMING
     after.on_message(0, WrittenReply(after.resumption._nonce, group.incarnations[1], heard))
     assert (after.group.in_service, stage.ports[1].stopped is None) == (heard == 60, heard == 60)
+
+
+def test_data_of_a_later_epoch_is_not_given_up_as_that_of_another_life(monkeypatch):
+    """Only the conversion of the first format, which has no epochs, gives a member data that the others can do without."""
+    with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
+    copies = Copies("adaptive")
+    group, state = copies.replicas[1].group, copies.replicas[1].state
+    known = (1, copies.stage.config.cluster_digest(), group.life, copies.stage.config.places, group.incarnations)
+    stage = NextStage(copies.stage, Membership(*known, 0, state.committed, state.log.last_hash))
+    after = stage.enter(1, Start(membership=stage.membership, incarnation=group.incarnation, former=copies.replicas[1], written=60))
+    for source in (0, 2):
+        after.on_message(source, WrittenReply(after.resumption._nonce, group.incarnation ^ 1, 0))
+    assert stage.ports[1].stopped is None
