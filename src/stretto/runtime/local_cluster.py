@@ -44,8 +44,9 @@ from stretto.runtime.status import DOING
 
 LOOPBACK = "127.0.0.1"
 LOOPBACK_DATAGRAM_BYTES = 16_384
-"""The loopback interface carries up to 65,536 bytes per packet, Ethernet only 1,500, so larger datagrams save work here. They are not as
-large as possible, because a socket's receive buffer must hold many."""
+"""The datagram limit on the loopback interface, in bytes. Loopback carries 65,536 bytes per packet, Ethernet only 1,500, so larger
+datagrams save work. The limit stays lower because a socket's receive buffer must hold many datagrams.
+"""
 
 _LOST_STATE = "lost state"
 
@@ -104,7 +105,7 @@ def in_service(metrics: dict[str, Any] | None) -> bool:
 
 
 def _file_names(directory: Path, config: ClusterConfig) -> list[str]:
-    """How the files of each member begin. A replica keeps its files when a change of members gives it another index, or when it leaves."""
+    """The stem of each member's files. A replica keeps its files when a change of members gives it another index, or when it leaves."""
     kept: dict[Place | None, str] = {}
     for data in directory.glob("replica-*.data") if config.epoch is not None else ():
         with suppress(ConfigurationError):  # it is damaged: the replica says so
@@ -246,7 +247,7 @@ class LocalCluster:
 
     def _replace(self, index: int) -> None:
         member, prefix = self.config.replicas[index], self._prefix(index)
-        port = member.port ^ 1 if prefix else free_ports(member.host, 1)[0]  # a machine of its own has no other programs
+        port = member.port ^ 1 if prefix else free_ports(member.host, 1)[0]  # a separate machine has no other programs
         former, new = f"{member.host}:{member.port}", f"{member.host}:{port}"
         command = [sys.executable, "-m", "stretto"]
         with self._log(index) as log:
@@ -258,7 +259,7 @@ class LocalCluster:
         self._former = {other: self._former.get(other, copy) for other in range(self.config.n) if other != index}
         change = [*command, "member", "replace", former, new, "--config", str(self.file)]
         deadline = time.monotonic() + REPLACE_SECONDS
-        while (done := subprocess.run(change, capture_output=True, text=True, check=False)).returncode:  # the new one does not wait yet
+        while (done := subprocess.run(change, capture_output=True, text=True, check=False)).returncode:  # the new one is not ready
             if time.monotonic() > deadline:
                 raise ClusterFailure(f"{new} has not become a member in place of {former}: {done.stderr.strip()}")
             time.sleep(PAUSE_SECONDS)
@@ -292,7 +293,7 @@ class LocalCluster:
         return [self._status(index) for index in range(self.config.n)]
 
     def sequencer_status(self) -> list[dict[str, Any]]:
-        """The same for each sequencer."""
+        """The state of each sequencer, as in `status`."""
         return [self._status(address) for address in range(self.config.n, len(self.config.members))]
 
     def with_another_durability(self) -> list[int]:
@@ -330,7 +331,7 @@ class LocalCluster:
         }
 
     def _metrics(self, address: int) -> dict[str, Any] | None:
-        """The metrics of our process. That of another cluster with the same addresses does not count."""
+        """The metrics of the process started here. A process of another cluster at the same address does not count."""
         metrics = metrics_or_none(self.config, address, PROBE_SECONDS)
         return metrics if metrics is not None and metrics.get("pid") == self.pid_files[address].pid() else None
 
@@ -353,7 +354,7 @@ class LocalCluster:
     def _start(self, address: int, *, repair: bool = False, restore: Path | None = None) -> Start:
         kind, index = self.name(address).split()
         former = self._former.get(address)
-        # One that was down while the members changed finds in its former file who can tell it.
+        # A replica that was down while the members changed needs its former file, to find a member that can tell it.
         file = self.file if former is None or not self._has_data(address) else former
         command = [*self._prefix(address), sys.executable, "-m", "stretto", kind, "--config", str(file), "--index", index]
         command += ["--log", str(self.logs[address])]  # the process itself, so that it goes on in a new file if this one is moved away
@@ -373,9 +374,9 @@ class LocalCluster:
             raise ConfigurationError(f"cannot be written: {error.strerror}", file=self.logs[address]) from None
 
     def _wait_until_in_service(self, starts: dict[int, Start], waiting: list[int], needed: int, tell: Callable[[str], None]) -> list[int]:
-        """Wait until everything that was started is in service or has ended, and take it from `waiting`. Returns what has ended.
+        """Wait until each started process is in service or has ended, and remove it from `waiting`. Returns those that have ended.
 
-        If fewer than `needed` replicas are left, returns early, with all that was started in vain in `waiting`.
+        If fewer than `needed` replicas are left, returns early, with the processes started in vain in `waiting`.
         """
         ended: list[int] = []
         next_line = time.monotonic() + TELL_SECONDS
@@ -444,7 +445,7 @@ class LocalCluster:
             raise ClusterFailure(f"{places} {what} not answer; start it where the data is")
 
     def _refuse_taken_ports(self, addresses: list[int]) -> None:
-        """Raise ConfigurationError if a port is taken, with who has it. Those may be the replicas of which this directory is a copy."""
+        """Raise ConfigurationError with the holder if a port is taken. If this directory is a copy, that may be the original's replica."""
         taken = []
         for address in addresses:
             host, port = endpoint_of(member_endpoint(self.config, address))
@@ -497,7 +498,7 @@ class LocalCluster:
         return sum(pid_file.path.name.startswith("replica") for pid_file in ended)
 
     def _forget_epochs(self) -> None:
-        """Nobody has the state any more, so the present members begin anew, like those of a cluster that has never changed them."""
+        """Reset the cluster to its first epoch with the present members, since no replica has state any more."""
         for epoch in self.directory.glob(f"replica-*.data/{EPOCH}"):
             epoch.unlink()
         text = re.sub(r"^\[epoch\].*?(?=^\[|\Z)", "", read_text(self.file), flags=re.MULTILINE | re.DOTALL)

@@ -2,8 +2,8 @@
 
     what members tell ---> each kind of warning, in the order of this module ---> the lines that people read
 
-A kind is a function. It yields a line for each thing that is wrong, and none if all is well. If a critical one does, no call completes, and
-its lines begin with these words. deploy/prometheus-rules.yml has an alert for each kind, as `alerts` writes them.
+A kind is a function. It yields a line for each thing that is wrong, and none if all is well. The lines of a critical kind begin with "no
+call completes". deploy/prometheus-rules.yml has an alert for each kind, as `alerts` writes them.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ _NOTICED_SECONDS = 1.0
 """The shortest time, in seconds, for which a replica is busy before a warning says so."""
 
 _STANDSTILL_SECONDS = 3.0
-"""The shortest standstill, in seconds, that is no mere change of the leader."""
+"""The shortest standstill that is reported, in seconds. A shorter one may be a change of leader."""
 
 _DAY_SECONDS = 86_400
-"""The time, in seconds, for which a warning says that a start line has begun an empty cluster."""
+"""The time, in seconds, for which a warning says that `--bootstrap` has begun an empty cluster."""
 
 _CLIENTS_ASK_THE_LEADER = ("multipaxos", "multipaxos-batched", "unreplicated")
 """The protocols whose clients need no multicast."""
@@ -105,7 +105,7 @@ def warned(config: ClusterConfig, members: Sequence[dict[str, Any]]) -> list[War
 
 
 def warnings(config: ClusterConfig, members: Sequence[dict[str, Any]]) -> list[str]:
-    """The same as lines."""
+    """The lines of `warned`, without their kinds."""
     return [text for _, text in warned(config, members)]
 
 
@@ -117,7 +117,8 @@ def completes_calls(found: Sequence[Warned]) -> bool:
 def alerts() -> str:
     """An alert for each kind, as the rules of Prometheus say it.
 
-    Each member reports what it sees of the cluster. So all that answer must agree that no call completes: one may merely be cut off.
+    Each member reports what it sees of the cluster. A critical alert needs all answering members to agree: a single member may merely be
+    cut off.
     """
     return "".join(
         f"      - alert: Stretto{kind.name.title().replace('_', '')}\n"
