@@ -341,3 +341,26 @@ def test_the_keys_of_a_group_that_a_mending_left_out_are_not_dropped_by_the_next
     groups.lose("first", groups.backup("first"))
     groups.mend()
     assert groups.read("m", "t") == [1, 1]
+
+
+def test_groups_whose_names_are_swapped_are_not_mended(groups):
+    groups.groups["second"], groups.groups["third"] = groups.groups["third"], groups.groups["second"]
+    with pytest.raises(GroupReset, match="stands for another group"):
+        groups.read("m")
+    with pytest.raises(ConfigurationError, match="named 'third' here is the group 'second'"):
+        groups.mend()
+    groups.groups["second"], groups.groups["third"] = groups.groups["third"], groups.groups["second"]
+    assert groups.read("a", "m", "t") == [1, 1, 1]
+
+
+def test_a_group_that_was_a_store_of_its_own_gets_no_range(groups):
+    """It would own all keys of that store too, and no mending could tell them from those of this one."""
+    groups.shift("t", "second")
+    groups.take(groups.client().move("t", None, "second"))
+    groups.lose("third")
+    groups.take(Coordinator(["third"], None, Random(0)).read_places())
+    with pytest.raises(ConfigurationError, match="'third' has the map of a store"):
+        groups.shift("b", "third")
+    groups.lose("third")
+    groups.shift("b", "third")
+    assert groups.read("a", "b", "m", "t") == [1, 1, 1, 1]

@@ -291,14 +291,23 @@ class Coordinator:
         if any(owner == group and not before.owns_all(start, stop) for (start, owner), stop in ranges):
             after = yield from _holdings(group)
             if after is not None and after.last_move == before.last_move:  # so it owned the same when the map was read
-                raise reset(f"the group {group!r} lacks keys that the map gives it: it has begun again")
+                raise reset(
+                    f"the group {group!r} lacks keys that the map gives it: it has begun again, or its name stands for another group here"
+                )
 
     def _check_map_not_behind(self, groups: Iterable[str]) -> Steps[None]:
-        """Raise GroupReset if one of these groups has taken part in a move that the map has not counted."""
+        """Raise GroupReset if one of these groups has taken part in a move that the map has not counted.
+
+        Raises ConfigurationError if one has a map of its own: it owns keys of that store, which mending would take for this one's.
+        """
         for group in groups:
             holdings = yield from _holdings(group)
             if holdings is not None and holdings.last_move:
                 with suppress(NotActive):
+                    if group != self._groups[0] and (yield from call(group, Directory.inspect_places))[0].ranges:
+                        raise ConfigurationError(
+                            f"the group {group!r} has the map of a store: name it first, or, to add it to another store, begin it empty"
+                        )
                     _, moves_begun = yield from call(self._groups[0], Directory.inspect_places)
                     if moves_begun < holdings.last_move:
                         raise reset(f"the group {self._groups[0]!r} has lost the map, or has an older one than {group!r} knows")

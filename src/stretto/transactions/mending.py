@@ -107,23 +107,36 @@ def mend(groups: Sequence[str], by_hash: bool, *, lost: bool, dry_run: bool) -> 
 def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]:
     """What each group has, and the map. Raises, before anything is frozen, unless all groups of the store can be mended."""
     found: dict[str, Holdings] = {}
-    maps, named = list[Places](), set[str]()
+    maps, named = list[tuple[Places, int]](), set[str]()
     for group in groups:
         try:
             holdings = yield from call(group, Participant.read_holdings)
         except NotActive:
             raise StrettoError(f"the group {group!r} has replicas of an earlier release: update them first; nothing was changed") from None
-        places, _ = yield from call(group, Directory.inspect_places)
+        places, moves_begun = yield from call(group, Directory.inspect_places)
         if places.ranges and group != groups[0]:
             raise ConfigurationError(f"the group {group!r} has the map of the store: name it first")
         named |= {owner for _, owner in places.ranges} | {holder.decides for holder in holdings.prepared}
         named |= {places.move.target} if places.move is not None else set()
         found[group] = holdings
-        maps.append(places)
+        maps.append((places, moves_begun))
     if unknown := sorted(named - {"", *groups}):
         raise ConfigurationError(f"the store has a group {unknown[0]!r}, which this client does not know")
     _check_none_left_out(found)
-    return found, maps[0]
+    if not found[groups[0]].is_restored:
+        _check_names(found, *maps[0])
+    return found, maps[0][0]
+
+
+def _check_names(holdings: Mapping[str, Holdings], places: Places, moves_begun: int) -> None:
+    """Raise if the map is up to date, and gives one running group the keys of another: the client has confused their names."""
+    if places.move is not None or any(max(held.last_move, first_number(held.generation)) > moves_begun for held in holdings.values()):
+        return
+    current = {group: held for group, held in holdings.items() if held.last_move and not held.is_restored}
+    for start, owner in places.ranges:
+        having = [group for group, held in current.items() if held.owns(start)]
+        if having and owner in current.keys() - having:
+            raise ConfigurationError(f"what is named {having[0]!r} here is the group {owner!r} of the store; nothing was changed")
 
 
 def _check_none_left_out(holdings: Mapping[str, Holdings]) -> None:
