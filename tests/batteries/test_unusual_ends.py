@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import AsyncExitStack, nullcontext
 from typing import Any, Self, cast
 
 import pytest
@@ -51,6 +51,8 @@ def test_what_comes_after_the_caller_was_cancelled_is_given_back(take_it: Callab
 
 class Missed:
     """Stands for a cluster whose replicas do not keep the events any more for which the caller waits. Then it has what is asked for."""
+
+    life = 1
 
     def __init__(self) -> None:
         self.has_missed = False
@@ -105,6 +107,8 @@ def test_who_waits_in_asyncio_does_so_too(take_it: Callable[..., Any]) -> None:
 
 def test_a_lock_is_lost_with_the_state_of_its_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     class Cluster:
+        life = 1
+
         def call(self, method: Any, *arguments: Any) -> tuple[int, int]:
             if method.__name__ == "renew_lock":
                 raise stretto.ClusterReset("the cluster was started anew")
@@ -126,6 +130,8 @@ def test_a_lease_ends_while_its_holders_machine_sleeps(monkeypatch: pytest.Monke
     """Only the clock that a lock asks goes on then. Once, it asked another one."""
 
     class Cluster:
+        life = 1
+
         def call(self, method: Any, *arguments: Any) -> tuple[int, int]:
             return 5, 60_000
 
@@ -144,6 +150,8 @@ def test_a_lease_ends_while_its_holders_machine_sleeps(monkeypatch: pytest.Monke
 @pytest.mark.parametrize(("ttl", "counted_s"), [(10, 8.75), (1, 0.65), (0.5, 0.5)])
 def test_a_holder_counts_on_less_than_its_lease_if_that_has_room_for_a_margin(monkeypatch, caplog, ttl, counted_s):
     class Cluster:
+        life = 1
+
         def call(self, method, *arguments):
             return 5, 0
 
@@ -162,6 +170,8 @@ def test_a_holder_counts_on_less_than_its_lease_if_that_has_room_for_a_margin(mo
 
 class Worked:
     """Stands for a cluster with one job. Notes the calls that keep it."""
+
+    life = 1
 
     def __init__(self):
         self.kept = []
@@ -186,6 +196,8 @@ def test_the_lease_of_a_job_of_asyncio_is_renewed_too():
     worked = Worked()
 
     class Cluster:
+        life = 1
+
         async def call(self, *call):
             return worked.call(*call)
 
@@ -199,3 +211,43 @@ def test_the_lease_of_a_job_of_asyncio_is_renewed_too():
 
     asyncio.run(main())
     assert set(worked.kept) == {(1, 3, 30)}
+
+
+class Granting(Missed):
+    """Stands for a cluster that grants what is asked for at once, and notes the calls."""
+
+    def __init__(self):
+        self.has_missed = True
+        self.calls = []
+
+    def call(self, method, *arguments):
+        self.calls.append(method.__name__)
+        return super().call(method, *arguments)
+
+
+class AsyncGranting(Granting):
+    async def call(self, method, *arguments):
+        return super().call(method, *arguments)
+
+    def subscribe(self, *topics):
+        return nullcontext()
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("take_it", [hold, take, hold_async, take_async])
+def test_a_lease_of_an_earlier_life_ends_none_of_the_present_one(take_it, fails):
+    """Another call of the program has met the new life, in which the same token or job number belongs to another client."""
+    cluster = Granting() if take_it in (hold, take) else AsyncGranting()
+
+    async def work():
+        async with AsyncExitStack() as stack:
+            lease = take_it(cluster, "report")
+            stack.enter_context(lease) if take_it in (hold, take) else await stack.enter_async_context(lease)
+            cluster.life = 2
+            if fails:
+                raise KeyError
+
+    is_job = take_it in (take, take_async)
+    with pytest.raises(KeyError) if fails else pytest.raises(stretto.ClusterReset) if is_job else nullcontext():
+        asyncio.run(work())
+    assert cluster.calls == ["take_job" if is_job else "acquire_lock"]

@@ -64,6 +64,39 @@ def test_a_call_of_an_earlier_life_ends_so_and_the_next_one_works(name: str) -> 
     assert all(b"lost" not in executed(replica) for replica in stage.replicas)
 
 
+def test_the_client_knows_another_life_from_the_first_sign_on():
+    stage = Stage(SPECULATIVE, 3, NullMachine)
+    client = stage.client()
+    assert client.life == 0
+    stage.call(client, b"before")
+    stage.run(50 * MS)
+    first = client.life
+    start_anew(stage)
+    stage.call(client, b"lost")
+    stage.run(1_000 * MS)
+    assert client.life == 0 != first
+    stage.call(client, b"after")
+    stage.run(1_000 * MS)
+    assert client.life not in (0, first)
+
+
+def test_a_late_sign_of_an_earlier_life_leaves_the_present_one_known():
+    stage = Stage(SPECULATIVE, 3, NullMachine)
+    client = stage.client()
+    stage.call(client, b"before")
+    stage.run(50 * MS)
+    first = client.life
+    start_anew(stage)
+    lost = stage.call(client, b"lost")
+    stage.call(client, b"opens a session")
+    stage.settle(lambda flight: not isinstance(flight.message, OtherLife))
+    second = client.life
+    assert lost not in stage.results
+    stage.run(1_000 * MS)
+    assert isinstance(stage.results[lost], ClusterReset)
+    assert client.life == second not in (0, first)
+
+
 def executed(replica: Any) -> list[bytes]:
     state, log = replica.state, replica.state.log
     places = [place for place in range(log.start + 1, log.last + 1) if state.results_at(place) is not None]

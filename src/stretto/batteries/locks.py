@@ -29,7 +29,7 @@ from time import CLOCK_BOOTTIME, clock_gettime
 
 import msgspec
 
-from stretto.batteries.renewing import renewing, renewing_async
+from stretto.batteries.renewing import grantor, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.sweeping import EVERY, sweep
 from stretto.batteries.watching import changes_of
@@ -202,11 +202,12 @@ def hold(
     raises. After OutcomeUnknown, the lock may be taken until `ttl` has passed.
     """
     lock = _acquire(cluster, name, ttl, timeout, places, value)
+    same = grantor(cluster)
 
     def renew() -> bool:
         began = _now()
         try:
-            is_held = lock.is_held and cluster.call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
+            is_held = lock.is_held and same().call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
         except ClusterReset:
             is_held = False  # the lease is gone with the state
         lock.renewed(began + reliable_s(ttl) if is_held else 0)
@@ -218,7 +219,7 @@ def hold(
             lock.check()
     finally:
         with suppress(StrettoError):  # then the lease ends by itself
-            cluster.call(Locks.release_lock, name, lock.token)
+            same().call(Locks.release_lock, name, lock.token)
 
 
 def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> HeldLock:
@@ -252,11 +253,12 @@ async def hold_async(
 ) -> AsyncIterator[HeldLock]:
     """The same for asyncio: `async with hold_async(cluster, "report") as lock`."""
     lock = await _acquire_async(cluster, name, ttl, timeout, places, value)
+    same = grantor(cluster)
 
     async def renew() -> bool:
         began = _now()
         try:
-            is_held = lock.is_held and await cluster.call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
+            is_held = lock.is_held and await same().call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
         except ClusterReset:
             is_held = False  # the lease is gone with the state
         lock.renewed(began + reliable_s(ttl) if is_held else 0)
@@ -268,7 +270,7 @@ async def hold_async(
             lock.check()
     finally:
         with suppress(StrettoError):
-            await cluster.call(Locks.release_lock, name, lock.token)
+            await same().call(Locks.release_lock, name, lock.token)
 
 
 async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> HeldLock:

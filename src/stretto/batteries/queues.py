@@ -20,7 +20,7 @@ from typing import ClassVar
 
 import msgspec
 
-from stretto.batteries.renewing import renewing, renewing_async
+from stretto.batteries.renewing import grantor, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
@@ -36,7 +36,7 @@ MOST_ATTEMPTS = 10
 LONGEST_MS = 86_400_000
 _LONGEST_WAIT_MS = 60_000
 _MOVED = 10
-"""Jobs whose time has come that one operation moves, at most."""
+"""The number of due jobs that one `take_job` makes ready, at most."""
 _LEAST, _MOST = -(1 << 62), 1 << 62
 
 
@@ -199,14 +199,15 @@ def take(
                     raise NoJob(f"there was no job in the queue {queue!r} for {timeout:g} seconds")
                 put.wait(min(job / 1_000, deadline - monotonic()))
     number, attempt, last = job.number, job.attempt, monotonic() + longest
+    same = grantor(cluster)
     try:
-        with renewing(lambda: monotonic() < last and cluster.call(Queues.return_job, number, attempt, round(lease * 1_000)), lease):
+        with renewing(lambda: monotonic() < last and same().call(Queues.return_job, number, attempt, round(lease * 1_000)), lease):
             yield job
     except BaseException:
         with suppress(StrettoError):  # then its lease ends by itself
-            cluster.call(Queues.return_job, number, attempt, round(retry * 1_000))
+            same().call(Queues.return_job, number, attempt, round(retry * 1_000))
         raise
-    if not cluster.call(Queues.finish_job, number, attempt):
+    if not same().call(Queues.finish_job, number, attempt):
         raise _lost(job)
 
 
@@ -228,18 +229,19 @@ async def take_async(
                         async with asyncio.timeout(min(job / 1_000, deadline - monotonic())):
                             await anext(put, None)  # if the cluster was closed, the next call says so
     number, attempt, last = job.number, job.attempt, monotonic() + longest
+    same = grantor(cluster)
 
     async def renew() -> bool:
-        return monotonic() < last and await cluster.call(Queues.return_job, number, attempt, round(lease * 1_000))
+        return monotonic() < last and await same().call(Queues.return_job, number, attempt, round(lease * 1_000))
 
     try:
         async with renewing_async(renew, lease):
             yield job
     except BaseException:
         with suppress(StrettoError):
-            await cluster.call(Queues.return_job, number, attempt, round(retry * 1_000))
+            await same().call(Queues.return_job, number, attempt, round(retry * 1_000))
         raise
-    if not await cluster.call(Queues.finish_job, number, attempt):
+    if not await same().call(Queues.finish_job, number, attempt):
         raise _lost(job)
 
 

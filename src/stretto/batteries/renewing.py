@@ -8,9 +8,13 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cache
+from typing import TypeVar
 
-from stretto.core.errors import StrettoError
+from stretto.client.calls import Calls
+from stretto.core.errors import ClusterReset, StrettoError
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
+
+C = TypeVar("C", bound=Calls)
 
 logger = logging.getLogger("stretto.client")
 
@@ -28,6 +32,21 @@ def _interval_s(lease: float) -> float:
 def _warn_of_short_leases() -> None:
     """Warn once in a process."""
     logger.warning("a lease of less than %g s has no margin: it may end while its holder still counts on it", SHORTEST_SAFE_S)
+
+
+def grantor(cluster: C) -> Callable[[], C]:
+    """Return a function that gives the cluster which has just granted a lease, or raises ClusterReset if that has been started anew since.
+
+    A new life gives out the same tokens and job numbers again, so a call about the old lease would end the lease of another client.
+    """
+    life = cluster.life
+
+    def same() -> C:
+        if cluster.life != life:
+            raise ClusterReset("the cluster was started anew since it granted this lease")
+        return cluster
+
+    return same
 
 
 @contextmanager

@@ -9,6 +9,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from stretto.core.errors import ClusterClosed
+from stretto.runtime.client_host import ClientHost
 from stretto.services.service import Service, ServiceCodec
 from stretto.services.signatures import Method
 
@@ -18,10 +19,17 @@ ServiceLoader = Callable[[], type[Service]]
 class Calls:
     """The calls of one service from one process. `load_service` is called at the first call."""
 
+    _host: ClientHost
+
     def __init__(self, load_service: ServiceLoader) -> None:
         self._load_service = load_service
         self._pid = os.getpid()
         self._methods: dict[Callable[..., Any], Method] = {}  # the methods called so far, by function
+
+    @property
+    def life(self) -> int:
+        """A number that changes when a call finds that the cluster was started anew, empty or from a backup. 0 while it is not known."""
+        return int(getattr(self._host.node, "life", 0))
 
     @cached_property
     def _service(self) -> type[Service]:

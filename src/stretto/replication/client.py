@@ -49,7 +49,7 @@ from stretto.replication.pacing import Pacing
 from stretto.replication.query_calls import QueryCalls
 from stretto.replication.quorums import Quorums
 from stretto.replication.sent_requests import SentRequest, ended, open_calls
-from stretto.replication.sessions import session_from_results, share_life
+from stretto.replication.sessions import life_in, session_from_results, share_life
 
 _NONCE_BITS = 63
 _ENTROPY_BITS = 32
@@ -89,6 +89,7 @@ class SessionClient(ABC):
         self._bound = None if config.order == "arrival" else Bound(config.n, self.remembered_delays, in_use=config.order == "deadline")
         self._clock = ClientClock(port, config.n, self._bound)
         self._is_lent = False
+        self.life = 0  # the life of the cluster that the newest session's name shows; 0 if there is none, or that life is over
         self._quorums = Quorums.of(config.n)
         self._queries = QueryCalls(port, config, self.completes_query, self._place)
         self._waiting: deque[Call] = deque()
@@ -355,6 +356,7 @@ class SessionClient(ABC):
         """Take a newly opened session into use."""
         if session in self._sent:
             self._end_session(session)  # this name belongs to another session now, so the cluster was started anew
+        self.life = life_in(session)
         self._idle.append((session, 0))
 
     # Other members
@@ -404,6 +406,8 @@ class SessionClient(ABC):
 
     def _forget_other_life(self, session: int) -> None:
         """Drop this session, and all idle ones of the same life: the cluster was started anew, empty, since they were opened."""
+        if self.life == life_in(session):
+            self.life = 0
         self._end_session(session)
         self._idle = [(idle, number) for idle, number in self._idle if not share_life(idle, session)]
         for sent in self._sent.values():
@@ -525,6 +529,7 @@ class SessionClient(ABC):
         return msgspec.to_builtins(
             {
                 "idle": sorted(self._idle),
+                "life": self.life,
                 "waiting": waiting,
                 "sent": [sent.snapshot(self._pacing.tick, now_ns) for _, sent in sorted(self._sent.items())],
                 "clocks": [*self._clock.snapshot(), self._is_lent],

@@ -49,14 +49,19 @@ def session_name(life: bytes, summary: bytes) -> int:
     return (1 << _LIFE_BITS | of_life) << _HASH_BITS | of_place
 
 
+def life_in(session: int) -> int:
+    """The part of a session's name that shows the life of the cluster. It is never 0."""
+    return session >> _HASH_BITS
+
+
 def is_of_life(session: int, life: bytes) -> bool:
     """Whether a session, by its name, was opened in this life of the cluster. Names of other lives are mostly recognised, not always."""
-    return session >> _HASH_BITS == session_name(life, b"") >> _HASH_BITS
+    return life_in(session) == life_in(session_name(life, b""))
 
 
 def share_life(session: int, other: int) -> bool:
     """Whether the names of two sessions show the same life of the cluster."""
-    return session >> _HASH_BITS == other >> _HASH_BITS
+    return life_in(session) == life_in(other)
 
 
 class Opening(msgspec.Struct, frozen=True, array_like=True, gc=False):
