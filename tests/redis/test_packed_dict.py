@@ -1,4 +1,4 @@
-"""A packed dictionary holds what a plain one would, whatever it was filled with, and stays in small pieces."""
+"""A packed dictionary holds what a plain one would, in order, whatever it was filled with, and stays in small pieces."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def test_a_packed_dict_does_what_a_dict_does(longest: int) -> None:
         else:
             plain[name] = packed[name] = b"x" * random.randrange(longest)
         assert len(packed) == len(plain)
-    assert dict(packed.items()) == plain
-    assert sorted(packed) == sorted(plain)
+    assert list(packed.items()) == sorted(plain.items())
+    assert list(packed) == sorted(plain)
     with pytest.raises(KeyError):
         del packed[b"missing"]
 
@@ -42,3 +42,16 @@ def test_pieces_stay_small_while_it_grows() -> None:
     for number in range(5_000):
         packed[b"%d" % number] = b"x" * 20
     assert max(map(len, packed._pieces)) < 2_000
+
+
+def test_names_that_begin_alike_are_found_while_it_is_emptied_and_filled_again() -> None:
+    random = Random(7)
+    plain = {bytes(random.choices(b"\0a\xff", k=random.randrange(6))): b"x" * random.choice((0, 100, 1_000)) for _ in range(300)}
+    packed = PackedDict(plain)
+    for _ in range(2):
+        for name in random.sample(list(plain), len(plain)):
+            assert packed.pop(name) == plain[name]
+        assert (len(packed), list(packed), len(packed._pieces)) == (0, [], 1)
+        for name in random.sample(list(plain), len(plain)):
+            assert packed.exchange(name, plain[name]) is None
+        assert list(packed.items()) == sorted(plain.items())

@@ -1,102 +1,131 @@
 """A dictionary of texts that takes little more memory than they have bytes, for large hashes.
 
-Each text as an object of its own would take several times the memory of a short one. So they lie in packed pieces, to which their hashes
-assign them, and a look or a change unpacks one piece. When there is more to keep, one piece is divided at a time (linear hashing), so no
-change takes long.
+Each text as an object of its own would take several times the memory of a short one. So they lie in packed pieces, and a look or a change
+unpacks one piece. The names are in order, since answers and checkpoints need them so, and sorting would take longer than writing them.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import ItemsView, Iterator, Mapping, MutableMapping
-from sys import getsizeof
-from typing import Final
+from itertools import chain, islice, pairwise
+from os.path import commonprefix
+from typing import Any, Final
 
 import msgspec
 
-_PIECE_BYTES = 128
-"""The mean size of a piece, in bytes, unless single values are larger."""
+_MOST_BYTES = 384
+"""The size of a piece that has more than one name, in bytes."""
+_PLACE_BYTES = 100
+"""The memory that a piece takes besides its contents, with its bound, in bytes."""
 
 _pack: Final = msgspec.msgpack.Encoder().encode
-_unpack: Final = msgspec.msgpack.Decoder(dict[bytes, bytes]).decode
+_unpack: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 class PackedDict(MutableMapping[bytes, bytes]):
-    """Begins with `items`. As in a set, the order is any: it depends on history, and on the process."""
+    """Begins with `items`. It gives them out in the order of their names.
 
-    __slots__ = ("_bytes", "_count", "_pieces")
+    Invariant: `_pieces[i]` has the names that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist, in order, each
+    followed by its value. A piece is empty only if it is the only one. How the names are divided depends on their history; no result does.
+    """
+
+    __slots__ = ("_bounds", "_bytes", "_count", "_pieces")
 
     def __init__(self, items: Mapping[bytes, bytes]) -> None:
-        size = sum(map(len, items)) + sum(map(len, items.values()))
-        parts: list[dict[bytes, bytes]] = [{} for _ in range(min(size // _PIECE_BYTES, len(items)) + 1)]
-        for name, value in items.items():
-            parts[_place(name, len(parts))][name] = value
-        self._pieces = list(map(_pack, parts))
-        self._bytes = sum(map(len, self._pieces))
+        self._pieces = [b""]
+        self._bounds: list[bytes] = []
+        self._bytes = 0
         self._count = len(items)
+        self._keep(0, [text for name in sorted(items) for text in (name, items[name])])
 
     def __copy__(self) -> PackedDict:
         """An equal one. It costs little, since pieces never change in place."""
         other = PackedDict({})
-        other._pieces, other._bytes, other._count = self._pieces.copy(), self._bytes, self._count
+        other._pieces, other._bounds, other._bytes, other._count = self._pieces.copy(), self._bounds.copy(), self._bytes, self._count
         return other
 
     def __len__(self) -> int:
         return self._count
 
     def __sizeof__(self) -> int:
-        return self._bytes + len(self._pieces) * getsizeof(b"")
+        return self._bytes + len(self._pieces) * _PLACE_BYTES
+
+    def get(self, name: bytes, default: Any = None) -> Any:
+        """The value of a name, or `default`."""
+        _, texts, index, is_there = self._find(name)
+        return texts[index + 1] if is_there else default
 
     def __getitem__(self, name: bytes) -> bytes:
-        return _unpack(self._pieces[_place(name, len(self._pieces))])[name]
+        value: bytes | None = self.get(name)
+        if value is None:
+            raise KeyError(name)
+        return value
 
     def __setitem__(self, name: bytes, value: bytes) -> None:
-        place = _place(name, len(self._pieces))
-        part = _unpack(self._pieces[place])
-        self._count += name not in part
-        part[name] = value
-        self._keep(place, part)
-        if self._bytes > len(self._pieces) * _PIECE_BYTES and self._count > len(self._pieces):
-            self._divide()
+        self.exchange(name, value)
+
+    def exchange(self, name: bytes, value: bytes) -> bytes | None:
+        """Set the value of a name, and return the one that it had."""
+        place, texts, index, is_there = self._find(name)
+        former = texts[index + 1] if is_there else None
+        texts[index : index + 2 * is_there] = name, value
+        self._keep(place, texts)
+        self._count += not is_there
+        return former
 
     def __delitem__(self, name: bytes) -> None:
-        place = _place(name, len(self._pieces))
-        part = _unpack(self._pieces[place])
-        del part[name]
+        place, texts, index, is_there = self._find(name)
+        if not is_there:
+            raise KeyError(name)
+        del texts[index : index + 2]
+        if texts or not self._bounds:
+            self._keep(place, texts)
+        else:
+            self._bytes -= len(self._pieces.pop(place))
+            del self._bounds[max(place - 1, 0)]
         self._count -= 1
-        self._keep(place, part)
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._whole())
+        return islice(self.texts(), 0, None, 2)
 
     def items(self) -> ItemsView[bytes, bytes]:
         """All names with their values, as they are now."""
-        return self._whole().items()
+        texts = self.texts()
+        return dict(zip(texts, texts, strict=True)).items()
 
-    def _whole(self) -> dict[bytes, bytes]:
-        whole: dict[bytes, bytes] = {}
-        for piece in self._pieces:
-            whole.update(_unpack(piece))
-        return whole
+    def texts(self) -> Iterator[bytes]:
+        """All names, each followed by its value, as they are now."""
+        return chain.from_iterable(map(_unpack, self._pieces.copy()))
 
-    def _keep(self, place: int, part: dict[bytes, bytes]) -> None:
-        piece = _pack(part)
-        self._bytes += len(piece) - len(self._pieces[place])
-        self._pieces[place] = piece
+    def _find(self, name: bytes) -> tuple[int, list[bytes], int, bool]:
+        """The place of the piece for a name, its texts, the index among them at which the name belongs, and whether it is there."""
+        place = bisect_right(self._bounds, name)
+        texts = _unpack(self._pieces[place])
+        index = 2 * bisect_left(texts[::2], name)
+        return place, texts, index, index < len(texts) and texts[index] == name
 
-    def _divide(self) -> None:
-        """Add a piece, with what belongs there now. All of it comes from one other piece."""
-        new = len(self._pieces)
-        old = new - (1 << new.bit_length() - 1)
-        parts: tuple[dict[bytes, bytes], dict[bytes, bytes]] = ({}, {})
-        for name, value in _unpack(self._pieces[old]).items():
-            parts[_place(name, new + 1) == new][name] = value
-        self._pieces.append(b"")
-        self._keep(old, parts[0])
-        self._keep(new, parts[1])
+    def _keep(self, place: int, texts: list[bytes]) -> None:
+        """Replace a piece by these texts, in several pieces if they are too large for one."""
+        pieces, bounds = _divided(texts)
+        self._bytes += sum(map(len, pieces)) - len(self._pieces[place])
+        self._pieces[place : place + 1] = pieces
+        self._bounds[place:place] = bounds
 
 
-def _place(name: bytes, pieces: int) -> int:
-    """The index of the piece that has this name. The hash is salted, so nobody can choose names that all come into one piece."""
-    mask = (1 << pieces.bit_length()) - 1
-    place = hash(name) & mask
-    return place if place < pieces else place & mask >> 1
+def _divided(texts: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+    """Pieces with these names and values, and the shortest bounds between them."""
+    whole, names = _pack(texts), len(texts) // 2
+    if len(whole) <= _MOST_BYTES or names == 1:
+        return [whole], []
+    pieces: list[bytes] = []
+    bounds: list[bytes] = []
+    count = min(len(whole) // _MOST_BYTES + 1, names)
+    for start, stop in pairwise(2 * (names * part // count) for part in range(count + 1)):
+        if start:
+            shared = commonprefix((texts[start - 2], texts[start]))  # noqa: RUF071 - they are no paths
+            bounds.append(texts[start][: len(shared) + 1])
+        more_pieces, more_bounds = _divided(texts[start:stop])  # large values may lie together
+        pieces += more_pieces
+        bounds += more_bounds
+    return pieces, bounds

@@ -17,12 +17,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, islice
 from math import isfinite
 from typing import Any, Final, NamedTuple, TypeAlias
 
-_MANY: Final = 32
+_MANY: Final = 16
 """The least number of texts that are written together."""
+_MOST_TOGETHER: Final = 1_024
+"""The most texts that are written together: they stay in the processor's cache."""
 _MOST_WHOLE: Final = (1 << 63) // 2
 """The greatest number that is written as an integer."""
 
@@ -47,9 +50,10 @@ class Scored(list[tuple[bytes, Any]]):
 
 
 class Fields(NamedTuple):
-    """The fields of a hash with their values, in any order. They are written in the order of their names."""
+    """The fields of a hash: their number, and each of them followed by its value. `texts` can be read once."""
 
-    pairs: Collection[tuple[bytes, bytes]]
+    size: int
+    texts: Iterator[bytes]
 
 
 class Streams(list[tuple[bytes, Any]]):
@@ -165,13 +169,21 @@ _BYTES: Final = {bytes}
 
 def _write_all(replies: Sequence[Reply], protocol: int, out: Out) -> None:
     if len(replies) >= _MANY and {*map(type, replies)} == _BYTES:
-        return out(b"".join([b"$%d\r\n%b\r\n" % (len(item), item) for item in replies]))
+        return _write_texts(iter(replies), out)
     for item in replies:
         if type(item) is bytes:
             out(b"$%d\r\n%b\r\n" % (len(item), item))
         else:
             write(item, protocol, out)
     return None
+
+
+def _write_texts(texts: Iterator[bytes], out: Out) -> None:
+    """One format for many texts takes half the time of one for each."""
+    while some := list(islice(texts, _MOST_TOGETHER)):
+        parts: list[int | bytes] = [0] * (2 * len(some))
+        parts[::2], parts[1::2] = map(len, some), some
+        out(b"$%d\r\n%b\r\n" * len(some) % tuple(parts))
 
 
 def _write_failure(reply: Failure, protocol: int, out: Out) -> None:
@@ -190,12 +202,8 @@ def _write_dict(reply: dict[Any, Reply], protocol: int, out: Out) -> None:
 
 
 def _write_fields(reply: Fields, protocol: int, out: Out) -> None:
-    """Sorting comes last, since sorted objects are scattered in memory. Its keys are `str`, which compare faster, and in the same order."""
-    written = [b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(value), value) for name, value in reply.pairs]
-    pairs = iter(reply.pairs)
-    written.sort(key=lambda _: next(pairs)[0].decode("latin-1"))
-    out(b"*%d\r\n" % (2 * len(written)) if protocol == 2 else b"%%%d\r\n" % len(written))
-    out(b"".join(written))
+    out(b"*%d\r\n" % (2 * reply.size) if protocol == 2 else b"%%%d\r\n" % reply.size)
+    _write_texts(reply.texts, out)
 
 
 def _write_distinct(reply: Distinct, protocol: int, out: Out) -> None:
@@ -206,8 +214,7 @@ def _write_distinct(reply: Distinct, protocol: int, out: Out) -> None:
 def _write_scored(reply: Scored, protocol: int, out: Out) -> None:
     if protocol == 2:
         out(b"*%d\r\n" % (2 * len(reply)))
-        for pair in reply:
-            _write_all(pair, protocol, out)
+        _write_all([*chain.from_iterable(reply)], protocol, out)
     else:
         _write_list(reply, protocol, out)
 

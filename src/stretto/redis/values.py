@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from copy import copy
-from itertools import islice
+from itertools import chain, islice
 from operator import itemgetter, setitem
 from random import Random
 from sys import getsizeof
@@ -209,8 +209,12 @@ class PackedTable(Table[V]):
 
     @items.setter
     def items(self, items: MutableMapping[bytes, V]) -> None:
+        self._store(dict(sorted(items.items())) if len(items) <= self._most_packed_bytes else items)
+
+    def _store(self, items: MutableMapping[bytes, V]) -> None:
+        """Keep these items. They are in the order of their names, unless they are too many to be packed."""
         most = self._most_packed_bytes
-        if len(items) <= most and len(packed := _pack(dict(sorted(items.items())))) <= most:
+        if len(items) <= most and len(packed := _pack(items)) <= most:
             self._kept = packed
         else:
             self._kept = self._spread(items)
@@ -254,7 +258,10 @@ class PackedTable(Table[V]):
     def _change(self, items: MutableMapping[bytes, V], name: bytes, former: V) -> None:
         """Keep what packed items have become. What undoes that holds all of them only if they are not packed any more."""
         packed = self._kept
-        self.items = items
+        if former is _MISSING:
+            self.items = items
+        else:
+            self._store(items)  # no name is new, so they are in order
         self._record((self._set, name, former) if isinstance(self._kept, bytes) else (self._keep, packed))
 
     def _set(self, name: bytes, value: V) -> None:
@@ -291,6 +298,22 @@ class Hash(PackedTable[bytes]):
         other = Hash(record)
         other._kept = copy(self._kept)
         return other
+
+    def texts(self) -> Iterator[bytes]:
+        """All fields in the order of their bytes, each followed by its value."""
+        items = self.items
+        return items.texts() if isinstance(items, PackedDict) else chain.from_iterable(items.items())
+
+    def put(self, name: bytes, value: bytes) -> bool:
+        """Set a value. Returns whether the name is new. A large hash unpacks its piece only once."""
+        kept = self._kept
+        if type(kept) is not PackedDict:
+            return super().put(name, value)
+        former = kept.exchange(name, value)
+        self._record((self._drop, name) if former is None else (setitem, kept, name, former))
+        if former is None and self._index is not None:
+            self._index.add(name)
+        return former is None
 
     def put_all(self, pairs: Iterable[tuple[bytes, bytes]]) -> int:
         """Set several values. Returns how many names are new. A packed hash is packed anew only once."""

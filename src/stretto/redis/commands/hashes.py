@@ -57,7 +57,7 @@ def hmget(database: Database, key: bytes, field: bytes, *fields: bytes) -> Reply
 def hgetall(database: Database, key: bytes) -> Reply:
     """Returns all fields of a hash with their values, in the order of the fields."""
     table = database.read_all(key, Hash)
-    return Fields(table.items.items()) if database.space.version > 1 else dict(table.pairs())
+    return Fields(len(table), table.texts()) if database.space.version > 1 else dict(table.pairs())
 
 
 @command("HKEYS key", _GROUP, "readonly")
@@ -69,7 +69,7 @@ def hkeys(database: Database, key: bytes) -> Reply:
 @command("HVALS key", _GROUP, "readonly")
 def hvals(database: Database, key: bytes) -> Reply:
     """Returns all values of a hash, in the order of their fields."""
-    return [value for _, value in database.read_all(key, Hash).pairs()]
+    return list(database.read_all(key, Hash).texts())[1::2]
 
 
 @command("HLEN key", _GROUP, "readonly", "fast")

@@ -37,7 +37,6 @@ _STEP = 10_000
 _SCRIPT, _LIBRARY_OF_FUNCTIONS = 0, 1
 _LEAST, _MOST = -(1 << 63), (1 << 63) - 1
 _DEEPEST = 100
-_BYTES = {bytes}
 _FUNCTIONS = LIBRARY | STRUCT
 
 
@@ -216,8 +215,6 @@ def _error(result: Any) -> tuple[str, str]:
 def _reply_to(call: Callable[[Sequence[bytes]], Reply], words: Sequence[Any]) -> Reply:
     if not words:
         return Failure(b"ERR Please specify at least one argument for this redis lib call")
-    if {*map(type, words)} == _BYTES:
-        return call(words)
     command = []
     for word in words:
         kind = type(word)
@@ -246,7 +243,7 @@ def _to_lua(lua: Any, reply: Reply) -> Any:
     if isinstance(reply, bytes):
         return bytes(reply)
     if kind is Fields:
-        return lua.table_from([part for pair in sorted(reply.pairs) for part in pair])
+        return lua.table_from(list(reply.texts))
     if kind is dict or kind is Scored:
         reply = [part for pair in (reply.items() if kind is dict else reply) for part in pair]
     return lua.table_from([part if type(part) is bytes else _to_lua(lua, part) for part in reply])
