@@ -137,7 +137,7 @@ class Database:
 
     def remove(self, key: bytes, table: Table[Any], names: Iterable[bytes]) -> int:
         """Remove these fields or members from the hash, set or sorted set that a key holds. Returns how many there were."""
-        removed = sum(table.remove(name) for name in names)
+        removed = sum(map(table.remove, names))
         if removed:
             self.changed(key)
         return removed

@@ -37,21 +37,21 @@ def zadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
     pairs = arguments[at:]
     if not pairs or len(pairs) % 2:
         raise SyntaxFailure
-    if {b"NX", b"XX"} <= options:
+    if b"NX" in options and b"XX" in options:
         fail("ERR XX and NX options at the same time are not compatible")
-    if len(options & {b"NX", b"GT", b"LT"}) > 1:
+    if len(options) > 1 and len(options & {b"NX", b"GT", b"LT"}) > 1:
         fail("ERR GT, LT, and/or NX options at the same time are not compatible")
     if b"INCR" in options and len(pairs) > 2:
         fail("ERR INCR option supports a single increment-element pair")
-    scores = [floating(text) for text in pairs[::2]]
+    scores = list(map(floating, pairs[::2]))
+    if not options:
+        table = database.open(key, SortedSet)
+        added = sum(map(table.put, pairs[1::2], scores))
+        database.changed(key)
+        return added
     table = database.read(key, SortedSet)
     if b"INCR" in options:
         return _add_to(database, table, key, pairs[1], scores[0], options)
-    if not options:
-        table = database.open(key, SortedSet)
-        added = sum(table.put(member, score) for member, score in zip(pairs[1::2], scores, strict=True))
-        database.changed(key)
-        return added
     added = changed = 0
     for member, score in zip(pairs[1::2], scores, strict=True):
         former = table.items.get(member)

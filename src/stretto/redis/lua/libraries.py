@@ -257,7 +257,11 @@ class _Unpacking:
         """The next value."""
         if depth > _DEEPEST:
             _fail("Bad data format in input.")
-        code = self._data[self._take(1)]
+        try:
+            code = self._data[self.at]
+        except IndexError:
+            _fail("Missing bytes in input.")
+        self.at += 1
         if code < 0x80 or code >= 0xE0:
             return code if code < 0x80 else code - 0x100
         if 0xA0 <= code < 0xC0:  # a short text, the most common value
