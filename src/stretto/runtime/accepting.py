@@ -7,6 +7,7 @@ import resource
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from stretto.runtime.failures import Failures
@@ -123,13 +124,18 @@ class Server:
         self._listeners = listeners
         self._protocol = protocol
         self._tls = tls
-        self._opening: set[asyncio.Task[None]] = set()
-        self._accepting = [Accepting(self._loop, listener, self._take, failures) for listener in listeners]
+        self._opening: dict[asyncio.Task[None], None] = {}  # the oldest first
+        self._accepting = [Accepting(self._loop, listener, self._take, failures, self._make_room) for listener in listeners]
 
     def _take(self, connection: socket.socket) -> None:
         task = self._loop.create_task(self._open(connection))
-        self._opening.add(task)
-        task.add_done_callback(self._opening.discard)
+        self._opening[task] = None
+        task.add_done_callback(self._opening.pop)
+
+    def _make_room(self) -> None:
+        """Give up the oldest handshake: a port probe that never closes would keep its file for a minute."""
+        for task in islice(self._opening, 1):
+            task.cancel()
 
     async def _open(self, connection: socket.socket) -> None:
         try:
