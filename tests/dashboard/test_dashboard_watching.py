@@ -1,5 +1,8 @@
 """The threads behind the dashboard go on, whatever fails for a while."""
 
+import pytest
+from msgspec.structs import replace
+
 from stretto.dashboard import watching
 from stretto.dashboard.watching import Watcher
 from stretto.runtime.local_cluster import loopback_config
@@ -13,10 +16,29 @@ def test_a_look_that_fails_is_followed_by_others(monkeypatch):
         looks.append(1)
         if len(looks) < 3:
             raise RuntimeError("can't start new thread")
-        return config, [None] * config.n
+        return config, [{"metrics": None}] * config.n
 
     monkeypatch.setattr(watching, "ask_present_members", ask)
     monkeypatch.setattr(watching, "INTERVAL_SECONDS", 0.01)
     with Watcher(config, None) as watcher:
         monkeypatch.setattr(watcher.history, "add", lambda *seen: looks.append("seen"))
         wait_for(lambda: "seen" in looks, "it has seen the members")
+
+
+@pytest.mark.parametrize("have_moved", [False, True])
+def test_edited_addresses_count_if_the_members_answer_there(monkeypatch, tmp_path, have_moved):
+    config = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
+    edited = replace(config, replicas=(config.replicas[0], *(replace(member, host="127.0.0.2") for member in config.replicas[1:])))
+    (tmp_path / "cluster.toml").write_text(edited.to_toml())
+    answering = edited.replicas if have_moved else config.replicas[:2]
+    seen = []
+
+    def ask(config, seconds):
+        return config, [{"metrics": {} if member in answering else None} for member in config.replicas]
+
+    monkeypatch.setattr(watching, "ask_present_members", ask)
+    watcher = Watcher(config, None, tmp_path / "cluster.toml")
+    monkeypatch.setattr(watcher.history, "add", lambda _, config, *rest: seen.append(config.replicas))
+    with watcher:
+        wait_for(lambda: seen, "it has looked")
+    assert seen[0] == (edited if have_moved else config).replicas

@@ -53,7 +53,7 @@ def command(config_file: Path, listen: str, insecure: bool, calls: bool) -> None
         ending_with_terminal(),
         holding_keys(),
         _calling(config, calls) as call,
-        Watcher(config, call) as watcher,
+        Watcher(config, call, config_file) as watcher,
         serving_dashboard((host, port), watcher.history) as server,
         suppress(KeyboardInterrupt),
     ):

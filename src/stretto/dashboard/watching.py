@@ -7,11 +7,12 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from threading import Event, Lock, Thread
 
-from stretto.core.config import ClusterConfig
-from stretto.core.errors import StrettoError
-from stretto.dashboard.history import History
+from stretto.core.config import ClusterConfig, load_config
+from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.dashboard.history import History, Members
 from stretto.runtime.failures import Failures
 from stretto.runtime.status import ask_present_members
 
@@ -53,9 +54,10 @@ class Latency:
 
 
 class Watcher:
-    """Fills a `History`, as a context manager. `call`: see `Latency`."""
+    """Fills a `History`, as a context manager. `call`: see `Latency`; `file`: the configuration, in which addresses may be edited."""
 
-    def __init__(self, config: ClusterConfig, call: Callable[[], object] | None) -> None:
+    def __init__(self, config: ClusterConfig, call: Callable[[], object] | None, file: Path | None = None) -> None:
+        self._file = file
         self.history = History(config)
         self._latency = Latency(call)
         self._failures = Failures(logging.getLogger("stretto.dashboard"))
@@ -84,9 +86,23 @@ class Watcher:
         waited = self._latency.calling.acquire(timeout=_BETWEEN_CALLS_S)
         try:
             calls = self._latency.calls
-            config, members = ask_present_members(self.history.state[0], _ANSWER_SECONDS)
+            config, members = self._ask(self.history.state[0])
         finally:
             if waited:
                 self._latency.calling.release()
         self.history.add(time.time(), config, members, calls - self._counted, self._latency.percentiles_ms())
         self._counted = calls
+
+    def _ask(self, config: ClusterConfig) -> tuple[ClusterConfig, Members]:
+        """Ask the members where they were. If some are silent, ask at the file's addresses too; where more answer counts."""
+        asked = [ask_present_members(config, _ANSWER_SECONDS)]
+        if self._file is not None and _silent(asked[0][1]):
+            with suppress(ConfigurationError):  # the file may be half written
+                edited = load_config(self._file)
+                if edited.digest() == config.digest() and edited.members != config.members:
+                    asked.append(ask_present_members(edited, _ANSWER_SECONDS))
+        return min(asked, key=lambda found: _silent(found[1]))
+
+
+def _silent(members: Members) -> int:
+    return sum(member["metrics"] is None for member in members)
