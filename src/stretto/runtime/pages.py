@@ -78,7 +78,12 @@ class _Lookout:
 
     def _run(self) -> None:
         while monotonic() - self._read < _READ_SECONDS:
-            self._seen = ask_present_members(self._where_members_are(), _LOOK_SECONDS)
+            try:
+                self._seen = ask_present_members(self._where_members_are(), _LOOK_SECONDS)
+            except Exception as error:
+                if self._host.sockets.datagrams.fileno() < 0:  # the node has ended
+                    return
+                self._host.failures.bear("a look at the members", error)
             self._has_looked.set()
             sleep(_LOOK_SECONDS)
 
