@@ -127,3 +127,10 @@ def test_a_line_with_half_a_character_is_json():
     record = logging.LogRecord("stretto", logging.INFO, "", 0, "mistake", (), None)
     record.details = {"text": "\ud800"}
     assert json.loads(JsonLine().format(record))["text"] == "\ud800"
+
+
+def test_a_line_that_the_file_refuses_goes_to_standard_error(capfd):
+    with logging_to("/dev/full"):
+        logging.getLogger("stretto").error("the disk is full")
+        told = []
+        wait_for(lambda: told.append(capfd.readouterr().err) or "the disk is full\n" in "".join(told), "the line is there")

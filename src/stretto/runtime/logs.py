@@ -9,6 +9,7 @@ import json
 import logging
 import os
 import select
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -81,8 +82,15 @@ class LogThread(logging.Handler):
                     self._write(line)
             except OSError:
                 self._lose()
+                self._divert(line)
         if self._descriptor not in _STANDARD:
             os.close(self._descriptor)
+
+    def _divert(self, line: str) -> None:
+        """Write to standard error what the file has refused, if that needs no wait: the line may say that the disk is full."""
+        with suppress(OSError):
+            if line and self._file is not None and sys.__stderr__ is not None and select.select([], [2], [], 0)[1]:
+                os.write(2, line.encode(errors="backslashreplace")[: select.PIPE_BUF - 1] + b"\n")
 
     def _tell_of_lost(self) -> None:
         lost = self._lost

@@ -253,7 +253,8 @@ def disk_full(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
         if full := metrics.get("disk_full"):
             largest = full["largest_request_bytes"]
-            takes = "" if largest is None else f", and it takes only requests of less than {largest} bytes" if largest else "; no requests"
+            takes = f", and it takes only requests of less than {largest} bytes" if largest else "; no requests"
+            takes = "; this warning ends a minute after there is room" if largest is None else takes
             advice = "make room" if largest == 0 else "delete something, or make room"
             left = f"{full['left_bytes'] / 1e6:.3g} MB are left"
             yield f"the disk of {seen.name(address)} is full: {advice}; {left}{takes}"

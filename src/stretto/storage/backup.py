@@ -68,8 +68,9 @@ class BackupWriter:
 
     def begin(self) -> None:
         """Begin anew: forget the records so far."""
-        self._stream.seek(0)
-        self._stream.truncate()
+        with self._failing():  # both write what is buffered
+            self._stream.seek(0)
+            self._stream.truncate()
         self._digest = hashlib.blake2b(digest_size=_DIGEST_BYTES)
         self.size = 0
         self._write(MAGIC + msgspec.json.encode(self._header) + b"\n")
