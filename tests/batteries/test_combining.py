@@ -12,6 +12,7 @@ import stretto
 from stretto import Cell, Service, query
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries import AsyncIds, Counters, Ids, Locks, Queues, RateLimits, Records
+from stretto.transactions import TransactionalStore
 
 
 def test_services_that_cannot_be_combined() -> None:
@@ -33,6 +34,18 @@ def test_a_part_must_not_have_a_later_version_than_the_whole() -> None:
     with pytest.raises(TypeError, match=r"Changed is of version 3, and would behave as version 2 here; write combine\(..., version=3\)"):
         stretto.combine(Locks, Changed, version=2)
     assert stretto.combine(Locks, Changed, version=3).version == 3
+
+
+def test_a_part_is_not_raised_unnoticed_to_the_version_of_another():
+    """Its upgrade would never run, and its new behaviour would apply to the old state."""
+
+    class Changed(KeyValueStore):
+        version = 2
+
+    with pytest.raises(TypeError, match="DirectoryParticipant and Changed share one version"):
+        stretto.combine(TransactionalStore, Changed)
+    assert stretto.combine(Locks, Changed).version == 2
+    assert stretto.combine(TransactionalStore, Changed, version=3).version == 3
 
 
 class Shop(Service):

@@ -15,11 +15,14 @@ _OWN = {"errors", "version", "upgrade"}
 def combine(*services: type[Service], version: int = 1) -> type[Service]:
     """Return a service with the methods and containers of all `services`. `cluster.service(One)` gives the methods of one of them.
 
-    Assign the result to a module-level name, which the configuration then names. `version` is as in `Service` and applies to all the
-    services; 1 stands for the latest of their versions. Their `upgrade` and `restored` methods are called one after the other.
+    Assign the result to a module-level name, which the configuration then names. Their `upgrade` and `restored` methods are called one
+    after the other.
 
-    Raises TypeError if one of them has a later version than is named, and if two of them have a method, a container or anything else of
-    the same name. A name that begins with two underscores belongs to one class alone.
+    The services share one `version`, as in `Service`, so a change of any of them needs a number above all that were active. The default is
+    the latest of their versions; name it if several have one.
+
+    Raises TypeError if `version` is too low or must be named, and if two services have a method, a container or anything else of the same
+    name. A name that begins with two underscores belongs to one class alone.
     """
 
     def init(self: Any) -> None:
@@ -38,7 +41,7 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
             method(self)
 
     restoring = [method for service in services if (method := restored_of(service)) is not None]
-    version = max(map(code_version, services), default=1) if version == 1 else version
+    version = _latest_version(services) if version == 1 else version
     for place, service in enumerate(services):
         own = _attributes_of(service)
         for other in map(_attributes_of, services[:place]):
@@ -57,6 +60,19 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
         attributes["restored"] = restored
     bases = [base for service in services for base in (service, _end_of(service))]
     return type("".join(service.__name__ for service in services), tuple(bases), attributes)
+
+
+def _latest_version(services: tuple[type[Service], ...]) -> int:
+    """Return the latest version of the services. Raises TypeError if a program may have raised one to a number that is active already."""
+    changed = [service for service in services if code_version(service) > 1]
+    latest = max(map(code_version, changed), default=1)
+    setters = [next(base for base in service.__mro__ if "version" in vars(base)) for service in changed]
+    if len(changed) > 1 and not all(setter.__module__.startswith("stretto.") for setter in setters):
+        raise TypeError(
+            f"{' and '.join(service.__name__ for service in changed)} share one version here, so a change of one needs a number above all"
+            f" that were active: write combine(..., version={latest}) if that is so, or else give the change and the whole {latest + 1}"
+        )
+    return latest
 
 
 def _end_of(service: type[Service]) -> type[Service]:
