@@ -13,9 +13,22 @@ from stretto.core.config import ClusterConfig, Limits, Member
 from stretto.core.errors import RequestTimeout, StrettoError
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Client
+from stretto.core.roles import Role, address_for
 from stretto.replication.client import LeaderClient
 from stretto.replication.late_reads import LateReader
-from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Entries, Follow, Join, LateQuery, NewEpoch, Origin, Request
+from stretto.replication.messages import (
+    CONFIGURATION,
+    OPEN_SESSION,
+    Entries,
+    FetchCheckpoint,
+    Follow,
+    Join,
+    LateQuery,
+    NewEpoch,
+    Origin,
+    Request,
+    Subscribe,
+)
 from stretto.replication.observing import Observer
 from stretto.replication.part import ignore_event
 from stretto.services.service import newest
@@ -203,3 +216,45 @@ def test_an_observer_writes_each_checkpoint_to_its_disk_once():
     node.state.watch()
     node.on_message(0, Entries(3, [opening(3)]))
     assert len(compactions) == 1
+
+
+def test_an_observer_asks_another_replica_after_two_silent_intervals():
+    port = RecordingPort(OWN)
+    node = following(port)
+    asked = []
+    for _ in range(2):
+        port.take_sent()
+        node.on_timer("join")
+        asked.append(sum(isinstance(message, Follow) for _, message in port.sent))
+    assert asked == [0, 1]
+
+
+@pytest.mark.parametrize(("age_ns", "marks"), [(999_999_999, 0), (1_000_000_000, 1)])
+def test_an_observer_makes_a_mark_when_the_last_one_is_a_second_old(age_ns, marks):
+    port, calls = RecordingPort(OWN), Calls()
+    node = observe(port, client=cast(Client, calls))
+    node.on_message(0, Origin(0, b"life"))
+    node.fresh_ns = port.boot_ns
+    port.advance(age_ns)
+    node.on_timer("join")
+    assert len(calls.dones) == marks
+
+
+def test_an_observer_tells_its_subscribers_that_a_checkpoint_has_no_events():
+    source = following(RecordingPort(OWN))
+    source.on_message(0, Entries(1, [*map(opening, range(1, 5))]))
+    node = following(RecordingPort(OWN))
+    node.reads.on_message(OWN + 3, Subscribe(1, None, ("orders",)))
+    for piece in source.state.pieces():
+        node.on_message(0, piece)
+    assert [message.last for _, message in node.reads._port.sent] == [0, None]
+
+
+def test_an_observer_releases_at_its_next_checkpoint_what_an_admin_has_stopped_fetching():
+    node = following(RecordingPort(OWN))
+    node.on_message(0, Entries(1, [opening(1), opening(2)]))
+    node.reads.on_message(address_for(Role.ADMIN, 1), FetchCheckpoint(0, b"", b"", 8))
+    assert node.state.checkpoints.kept_after
+    node.reads._port.advance(60_000_000_000)
+    node.on_message(0, Entries(3, [opening(3), opening(4)]))
+    assert not node.state.checkpoints.kept_after

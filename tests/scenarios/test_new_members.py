@@ -228,3 +228,23 @@ def test_a_member_of_an_epoch_that_is_over_tells_an_observer_the_next_members():
     stage.run(50 * MS)
     member.on_message(OPERATOR, Follow(member.group.life, 0, member.group.life))
     assert [flight.message for flight in stage.waiting(to=OPERATOR)] == [NewEpoch(stage.ports[0].successor)]
+
+
+@pytest.mark.parametrize(("copied_from", "afterwards"), [(0, 0), (2, SEVERAL)])
+def test_a_member_that_stays_remembers_whether_its_state_is_a_copy(copied_from, afterwards):
+    cluster = Growing(3)
+    cluster.replica(places(0)[0]).transfer.rest_on(copied_from)
+    assert cluster.ask(0).reason == ""
+    cluster.run(50 * MS)
+    member = cluster.replica(places(0)[0])
+    assert (member.group.epoch, member.transfer.copied_from) == (1, afterwards)
+
+
+def test_an_epoch_ends_once():
+    cluster = Growing(3)
+    stage, member = cluster.last, cluster.replica(places(0)[0])
+    assert cluster.ask(0).reason == ""
+    stage.run(50 * MS)
+    member.tell(member.state.take_news())
+    stage.run(MS)
+    assert [event for source, event, _ in stage.reports if source == 0].count("epoch over") == 1

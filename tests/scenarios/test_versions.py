@@ -631,3 +631,11 @@ def test_a_difference_is_reported_once_and_again_when_it_had_been_gone() -> None
         r0.on_message(1, said)
         reported.append([event for _, event, _ in cluster.stage.reports].count("code differs"))
     assert reported == [1, 1, 1, 2]
+
+
+def test_a_leader_changes_no_configuration_before_it_has_entered_its_view():
+    leader = Cluster("multipaxos").replicas[0]
+    leader.view_change.start(3, "scenario")
+    for member, said in list(leader.versions.told.items()):
+        leader.on_message(member, msgspec.structs.replace(said, known=msgspec.structs.replace(said.known, max_sessions=5)))
+    assert leader.view == 3
