@@ -1,4 +1,4 @@
-"""Locks with leases: who holds one and dies gives it back after a while. Each holder has a higher token than all before it.
+"""Locks with leases: the lock of a holder that dies is freed when its lease ends. Each holder has a higher token than all before it.
 
     with hold(cluster, "report", ttl=10) as lock:      # waits until nobody else holds it
         write(..., lock.token)
@@ -9,8 +9,8 @@ A lock that many may hold at once is a semaphore, and one that many readers or a
     with hold(cluster, "table", places=1_000): ...     # reads, beside others who say so
     with hold(cluster, "table"): ...                   # writes, alone
 
-The holder of a lock can say something about itself, and others can watch that. So the holder is an elected leader whose term is the token,
-and a lock with many places is a registry of services that are alive:
+The holder of a lock can attach a value, which other clients can watch. So the holder is an elected leader whose term is the token, and a
+lock with many places is a registry of services that are alive:
 
     with hold(cluster, "leader", value="host-7") as term: ...
     for leaders in watch(cluster, Locks.lock_holders, "leader"): ...
@@ -44,7 +44,7 @@ SHORTEST_TTL_MS, LONGEST_TTL_MS = 100, 86_400_000
 MOST_PLACES = 1_000
 LONGEST_VALUE = 200
 TAKEN = 1
-"""The value of an event which says that a lock has one holder more. It wakes nobody who waits for a free place."""
+"""The value of the event that a lock has gained a holder. Callers that wait for a free place ignore it."""
 _MOST = 1 << 62
 
 
@@ -53,15 +53,15 @@ class BadLease(ApplicationError):
 
 
 class LockLost(StrettoError):
-    """The lease has ended: somebody else may hold the lock."""
+    """The lease has ended: another client may hold the lock."""
 
 
 class NotLocked(StrettoError):
-    """Others held the lock until the end of the time that the caller would wait."""
+    """The lock stayed taken until the caller's timeout."""
 
 
 class Lease(msgspec.Struct, frozen=True, gc=False):
-    """A holder's lease of a lock. `places`: how many may hold the lock meanwhile, this one included; `value`: what the holder has said."""
+    """A holder's lease of a lock. `places`: how many may hold the lock meanwhile, this one included; `value`: the holder's value."""
 
     ends_ns: int
     places: int
@@ -69,7 +69,7 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """Somebody who holds a lock. `token`: higher than those of all former holders; `value`: what it says about itself."""
+    """A holder of a lock. `token`: higher than those of all former holders; `value`: the value that it has attached."""
 
     token: int
     value: str
@@ -87,9 +87,9 @@ class Locks(Service):
 
     @operation
     def acquire_lock(self, name: str, ttl_ms: int, places: int = 1, value: str = "") -> tuple[int, int]:
-        """Take the lock for `ttl_ms` milliseconds, if with this holder there are no more than `places`, nor than any other holder allows.
+        """Take the lock for `ttl_ms` milliseconds, unless that makes more holders than `places`, or than any present holder allows.
 
-        Returns the token; or 0, and after how many milliseconds a place is free at the latest, unless its holder renews the lease.
+        Returns the token and `ttl_ms`; or 0 and the milliseconds until the first of the present leases ends, unless it is renewed.
         """
         _check_ttl(ttl_ms)
         if not 1 <= places <= MOST_PLACES:
@@ -143,7 +143,7 @@ class Locks(Service):
 
     @operation
     def lock_holders(self, name: str) -> tuple[list[Holder], int | None]:
-        """The holders of the lock, the first one first. Made for `watch`, which says what the second result is."""
+        """The holders of the lock, oldest first, and the milliseconds until the first lease ends. Made for `watch`."""
         now_ns = self.now_ns
         found = self.lock_leases.range((name, 0), (name, _MOST))
         lasting = [(token, lease) for (_, token), lease in found if lease.ends_ns > now_ns]
@@ -157,7 +157,7 @@ def _check_ttl(ttl_ms: int) -> None:
 
 
 def _lasts_ms(leases: Sequence[Lease], now_ns: int) -> int:
-    """For how many milliseconds all of these leases last."""
+    """The milliseconds until the first of these leases ends."""
     return -(-(min(lease.ends_ns for lease in leases) - now_ns) // 1_000_000)
 
 
@@ -185,7 +185,7 @@ class HeldLock:
             raise LockLost(f"the lease of the lock {self.name!r} has ended, so somebody else may hold it")
 
     def renewed(self, until: float) -> None:
-        """The cluster says that the lease lasts until then; 0 if it has ended."""
+        """Set the end of the lease after a renewal; 0 if the lease has ended."""
         self._until = until
 
 
@@ -251,7 +251,7 @@ def _try(cluster: Cluster, name: str, ttl: float, places: int, value: str) -> tu
 async def hold_async(
     cluster: AsyncCluster, name: str, ttl: float = 10.0, timeout: float | None = None, places: int = 1, value: str = ""
 ) -> AsyncIterator[HeldLock]:
-    """The same for asyncio: `async with hold_async(cluster, "report") as lock`."""
+    """`hold` for asyncio: `async with hold_async(cluster, "report") as lock`."""
     lock = await _acquire_async(cluster, name, ttl, timeout, places, value)
     same = grantor(cluster)
 

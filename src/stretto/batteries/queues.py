@@ -29,7 +29,7 @@ from stretto.services.containers import Cell, Map, SortedMap, SortedSet
 from stretto.services.service import Service, operation, query
 
 DEAD = "/dead"
-"""What the name of a queue gets for the jobs that were tried too often."""
+"""The suffix of the queue that receives the jobs which were tried too often."""
 
 MOST_PRIORITY = 1_000_000_000
 MOST_ATTEMPTS = 10
@@ -41,11 +41,11 @@ _LEAST, _MOST = -(1 << 62), 1 << 62
 
 
 class BadTime(ApplicationError):
-    """A delay or a lease of this length, or such a priority, cannot be had."""
+    """A delay, the length of a lease or a priority is out of bounds."""
 
 
 class NoJob(StrettoError):
-    """There was no job until the end of the time that the caller would wait."""
+    """The queue had no job until the caller's timeout."""
 
 
 class JobLost(StrettoError):
@@ -53,7 +53,7 @@ class JobLost(StrettoError):
 
 
 class Job(msgspec.Struct, frozen=True, gc=False):
-    """A job of a queue. `attempt`: how often a worker has taken it; its numbers are given in the order of `put_job`."""
+    """A job of a queue. `attempt`: how often a worker has taken it; `number` counts the calls of `put_job`."""
 
     number: int
     queue: str
@@ -63,7 +63,7 @@ class Job(msgspec.Struct, frozen=True, gc=False):
 
 
 class Later(msgspec.Struct, frozen=True, gc=False):
-    """A job that nobody may take before `due_ns`, since it is delayed, or since a worker has it."""
+    """A job that no worker may take before `due_ns`, since it is delayed, or since a worker has it."""
 
     due_ns: int
     job: Job
@@ -98,7 +98,9 @@ class Queues(Service):
 
     @operation
     def take_job(self, queue: str, lease_ms: int) -> Job | int:
-        """Take the next job, for `lease_ms` milliseconds. If there is none, returns for how many milliseconds at most there may be none."""
+        """Take the next job, for `lease_ms` milliseconds. If there is none, returns the milliseconds after which to try again at the
+        latest.
+        """
         _check_time(lease_ms)
         for due_ns, number in self.jobs_by_time.range(stop=(self.now_ns, 0), limit=_MOVED):
             job = self.__retry(self.__remove(number), 0)
@@ -135,7 +137,7 @@ class Queues(Service):
 
     @query
     def count_jobs(self, queue: str) -> int:
-        """How many jobs of a queue may be taken now, as far as the last operation knew."""
+        """The number of a queue's jobs that are ready. A job that has become due counts only after a `take_job`."""
         return len(self.jobs_ready.range((queue, _LEAST, 0), (queue, _MOST, 0)))
 
     def __has(self, number: int, attempt: int) -> bool:
@@ -184,8 +186,8 @@ def take(
 ) -> Iterator[Job]:
     """Take a job, and finish it when the block ends. If that raises, the job is tried again after `retry` seconds.
 
-    `lease`: for how many seconds nobody else gets the job if this process dies. It is renewed while the block runs, but not after `longest`
-    seconds: a block that never ends gives its job up then. Raises JobLost at the end of the block if others may have got the job.
+    `lease`: for how many seconds no other worker gets the job if this process dies. It is renewed while the block runs, but not after
+    `longest` seconds: a block that never ends gives its job up then. Raises JobLost at the end of the block if others may have got the job.
 
     Waits for a job, as long as it takes, or raises NoJob after `timeout` seconds.
     """
@@ -215,7 +217,7 @@ def take(
 async def take_async(
     cluster: AsyncCluster, queue: str, lease: float = 60.0, retry: float = 1.0, timeout: float | None = None, longest: float = 3_600.0
 ) -> AsyncIterator[Job]:
-    """The same for asyncio: `async with take_async(cluster, "mail") as job`."""
+    """`take` for asyncio: `async with take_async(cluster, "mail") as job`."""
     _check_time(round(retry * 1_000) or 1)
     deadline = inf if timeout is None else monotonic() + timeout
     job: Job | int = 0

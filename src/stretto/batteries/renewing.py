@@ -19,7 +19,7 @@ C = TypeVar("C", bound=Calls)
 logger = logging.getLogger("stretto.client")
 
 _RENEWALS = 3
-"""Renewals in the time for which a holder counts on its lease, if none is late."""
+"""The number of renewals within the time for which a holder counts on its lease."""
 
 
 def _interval_s(lease: float) -> float:
@@ -51,7 +51,7 @@ def grantor(cluster: C) -> Callable[[], C]:
 
 @contextmanager
 def renewing(renew: Callable[[], bool], lease: float) -> Iterator[None]:
-    """Inside, a thread calls `renew` three times in each `lease`, until it returns False. A call that fails is repeated."""
+    """In the block, a thread calls `renew` three times in each `lease`, until it returns False. A call that fails is repeated."""
     ends, interval_s = threading.Event(), _interval_s(lease)
 
     def run() -> None:
@@ -71,7 +71,7 @@ def renewing(renew: Callable[[], bool], lease: float) -> Iterator[None]:
 
 @asynccontextmanager
 async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float) -> AsyncIterator[None]:
-    """The same for asyncio, in a task. It cannot renew while the block computes without an `await`."""
+    """`renewing` for asyncio, in a task. It cannot renew while the block computes without an `await`."""
     ends, interval_s = asyncio.Event(), _interval_s(lease)
 
     async def run() -> None:
