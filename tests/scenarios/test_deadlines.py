@@ -58,10 +58,11 @@ def test_one_order_although_they_arrive_in_several(definition: ProtocolDefinitio
     stage, clients = stage_of(definition)
     first = stage.replicas[0].state.log.last + 1
     handles = cross(stage, clients)
+    before = [replica.metrics()["rolled_back_operations"] for replica in stage.replicas]
     stage.run(MS)
     assert logs(stage, first) in ([[b"a", b"b"]] * 3, [[b"b", b"a"]] * 3)
     assert all(stage.results[handle] == b"" for handle in handles)
-    assert not stage.waiting(Conflict)
+    assert [replica.metrics()["rolled_back_operations"] for replica in stage.replicas] == before, "no log had to be mended"
 
 
 def late_at(stage: Stage, clients: list[Client], late: int) -> tuple[int, list[int]]:
@@ -105,7 +106,8 @@ def test_a_follower_asks_for_the_leaders_order_after_a_late_request() -> None:
     assert not cast(AdaptiveReplica, stage.replicas[0]).slow_path.active
 
 
-def test_another_order_is_mended_though_no_request_was_late() -> None:
+@pytest.mark.parametrize("shown_by", [Conflict, Heartbeat], ids=lambda kind: kind.__name__)
+def test_another_order_is_mended_though_no_request_was_late(shown_by: type) -> None:
     stage, clients = stage_of(ADAPTIVE)
     first = stage.replicas[0].state.log.last + 1
     handles = [stage.call(client, operation) for client, operation in zip(clients, (b"a", b"b"), strict=True)]
@@ -115,7 +117,11 @@ def test_another_order_is_mended_though_no_request_was_late() -> None:
             stage.in_flight.remove(flight)
             stage.replicas[flight.destination].on_message(flight.source, cast(DatedRequest, flight.message).request)
     assert logs(stage, first) == [[b"a", b"b"], [b"b", b"a"], [b"a", b"b"]]
-    stage.run(MS)
+    if shown_by is Heartbeat:
+        leader_log = cast(AdaptiveReplica, stage.replicas[0]).leader_log
+        leader_log.expect_all()
+        leader_log.send_heartbeat()
+    stage.run(MS, lambda flight: shown_by is Conflict or not isinstance(flight.message, Conflict))
     assert logs(stage, first) == [[b"a", b"b"]] * 3
     assert all(stage.results[handle] == b"" for handle in handles)
     assert not cast(AdaptiveReplica, stage.replicas[0]).slow_path.activations
