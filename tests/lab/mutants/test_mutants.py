@@ -41,7 +41,7 @@ def test_every_schedule_can_still_be_played(mutant: Mutant) -> None:
     script = mutant.hunter.beginning
     assert script is not None
     schedule = script.played()
-    assert len(schedule.steps) == len(script.steps.split("\n")) - 2
+    assert len(schedule.steps) == sum(bool(line.strip()) and " misses " not in line for line in script.steps.splitlines())
     assert schedule.violation is None
 
 

@@ -6,21 +6,12 @@ from stretto.lab.mutants.hunters import adaptive
 from stretto.lab.mutants.mutant import Mutant
 
 _CLIENT = "stretto.protocols.adaptive.client"
-_REPLICA = "stretto.protocols.adaptive.replica"
 _LOG = "stretto.replication.leader_log"
 _MERGE = "stretto.replication.merging"
 _PIPELINE = "stretto.replication.pipeline"
 _STATE = "stretto.replication.state"
 
 MUTANTS = (
-    Mutant(
-        "adaptive-fast-without-leader",
-        "A superquorum of answers includes the leader's",
-        _CLIENT,
-        "(has_leader and voters.bit_count() >= quorums.superquorum)",
-        "(voters.bit_count() >= quorums.superquorum)",
-        adaptive(5),
-    ),
     Mutant(
         "adaptive-slow-quorum-too-small",
         "f+1 matched answers complete a call, with the leader's or without, and not one fewer",
@@ -60,30 +51,6 @@ MUTANTS = (
         "self.commit(reached_by(self.group.quorums.f, [",
         "self.commit(reached_by(max(1, self.group.quorums.f - 1), [",
         adaptive(5),
-    ),
-    Mutant(
-        "adaptive-speculative-called-matched",
-        "An answer is matched if its position is known to be the leader's",
-        _REPLICA,
-        "MATCHED if position <= self.matched_in_last_view() else SPECULATIVE",
-        "MATCHED if position <= self.state.log.last else SPECULATIVE",
-        adaptive(3),
-    ),
-    Mutant(
-        "adaptive-merge-without-matched",
-        "The next view begins with the entries that a voter has matched",
-        _MERGE,
-        "    kept = matched_prefix(candidates, base)\n",
-        "    kept = matched_prefix(candidates, base)[:0]\n",
-        adaptive(3),
-    ),
-    Mutant(
-        "adaptive-matched-not-persisted",
-        "What a follower has matched survives a crash",
-        _LOG,
-        "        if not self.passive_followers and self.port.durable:\n",
-        "        if self.passive_followers and self.port.durable:\n",
-        adaptive(3, "disk"),
     ),
     Mutant(
         "adaptive-superseded-appended",

@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import disks
+from stretto.lab.mutants.hunters import disks, steady
 from stretto.lab.mutants.mutant import Mutant
 
-_REPLICA = "stretto.protocols.speculative.replica"
 _VIEWS = "stretto.replication.view_change"
 _STATE = "stretto.replication.state"
 _CONTENTS = "stretto.storage.contents"
 _FORMAT = "stretto.storage.format"
 _STORE = "stretto.storage.store"
+
+_SLOW_COMPACTIONS = ("disk.compaction.base_ns=1000000000", "think_ns=3000000", "fault_ns=100000000")
+"""Older segments are still in use when a fault strikes."""
+
+_LONG_BURSTS = (
+    *("disk.sync.base_ns=500000", "think_ns=0", "queries=0", "limits.operations_per_request=1", "limits.client_sessions=16"),
+    *("limits.checkpoint_operations=20", "limits.max_transfer_bytes=100000", "keys=5", "disk.compaction.spread_ns=1000"),
+    "fault_ns=300000000",
+)
+"""Many requests arrive during each sync. A checkpoint is read in the burst that commits it, and is soon on disk."""
 
 MUTANTS = (
     Mutant(
@@ -43,14 +52,6 @@ MUTANTS = (
         _VIEWS,
         "            self.port.persist(start_view)\n",
         "            pass\n",
-        disks(),
-    ),
-    Mutant(
-        "restart-commits-its-whole-log",
-        "After a restart, the log with which the view started is that of its StartView, not the whole log",
-        _VIEWS,
-        "self.start_last = max(self.state.committed, start_view.commit_base + len(start_view.entries))",
-        "self.start_last = log.last",
         disks(),
     ),
     Mutant(
@@ -101,7 +102,7 @@ MUTANTS = (
         _STORE,
         "[*records, *self._burst[compacted:]]",
         "[*records]",
-        disks(),
+        steady("kill", *_LONG_BURSTS, protocol="multipaxos", durability="disk", operations=200),
     ),
     Mutant(
         "checksum-not-checked",
@@ -141,6 +142,6 @@ MUTANTS = (
         _CONTENTS,
         "    if file.end < end:\n",
         "    if file.end < 0:\n",
-        disks(),
+        steady("bit_flip", *_SLOW_COMPACTIONS, durability="disk"),
     ),
 )

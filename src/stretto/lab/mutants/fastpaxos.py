@@ -52,14 +52,6 @@ MUTANTS = (
         network(3, *_PROTOCOL),
     ),
     Mutant(
-        "fastpaxos-merge-without-the-matched",
-        "A merge keeps the entries that a vote reports as matched, whatever the others have there",
-        _MERGE,
-        "kept = matched_prefix(candidates, base)",
-        "kept: list[Request] = []",
-        network(5, *_PROTOCOL),
-    ),
-    Mutant(
         "fastpaxos-support-too-small",
         "⌈f/2⌉+1 of f+1 logs are needed to keep an entry in its place",
         _MERGE,

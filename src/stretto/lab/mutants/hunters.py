@@ -94,6 +94,17 @@ def deadlines(*options: str, seconds: float = 180) -> Hunter:
     return adaptive(3, "memory", "--set", "order=deadline", "--set", "links.skew.spread_ns=100000", *options, seconds=seconds)
 
 
+def steady(
+    faults: str, *settings: str, protocol: str = "speculative", replicas: int = 3, durability: str = "memory", operations: int = 60
+) -> Hunter:
+    """Random short runs with few faults, so that much is committed. The settings, each KEY=VALUE, make one event frequent.
+
+    For a bug that shows as a lack of progress, shorten `settle_ns`: to simulate its usual two minutes takes minutes.
+    """
+    changes = (word for setting in settings for word in ("--set", setting))
+    return swarm("--protocol", protocol, *_short(replicas, durability, faults, operations), *changes)
+
+
 def explorer(bounds: str, seconds: float = 180) -> Hunter:
     """Every order of events in a small world."""
     return Hunter("explore", (*_SPECULATIVE, "--bounds", bounds), seconds)
@@ -106,14 +117,15 @@ def walks(bounds: str, seconds: float = 180) -> Hunter:
 
 def after(beginning: Script, seconds: float = 180) -> Hunter:
     """Guided walks from the end of a schedule, within its bounds."""
-    options = ("--protocol", beginning.protocol, "--guided", "--seed", "0", "--bounds", beginning.bounds)
+    durability = "disk" if beginning.durable else "memory"
+    options = ("--protocol", beginning.protocol, "--durability", durability, "--guided", "--seed", "0", "--bounds", beginning.bounds)
     return Hunter("explore", options, seconds, beginning)
 
 
 def scenario(test: str, seconds: float = 60) -> Hunter:
-    """One test of `tests/scenarios`. For a rule that costs only time when it is broken, which no search takes for a violation."""
+    """One test of `tests/scenarios`. For a bug that only costs time, or that another mechanism hides from the searches."""
     return Hunter(PYTEST, (test,), seconds)
 
 
-def _short(replicas: int, durability: str, faults: str) -> tuple[str, ...]:
-    return ("--replicas", str(replicas), "--operations-per-run", "60", "--durability", durability, "--faults", faults)
+def _short(replicas: int, durability: str, faults: str, operations: int = 60) -> tuple[str, ...]:
+    return ("--replicas", str(replicas), "--operations-per-run", str(operations), "--durability", durability, "--faults", faults)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import network, swarm
+from stretto.lab.mutants.hunters import network, scenario, steady
 from stretto.lab.mutants.mutant import Mutant
 
 _REPLICA = "stretto.protocols.multipaxos.replica"
@@ -10,7 +10,13 @@ _MERGING = "stretto.replication.merging"
 _PIPELINE = "stretto.replication.pipeline"
 _LEADER_LOG = "stretto.replication.leader_log"
 _PLAIN = ("--protocol", "multipaxos")
-_BATCHED = ("--protocol", "multipaxos-batched")
+
+_BUSY_LEADERS_CHANGE = (
+    *("limits.pipeline=1", "limits.client_sessions=1", "limits.operations_per_request=8", "think_ns=0", "queries=0"),
+    *("links.between_replicas_ns=500000", "timeouts.retransmit_ms=2", "timeouts.client_retransmit_ms=3", "timeouts.sync_interval_ms=1.5"),
+    *("timeouts.leader_timeout_ms=5", "timeouts.view_change_timeout_ms=5", "fault_ns=300000000", "settle_ns=1000000000"),
+)
+"""The pipeline is always full, and leaders change so often that one leads again."""
 
 MUTANTS = (
     Mutant(
@@ -68,7 +74,7 @@ MUTANTS = (
         _PIPELINE,
         '        self.in_flight = []\n        self.port.cancel_timer("batch")\n',
         '        self.port.cancel_timer("batch")\n',
-        network(3, *_BATCHED, "--set", "limits.pipeline=1"),
+        steady("partition,one_way_partition,pause", *_BUSY_LEADERS_CHANGE, protocol="multipaxos-batched", operations=1_000),
     ),
     Mutant(
         "requests-are-not-forwarded",
@@ -76,6 +82,6 @@ MUTANTS = (
         "stretto.replication.forwarding",
         "if identity(request) in before",
         "if identity(request) in before and False",
-        swarm(*_PLAIN, "--replicas", "3", "--operations-per-run", "60", "--durability", "memory", "--faults", "deaf"),
+        scenario("test_deaf_replicas.py::test_a_leader_that_hears_some_client_leads_on"),
     ),
 )

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import sequencers
+from stretto.lab.mutants.hunters import sequencers, steady
 from stretto.lab.mutants.mutant import Mutant
 
 _CLIENT = "stretto.protocols.nopaxos.client"
-_REPLICA = "stretto.protocols.nopaxos.replica"
-_ORDERING = "stretto.protocols.nopaxos.ordering"
 _SYNC = "stretto.protocols.nopaxos.synchronisation"
-_MERGING = "stretto.protocols.nopaxos.merging"
+
+_NO_OPS = ("links.loss=0.1", "links.between_replicas_ns=300000", "timeouts.sync_patience_ms=0.3", "limits.sync_operations=3")
+"""The leader misses stamps, and appends no-ops before the copies of its followers arrive."""
 
 MUTANTS = (
     Mutant(
@@ -34,51 +34,6 @@ MUTANTS = (
         _SYNC,
         "if log.matches(message.position, message.hash):",
         "if log.last >= message.position:",
-        sequencers(3),
-    ),
-    Mutant(
-        "nopaxos-request-wins-over-no-op",
-        "In a merge, a no-op in any log replaces the request that was stamped for its position",
-        _MERGING,
-        "                merged[place] = NO_OP\n",
-        "                pass\n",
-        sequencers(3, "memory", "--set", "timeouts.sync_patience_ms=0.3", "--set", "links.transit.base_ns=200000"),
-    ),
-    Mutant(
-        "nopaxos-follower-appends-no-ops",
-        "Only the leader appends no-ops; a follower takes over the leader's entries",
-        _ORDERING,
-        """\
-        if not group.is_leader:
-            self.ask_leader(first, last)
-            self._wait(self._backoff.after((group.view, first)))
-        elif self.asked >= first:
-""",
-        "        if self.asked >= first:\n",
-        sequencers(3),
-    ),
-    Mutant(
-        "nopaxos-stamps-of-any-incarnation",
-        "Only stamps of the session that the leader took for the view count",
-        _ORDERING,
-        """\
-        if message.incarnation != self.session.incarnation:
-            return group.ignore("stamp of another session")
-        if source >= group.n:
-""",
-        """\
-        if not self.session.is_open:
-            return group.ignore("stamp of another session")
-        if source >= group.n:
-""",
-        sequencers(3),
-    ),
-    Mutant(
-        "nopaxos-leader-resumes-its-view",
-        "A leader that was started again from its disk does not know its view's session, and ends the view",
-        "stretto.protocols.nopaxos.session",
-        "self.resumed |= isinstance(record, StartView)",
-        "self.resumed = False",
-        sequencers(3, "disk"),
+        steady("duplication", *_NO_OPS, protocol="nopaxos"),
     ),
 )

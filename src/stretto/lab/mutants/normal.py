@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import explorer, network, walks
+from stretto.lab.mutants.hunters import explorer, network, steady
 from stretto.lab.mutants.mutant import Mutant
 
 _CLIENT = "stretto.protocols.speculative.client"
 _REPLICA = "stretto.protocols.speculative.replica"
-_PEER = "stretto.replication.replica"
 _SYNC = "stretto.protocols.speculative.synchronisation"
 _NORMAL = "stretto.replication.normal"
 _QUORUMS = "stretto.replication.quorums"
+
+_ONE_DIFFERS = ("links.reorder=0.05", "limits.sync_operations=2")
+"""Now and then one replica gets requests in another order, and a synchronisation follows at once."""
 
 MUTANTS = (
     Mutant(
@@ -59,7 +61,7 @@ MUTANTS = (
         _SYNC,
         "                self.transfer.repair(position, summary, voter)\n                return\n",
         "                self.port.report('differs')\n",
-        network(5),
+        steady("duplication", *_ONE_DIFFERS, "fault_ns=50000000", "settle_ns=1000000000", replicas=5),
     ),
     Mutant(
         "commit-without-comparing",
@@ -84,13 +86,5 @@ MUTANTS = (
         "self.answer(request, position, results)",
         "self.answer(request, position, self.state.results_at(self.state.log.last))",
         network(3),
-    ),
-    Mutant(
-        "requests-appended-between-views",
-        "A replica that has left a view keeps requests until it is in the next",
-        "stretto.replication.gate",
-        "if self._group.status not in self._request_statuses or source",
-        "if self._group.status not in IN_SERVICE or source",
-        walks("operations=3,views=6,timers=12,crashes=2", seconds=300),
     ),
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import members, network, operators, scenario, walks
+from stretto.lab.mutants.hunters import members, network, operators, scenario, steady, walks
 from stretto.lab.mutants.mutant import Mutant
 
 _STATE = "stretto.replication.state"
@@ -78,6 +78,6 @@ MUTANTS = (
         "stretto.replication.sessions",
         "if record is not None and record.number < number:",
         "if record is not None and record.number <= number:",
-        operators("skip"),
+        steady("skip", "links.between_replicas_ns=2000000", "links.loss=0.3", "queries=0", protocol="multipaxos"),
     ),
 )

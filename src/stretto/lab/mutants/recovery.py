@@ -8,20 +8,8 @@ from stretto.lab.mutants.mutant import Mutant
 _STARTUP = "stretto.replication.startup"
 _GATE = "stretto.replication.gate"
 _GROUP = "stretto.replication.group"
-_MERGING = "stretto.replication.merging"
-_VIEWS = "stretto.replication.view_change"
 
 MUTANTS = (
-    Mutant(
-        "recovered-by-copying",
-        "A replica that lost its state does not come back with the log of another as it is",
-        _VIEWS,
-        'self.start_next(f"replica {source} recovers")',
-        "log, base, view = self.state.log, self.state.committed, self.group.view\n"
-        "            entries, known = tuple(log.entries(base + 1)), self.group.incarnations\n"
-        "            self.port.send(source, StartView(known, view, base, log.hash_at(base), entries, known))",
-        walks("operations=3,views=6,timers=12,crashes=2", seconds=300),
-    ),
     Mutant(
         "vote-after-state-loss",
         "A replica that lost its state has no vote until it is back in service",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import network, restarts, scenario
+from stretto.lab.mutants.hunters import network, scenario
 from stretto.lab.mutants.mutant import Mutant
 
 _CHECKPOINT = "stretto.replication.checkpoint"
@@ -93,7 +93,7 @@ MUTANTS = (
         _TRANSFER,
         "return (chunk.position, chunk.hash) == (self.position, self.hash)",
         "return True",
-        restarts(3, *_SMALL, *_CHUNKS),
+        scenario("test_checkpoints.py::test_a_download_begins_again_if_nobody_has_the_rest"),
     ),
     Mutant(
         "checkpoint-begun-again",
@@ -102,6 +102,14 @@ MUTANTS = (
         "chunk = state.checkpoints.read(destination, checkpoint, giving.place, room)",
         'chunk = state.checkpoints.read(destination, checkpoint, b"", room)',
         network(3, *_SMALL, *_CHUNKS),
+    ),
+    Mutant(
+        "speculative-entries-given",
+        "A replica gives others only entries that it knows to be committed",
+        _TRANSFER,
+        "log.last if message.uncommitted else self.state.committed",
+        "log.last",
+        scenario("test_checkpoints.py::test_speculative_entries_are_not_sent_in_a_transfer"),  # the receiver would notice, by the hash
     ),
     Mutant(
         "refused-request-always-sent-again",
