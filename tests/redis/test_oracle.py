@@ -237,6 +237,16 @@ def test_scripts_do_what_they_do_in_a_real_redis() -> None:
         theirs.close()
 
 
+@needs_server
+def test_what_redis_checks_first_decides_the_answer():
+    ours = Store()
+    with running_server() as server:
+        theirs = Connection(server.port)
+        for line in (b"ZADD k -inf m", b"ZADD k NX INCR inf m", b"ZADD k GT INCR inf m", b"BITPOS missing 0 b", b"BITPOS k 0 b"):
+            assert ours.call(line.split(), 2) == theirs.call(line.split()), line
+        theirs.close()
+
+
 def test_blocking_commands_in_scripts_take_what_is_there() -> None:
     """As since Redis 7.2."""
     ours = Store()

@@ -88,6 +88,8 @@ def bitpos(database: Database, key: bytes, bit: bytes, *options: bytes) -> Reply
     wanted = integer(bit)
     if wanted not in (0, 1):
         fail("ERR The bit argument must be 1 or 0.")
+    if database.space.version > 1 and not database.view(key) and database.find(key) is None:  # Redis looks at the key before the range
+        options = ()
     if len(options) > 3:
         raise SyntaxFailure
     start = integer(options[0]) if options else 0

@@ -76,7 +76,7 @@ def _add_to(database: Database, table: SortedSet, key: bytes, member: bytes, amo
     """Add to the score of a member, and return the sum; None if the options do not allow it."""
     former = table.items.get(member)
     score = amount if former is None else former + amount
-    if isnan(score):
+    if isnan(score) and not (b"NX" in options and database.space.version > 1):
         fail(_NOT_A_NUMBER)
     if not _may_set(former, score, options):
         return None
