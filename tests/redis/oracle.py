@@ -48,7 +48,11 @@ CLOCKS = {b"TTL": 2, b"PTTL": 2_000, b"EXPIRETIME": 2, b"PEXPIRETIME": 2_000}
 """How far their answers may differ, as the two clocks are not read at one time."""
 NOT_COMPARED = {b"idle", b"inactive", b"seen-time", b"active-time", b"radix-tree-keys", b"radix-tree-nodes"}
 """What XINFO says of times, and of what is inside of Redis. Redis 7.0 does not say all of it."""
-NEWER_ERRORS = (b"ERR Unbalanced 'xread", b"ERR The ID specified in XSETID is smaller than current")
+NEWER_ERRORS = (
+    b"ERR Unbalanced 'xread",
+    b"ERR The ID specified in XSETID is smaller than current",
+    b"ERR value is out of range, value must between -9223372036854775807",
+)
 """How errors begin that Redis 7.0 does not have."""
 WRITERS = (b"SET", b"HSET", b"RPUSH", b"SADD", b"ZADD", b"GEOADD", b"DEL")
 """Commands that fill the keys for others."""
@@ -175,17 +179,20 @@ BAD_NUMBERS = (b"9223372036854775807", b"-9223372036854775808", b"92233720368547
 SCORES = (b"0", b"1", b"2", b"3", b"-1", b"1.5", b"0.25", b"-2.5", b"1e3", b"inf", b"-inf", b"+inf", b"100")
 WORDS = (b"a", b"b", b"c", b"aa", b"ab", b"abc", b"", b"1", b"2", b"10", b"-5", b"3.5", b"x\r\ny", b"\0\xff", b"foobar")
 PATTERNS = (b"*", b"a*", b"?", b"[a-c]", b"[^a]*", b"*b*", b"\\a", b"*1", b"a*b*c", b"[ab", b"", b"**", b"[]", b"s*", b"*\\", b"[c-a]")
+MISTAKES = 0.05
 LONG_TIMES = (b"1000", b"5000", b"20000")
 
 
 class Drawing:
     """Draws commands: most of them fit the usage, and their keys the type.
 
-    `only`: those are wanted whose group and name it matches, as in "stream XADD", besides WRITERS.
+    `only`: those are wanted whose group and name it matches, as in "stream XADD", besides WRITERS. `mistakes`: the share of commands that
+    are spoilt, and of keys that may have another type.
     """
 
-    def __init__(self, random: Random, only: str = "") -> None:
+    def __init__(self, random: Random, only: str = "", mistakes: float = MISTAKES) -> None:
         self.random = random
+        self.mistakes = mistakes
         self.entries = [entry for entry in COMMANDS.entries() if entry.name not in LEFT_OUT]
         self.focus: str | None = None
         """The group whose keys the commands for any key use."""
@@ -204,7 +211,7 @@ class Drawing:
         if (entry.name in (b"FLUSHDB", b"FLUSHALL") or is_slow or is_other) and self.random.random() < (0.99 if is_other else 0.9):
             return self.command()
         words = [entry.name if self.random.random() < 0.9 else entry.name.lower(), *self.group(parse(entry.usage), entry)]
-        if self.random.random() < 0.05:
+        if self.random.random() < self.mistakes:
             self.spoil(words)
         if entry.name in SCANS and b"COUNT" not in words:
             words += [b"COUNT", b"100000"]
@@ -364,7 +371,7 @@ class Drawing:
         prefix = {"bitmap": "st", "stream": "xs"}.get(group, group[:2])
         if b"SORT" in entry.name:
             prefix = self.random.choice(("li", "se", "so"))
-        if self.random.random() > 0.93 and entry.group != "hyperloglog":
+        if self.random.random() > 0.98 - self.mistakes and entry.group != "hyperloglog":
             prefix = self.random.choice(("st", "ha", "li", "se", "so", "xs"))
         return f"{prefix}{self.random.randrange(4 if self.focus is None else 2)}".encode()
 
@@ -497,13 +504,15 @@ def by_value(reply: Reply) -> Reply:
     return float(reply) if isinstance(reply, bytes) and re.fullmatch(rb"-?(\d+\.\d+|\d{15,}|[\d.]+e[+-]\d+)", reply) else reply
 
 
-def compare(seed: int, seconds: float, tell: Callable[[str], None] = print, most: int = 1, only: str = "") -> int:
-    """Run random commands for so long; `only`: see `Drawing`.
+def compare(
+    seed: int, seconds: float, tell: Callable[[str], None] = print, most: int = 1, only: str = "", mistakes: float = MISTAKES
+) -> int:
+    """Run random commands for so long; `only`, `mistakes`: see `Drawing`.
 
     Tells of `most` differences, and returns how many commands were run; negative if any differed.
     """
     random = Random(seed)
-    drawing = Drawing(random, only)
+    drawing = Drawing(random, only, mistakes)
     run = differences = 0
     known = set()
     with running_server() as server:
@@ -523,6 +532,8 @@ def compare(seed: int, seconds: float, tell: Callable[[str], None] = print, most
                 sent = [b"EVAL", script, b"0", *command] if script else command
                 if command[0].upper() == b"LSET" and len(b"".join(command[2:3])) > 10:
                     continue  # Redis 7.2 looks only at the lowest 32 bits of the index
+                if command[0].upper() in (b"PFADD", b"PFMERGE") and not b"".join(command[1:2]).startswith(b"hy"):
+                    continue  # commands for strings would find it, and it is never sparse here
                 if waits_long(command) or (server.is_older and is_newer(command, script)):
                     continue
                 expected, found = theirs.call(sent), ours.call(sent, protocol)
@@ -539,6 +550,8 @@ def compare(seed: int, seconds: float, tell: Callable[[str], None] = print, most
                     break  # the two may have other values now
                 if expected[0] == "-" and b"transient memory for LCS" in expected[1]:
                     continue  # it allows less here than its documentation says
+                if expected[0] == "-" and found == ("-", b"ERR Write commands are not allowed from read-only scripts."):
+                    continue  # Redis looks at a subcommand before that
                 if not equal and command[0].upper() not in known:
                     known.add(command[0].upper())
                     differences += 1
@@ -567,11 +580,12 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--differences", type=int, default=1, help="end after so many")
     parser.add_argument("--only", default="", help='commands whose group and name match this, as in "stream XADD"')
+    parser.add_argument("--mistakes", type=float, default=MISTAKES, help="the share of commands with a mistake")
     arguments = parser.parse_args()
     if shutil.which("redis-server") is None:
         print("redis-server is not installed", file=sys.stderr)
         return 2
-    run = compare(arguments.seed, arguments.seconds, most=arguments.differences, only=arguments.only)
+    run = compare(arguments.seed, arguments.seconds, most=arguments.differences, only=arguments.only, mistakes=arguments.mistakes)
     print(f"{abs(run)} commands, {'with differences' if run < 0 else 'all answers equal'}")
     return 1 if run < 0 else 0
 

@@ -242,7 +242,8 @@ def test_what_redis_checks_first_decides_the_answer():
     ours = Store()
     with running_server() as server:
         theirs = Connection(server.port)
-        for line in (b"ZADD k -inf m", b"ZADD k NX INCR inf m", b"ZADD k GT INCR inf m", b"BITPOS missing 0 b", b"BITPOS k 0 b"):
+        lines = b"ZADD k -inf m; ZADD k NX INCR inf m; ZADD k GT INCR inf m; BITPOS missing 0 b; BITPOS k 0 b; BITCOUNT k -2 -3"
+        for line in (*lines.split(b";"), b"RPUSH l a b a", b"LREM l -9223372036854775808 a"):
             assert ours.call(line.split(), 2) == theirs.call(line.split()), line
         theirs.close()
 

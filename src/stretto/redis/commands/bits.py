@@ -72,6 +72,8 @@ def bitcount(database: Database, key: bytes, *options: bytes) -> Reply:
     """Returns how many bits of a string, or of a part of it, are set."""
     if database.find(key) is None:
         return 0
+    if database.space.version > 1:
+        database.view(key)  # Redis checks the type before the range
     if len(options) not in (0, 2, 3):
         raise SyntaxFailure
     start, end = (integer(options[0]), integer(options[1])) if options else (0, -1)

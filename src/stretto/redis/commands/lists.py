@@ -157,7 +157,8 @@ def lrem(database: Database, key: bytes, count: bytes, element: bytes) -> Reply:
     """Removes the first elements that equal this one; with a negative count the last ones, with 0 all."""
     most = integer(count)
     items = database.read(key, List)
-    removed = list(islice(items.find(element, reverse=most < 0), abs(most) or None))
+    limit = abs(most) if database.space.version == 1 else min(abs(most), MOST)  # version 1 fails with the lowest count
+    removed = list(islice(items.find(element, reverse=most < 0), limit or None))
     if removed:
         items.drop(sorted(removed))
         database.changed(key)
