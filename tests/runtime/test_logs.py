@@ -98,16 +98,16 @@ def test_hangups_open_the_log_again_and_end_no_replica(processes):
 
 WAITS = """
 import os, time
-from stretto.runtime.hangup import ending_with_terminal
+from stretto.runtime.hangup import surviving_hangups
 
-with ending_with_terminal(lambda: os.write(1, b"again\\n")):
+with surviving_hangups(lambda: os.write(1, b"again\\n")):
     os.write(1, b"ready\\n")
     while True:
         time.sleep(0.01)  # a signal just before `pause` would wait for the next one
 """
 
 
-def test_a_process_ends_with_its_terminal_and_with_no_other_hangup():
+def test_a_process_outlives_its_terminal_and_every_hangup():
     ours, theirs = os.openpty()
     process = subprocess.Popen([sys.executable, "-c", WAITS], stdin=theirs, stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parent)
     assert process.stdout.readline() == "ready\n"
@@ -115,10 +115,10 @@ def test_a_process_ends_with_its_terminal_and_with_no_other_hangup():
     assert process.stdout.readline() == "again\n"
     os.close(theirs)
     os.close(ours)
-    for number in (signal.SIGUSR1, signal.SIGUSR2):
+    for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
         process.send_signal(number)
         assert process.stdout.readline() == "again\n"
-    process.send_signal(signal.SIGHUP)
+    process.terminate()
     assert process.wait(60) == -signal.SIGTERM
     process.stdout.close()
 

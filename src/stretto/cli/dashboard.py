@@ -36,7 +36,7 @@ def command(config_file: Path, listen: str, insecure: bool, calls: bool) -> None
     from stretto.dashboard.server import serving_dashboard
     from stretto.dashboard.watching import Watcher
     from stretto.runtime.doors import only_this_machine
-    from stretto.runtime.hangup import ending_with_terminal
+    from stretto.runtime.hangup import surviving_hangups
     from stretto.runtime.logs import logging_to
     from stretto.runtime.sealing import holding_keys
 
@@ -50,7 +50,7 @@ def command(config_file: Path, listen: str, insecure: bool, calls: bool) -> None
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with (
         logging_to(None),
-        ending_with_terminal(),
+        surviving_hangups(),
         holding_keys(),
         _calling(config, calls) as call,
         Watcher(config, call, config_file) as watcher,

@@ -181,12 +181,12 @@ async def _copied(config: ClusterConfig, url: str, replace: bool, is_export: boo
 
 def run(serving: Coroutine[Any, Any, None]) -> None:
     """Run this until it ends, or until SIGTERM or SIGINT."""
-    from stretto.runtime.hangup import ending_with_terminal
+    from stretto.runtime.hangup import surviving_hangups
     from stretto.runtime.logs import logging_to
     from stretto.runtime.loop import DatagramLoop
     from stretto.runtime.sealing import holding_keys
 
-    with logging_to(None), ending_with_terminal(), holding_keys(), asyncio.Runner(loop_factory=DatagramLoop) as runner:
+    with logging_to(None), surviving_hangups(), holding_keys(), asyncio.Runner(loop_factory=DatagramLoop) as runner:
         runner.run(_until_signal(serving))
 
 

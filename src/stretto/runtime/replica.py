@@ -32,7 +32,7 @@ from stretto.runtime.epochs import LastEpoch, read_epoch, write_epoch
 from stretto.runtime.failures import Failures
 from stretto.runtime.files import DirectoryFiles
 from stretto.runtime.garbage import collected_between_turns
-from stretto.runtime.hangup import ending_with_terminal
+from stretto.runtime.hangup import surviving_hangups
 from stretto.runtime.host import NodeHost
 from stretto.runtime.identity import IdentityFile, refuse_stored_log
 from stretto.runtime.inspection import work_of
@@ -547,7 +547,7 @@ def _process(log: str | Path | None) -> Iterator[tuple[Failures, asyncio.Runner]
     logger.setLevel(logging.INFO)
     with (
         logging_to(log, JsonLine(), failures) as lines,
-        ending_with_terminal(lines.reopen),
+        surviving_hangups(lines.reopen),
         holding_keys(),
         asyncio.Runner(loop_factory=DatagramLoop) as runner,
     ):
