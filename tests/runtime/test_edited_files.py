@@ -1,6 +1,7 @@
 """The files of a running cluster are edited, rightly or by mistake. Calls go on, and the pages say what is true."""
 
 import json
+from unittest.mock import Mock
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -11,11 +12,12 @@ import stretto
 from hosting import patient
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
+from stretto.core.roles import Role
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.names import Names
 from stretto.runtime.ports import free_ports
-from stretto.runtime.sealing import holding_keys, keys_of
-from stretto.security.keys import new_ring, rotated, write_keys
+from stretto.runtime.sealing import Sealing, holding_keys, keys_of
+from stretto.security.keys import client_key, new_ring, revoked, rotated, write_keys
 from waiting import wait_for
 
 
@@ -51,6 +53,31 @@ def test_a_serving_process_keeps_its_keys_until_the_file_has_newer_ones(tmp_path
         file.unlink()
     with pytest.raises(ConfigurationError):
         keys_of(config)
+
+
+def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
+    rings = [new_ring()]
+    for _ in range(4):
+        rings.append(rotated(rings[-1])[0])
+    rings.append(revoked(rings[-1], "shop"))
+    file = tmp_path / "keys"
+    config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
+    for history in (rings, [client_key(ring, Role.WRITER, "shop") for ring in rings[:2]]):
+        write_keys(file, history[0])
+        with holding_keys():
+            sealing = Sealing(Mock(), config, keys_of(config), None)
+            for count, keys in enumerate(history):
+                write_keys(file, keys)
+                sealing.problems = ["read the file, even if its time is the same"]
+                sealing.read_again()
+                assert (sealing.keys, sealing.problems) == (keys, [])
+                for older in history[:count]:
+                    write_keys(file, older)
+                    assert keys_of(config) == keys
+                    sealing.problems = ["read the file"]
+                    sealing.read_again()
+                    assert sealing.keys == keys
+                    assert "older" in sealing.problems[0]
 
 
 @pytest.mark.thorough

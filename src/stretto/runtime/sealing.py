@@ -30,7 +30,7 @@ _held: list[dict[str, Keys]] = []
 
 @contextmanager
 def holding_keys() -> Iterator[None]:
-    """While the context lasts, `keys_of` returns the former keys if a key file is missing, damaged or has another owner's keys.
+    """While the context lasts, `keys_of` returns the former keys if a key file is missing, damaged, older or another owner's.
 
     This is for long-running processes. Their pages and new connections then use the same keys as their nodes.
     """
@@ -48,24 +48,41 @@ def keys_of(config: ClusterConfig) -> Keys | None:
     """
     if not config.keys:
         return None
-    held = _held[0] if _held else {}
     try:
-        keys = read_keys(file := Path(config.keys))
-        _check_same_owner(file, keys, held.get(config.keys, keys))
-        held[config.keys] = keys
+        return _read(config)
     except ConfigurationError:
-        if config.keys not in held:
+        if not _held or config.keys not in _held[0]:
             raise
-    return _as_used(config, held[config.keys])
+        return _as_used(config, _held[0][config.keys])
+
+
+def _read(config: ClusterConfig) -> Keys:
+    """Read the key file, and hold its keys. Raises ConfigurationError, also if they may not replace the keys that are held."""
+    held = _held[0] if _held else {}
+    keys = read_keys(file := Path(config.keys))
+    _check_successor(file, keys, held.get(config.keys, keys))
+    held[config.keys] = keys
+    return _as_used(config, keys)
 
 
 def _as_used(config: ClusterConfig, keys: Keys) -> Keys:
     return keys if config.protocol != OBSERVER else apart(keys)
 
 
-def _check_same_owner(file: Path, keys: Keys, former: Keys) -> None:
+def _check_successor(file: Path, keys: Keys, former: Keys) -> None:
+    """Raise ConfigurationError if `keys` have another owner than `former`, or would undo a step of a rotation or a revocation."""
     if (type(keys), keys.cluster, keys.role, keys.name) != (type(former), former.cluster, former.role, former.name):
         raise ConfigurationError(f"has {keys!r} now, and this process is {former!r}; put the former file back", file=file)
+    if _progress(keys) < _progress(former):
+        raise ConfigurationError("is older than the keys of this process, which were rotated since; put the newest file back", file=file)
+    for name in former.revoked if isinstance(former, Ring) else ():
+        if not keys.is_revoked(name):
+            raise ConfigurationError(f"is older than the revocation of {name!r}; put the newest file back, or revoke it again", file=file)
+
+
+def _progress(keys: Keys) -> tuple[int, ...]:
+    """A value that each step of a rotation raises."""
+    return (max(keys.secrets), keys.used, min(keys.secrets)) if isinstance(keys, Ring) else (keys.generation,)
 
 
 def _changed_ns(file: Path) -> int:
@@ -112,8 +129,8 @@ class Sealing:
             return
         self._changed_ns = changed_ns
         try:
-            keys = _as_used(self._config, read_keys(self._file))
-            _check_same_owner(self._file, keys, self.keys)
+            keys = _read(self._config)
+            _check_successor(self._file, keys, self.keys)
         except ConfigurationError as error:
             self.problems = [f"{error}; the former keys still count"]
             self._host.upkeep.warn("key file", self.problems[0])
