@@ -141,6 +141,7 @@ def test_what_one_disk_has_is_rescued(tmp_path: Path, capsys: pytest.CaptureFixt
         former.stop()
     file = tmp_path / "rescued.backup"
     assert run(["backup", "rescue", str(former.data[1]), str(file), "--config", str(former.file)]) == 0
+    assert "; last entered view " in capsys.readouterr().out
     assert run(["backup", "verify", str(file)]) == 0
     again = LocalCluster.create(tmp_path / "again", patient(loopback_config(1, "unreplicated", SERVICE)))
     try:

@@ -11,8 +11,8 @@ import pytest
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member
 from stretto.protocols.speculative import SPECULATIVE
-from stretto.replication.messages import CheckpointChunk, Request
-from stretto.replication.records import Committed, RolledBack
+from stretto.replication.messages import CheckpointChunk, Request, StartView, StartViewChange
+from stretto.replication.records import Committed, EpochBegan, RolledBack
 from stretto.runtime.disk import Disk
 from stretto.runtime.files import DirectoryFiles
 from stretto.storage.format import Identity
@@ -69,10 +69,34 @@ def test_inspect(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert (segment["committed"], segment["last"]) == (103, 104)
 
 
+def entry_of(view):
+    return StartView((1, 1, 1), view, 0, bytes(16), (), (1, 1, 1))
+
+
+@pytest.mark.parametrize(
+    ("records", "entered"),
+    [
+        ([entry_of(0), entry_of(3), StartViewChange((1, 1, 1), 9)], (0, 3)),
+        ([entry_of(3), EpochBegan(1, True)], (0, 3)),
+        ([entry_of(3), EpochBegan(1, True), entry_of(0)], (1, 0)),
+        ([entry_of(3), EpochBegan(1, False)], (None, None)),
+    ],
+)
+def test_only_a_view_that_was_entered_is_shown(tmp_path, capsys, records, entered):
+    files = DirectoryFiles(tmp_path / "data")
+    store = Store(files, Identity(CONFIG.data_digest(), 2, "speculative"), SPECULATIVE.record_types)
+    for record in records:
+        store.append(record)
+    store.sync()
+    files.close()
+    found = log(capsys, "inspect", str(tmp_path / "data"))
+    assert (found["epoch"], found["view"]) == entered
+
+
 def test_text_for_people(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["log", "inspect", str(data)]) == 0
     title, *lines = capsys.readouterr().out.splitlines()
-    assert title == "replica 2, protocol speculative"
+    assert title == "replica 2, protocol speculative, no view is known"
     size = (data / "log-0000000002.seg").stat().st_size
     assert lines[2:] == [
         f"log-0000000002.seg: {size} bytes, 2 frames, committed 103, last 104",

@@ -12,6 +12,7 @@ import click
 
 from stretto.cli.asking import load_present
 from stretto.cli.interrupts import ended_by_signals
+from stretto.cli.log import Entered, last_entered, read_directory
 from stretto.cli.options import MemberPlace, config_option, json_option
 from stretto.cli.output import print_json, progress_line
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
@@ -88,28 +89,29 @@ def verify(file: Path, as_json: bool) -> None:
 def rescue(directory: Path, file: Path, config_file: Path, as_json: bool) -> None:
     """Write what one replica has into FILE, when a majority of the replicas is gone for good.
 
-    SOURCE is the HOST:PORT of a replica that runs, or the data directory of one that does not. If others had later operations, these are
-    lost: use the one with the highest position. Entries that were not known to be committed are kept, since their callers may have got
-    answers.
+    SOURCE is the HOST:PORT of a replica that runs, or the data directory of one that does not. Rescue every survivor, and restore the one
+    with the highest epoch, then the highest view, and only then the highest position: a longer log of an older view may lack answered
+    calls. Even the best of fewer than a majority may lack some. Entries that were not known to be committed are kept, since their callers
+    may have got answers.
     """
     from stretto.core.config import load_config
     from stretto.storage.backup import write
 
     host, _, port = str(directory).rpartition(":")
     if host and port.isdecimal() and not directory.exists():
-        size, position = _rescue_running(load_present(config_file), (host, int(port)), file)
+        size, position, entered = _rescue_running(load_present(config_file), (host, int(port)), file)
     else:
         config = load_config(config_file)
-        life, position, records = _records_in(directory, config)
+        life, position, entered, records = _records_in(directory, config)
         with ended_by_signals():
             size = write(file, _header(config, life, position), records)
-    _tell(size, position, file, as_json)
+    _tell(size, position, file, as_json, entered)
 
 
-def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[int, int]:
-    """Copy all that the replica at `place` has into `file`. Returns the size in bytes, and the position."""
+def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[int, int, Entered]:
+    """Copy all that the replica at `place` has into `file`. Returns the size in bytes, the position, and its last view."""
     from stretto.catalog import protocol_for
-    from stretto.runtime.metrics import fetch_metrics, require_admin
+    from stretto.runtime.metrics import fetch_metrics, is_normal, require_admin
     from stretto.storage.backup import BackupWriter
 
     if place not in config.places:
@@ -128,15 +130,15 @@ def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[in
         if any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
-    return writer.size, position
+    view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
+    return writer.size, position, Entered(before.get("epoch", 0), view)
 
 
-def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, list[Message]]:
-    """What a data directory says of the replicated state: the life of the cluster, the last position, and the records.
+def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Entered, list[Message]]:
+    """What a data directory says of the replicated state: the life of the cluster, the last position and view, and the records.
 
     Raises ConfigurationError if a replica uses it, or if it belongs to another cluster than this configuration.
     """
-    from stretto.cli.log import read_directory
     from stretto.cli.old_data import former_digests, records_of_today
     from stretto.replication.group import life_of
     from stretto.replication.messages import CheckpointChunk, Request
@@ -169,7 +171,7 @@ def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, lis
         life = epoch.membership.life
     if not life:
         raise ConfigurationError("is the directory of a replica that has never been in service", file=directory)
-    return life, position, kept
+    return life, position, last_entered(records), kept
 
 
 def _header(config: ClusterConfig, life: bytes, position: int) -> Header:
@@ -178,11 +180,13 @@ def _header(config: ClusterConfig, life: bytes, position: int) -> Header:
     return Header(config.name, config.service, config.protocol, life.hex(), position, int(time.time()))
 
 
-def _tell(size: int, position: int, file: Path, as_json: bool) -> None:
+def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered | None = None) -> None:
+    """Say what was written. `entered`: the last view of the replica that was rescued."""
     if as_json:
-        print_json({"file": str(file), "position": position, "bytes": size})
+        print_json({"file": str(file), "position": position, "bytes": size, **({} if entered is None else entered._asdict())})
     else:
-        click.echo(f"{file} written: {size:,} bytes, the state at position {position:,}")
+        choice = "" if entered is None else f"; {entered}\nof several survivors, restore the highest epoch, then view, then position"
+        click.echo(f"{file} written: {size:,} bytes, the state at position {position:,}{choice}")
 
 
 def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:

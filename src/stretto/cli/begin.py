@@ -78,7 +78,7 @@ def _runs(config: ClusterConfig) -> bool:
     if serving:
         raise StrettoError(
             f"nothing begins: no majority of the members serves, but {serving[0]} has state. Keep it running, and start the others. If"
-            f" their state is lost, copy this one before you end it: stretto backup rescue {serving[0]} FILE"
+            f" their state is lost, copy each that has state before you end it: stretto backup rescue {serving[0]} FILE"
         )
     raise StrettoError(_CHANGED)
 

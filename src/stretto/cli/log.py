@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -38,18 +38,22 @@ command.add_command(skip)
 @directory_argument
 @json_option
 def inspect(directory: Path, as_json: bool) -> None:
-    """Show the current files, the oldest first: frames, records by type, and the log positions after each file."""
+    """Show the current files, the oldest first: frames, records by type, and the log positions after each file.
+
+    The first line names the last view that the replica entered; see stretto backup rescue.
+    """
     from stretto.cli.old_data import codec_for
 
     files, contents = read_directory(directory)
     codec = codec_for(files, contents)
     owner = contents[-1].header.identity
     rows = _rows(files, contents, codec)
+    entered = last_entered(records_of(files, contents))
     if as_json:
         shown = {"directory": str(directory), "replica": owner.index, "protocol": owner.protocol, "cluster": owner.cluster.hex()}
-        print_json({**shown, "files": [with_former_keys(row) for row in rows]})
+        print_json({**shown, **entered._asdict(), "files": [with_former_keys(row) for row in rows]})
     else:
-        click.echo(f"replica {owner.index}, protocol {owner.protocol}")
+        click.echo(f"replica {owner.index}, protocol {owner.protocol}, {entered}")
         _print(rows)
 
 
@@ -113,6 +117,31 @@ def records_of(files: ReadableFiles, contents: list[File]) -> list[Any]:
     from stretto.storage.store import decode_records
 
     return decode_records(codec_for(files, contents), files, contents)
+
+
+class Entered(NamedTuple):
+    """The last view that a replica has entered, and the epoch of that view. None if it has entered none, or does not tell."""
+
+    epoch: int | None = None
+    view: int | None = None
+
+    def __str__(self) -> str:
+        return "no view is known" if self.view is None else f"last entered view {self.view} of epoch {self.epoch}"
+
+
+def last_entered(records: list[Any]) -> Entered:
+    """The last view that these records have entered. A view or an epoch that was only begun has not brought its log yet."""
+    from stretto.replication.first_format import FirstStartView
+    from stretto.replication.messages import StartView
+    from stretto.replication.records import EpochBegan
+
+    epoch, entered = 0, Entered()
+    for record in records:
+        if isinstance(record, EpochBegan):
+            epoch, entered = record.epoch, entered if record.has_state else Entered()
+        elif isinstance(record, StartView | FirstStartView):
+            entered = Entered(epoch, record.view)
+    return entered
 
 
 def _rows(files: ReadableFiles, contents: list[File], codec: Codec) -> list[dict[str, Any]]:

@@ -73,8 +73,13 @@ def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool) -> 
 def advice(n: int, without: Collection[Address], having: Collection[Address]) -> str:
     """Return advice for the operator when a majority of `n` replicas is `without` state. `having`: the replicas known to have state."""
     if having:
-        has = f"only {_names(sorted(having))} {'has' if len(having) == 1 else 'have'} it"
-        return f"{_names(sorted(without))} have lost their state, and {has}: do not end that one; copy it with stretto backup rescue"
+        lost = f"{_names(sorted(without))} have lost their state, and only {_names(sorted(having))}"
+        if len(having) == 1:
+            return f"{lost} has it: do not end that one; copy it with stretto backup rescue"
+        return (
+            f"{lost} have it: do not end those; copy each with stretto backup rescue, and restore the copy with the highest epoch, then"
+            " view, then position"
+        )
     if silent := [member for member in range(n) if member not in without]:
         return (
             f"{_names(sorted(without))} have no state, and {_names(silent)} may have it. If this cluster is new: start all replicas, then"

@@ -395,6 +395,7 @@ class Replica(ABC):
             "status": group.status.value,
             "in_service": group.in_service,
             "view": group.view,
+            "last_normal_view": group.last_normal_view,
             "leader": group.leader,
             "incarnations": list(group.incarnations),
             "life": group.life.hex(),
