@@ -20,6 +20,7 @@ def test_every_draw_makes_sense_and_all_that_there_is_is_drawn() -> None:
     specs = [draw_spec("speculative", SERVICE, seed).validate() for seed in range(300)]
     assert {spec.replicas for spec in specs} == {3, 5, 7}
     assert {spec.durability for spec in specs} == {"memory", "disk"}
+    assert {spec.identity_files for spec in specs if spec.durability == "memory"} == {False, True}
     struck = Counter(fault for spec in specs for fault in spec.faults)
     assert min(struck[name] for name in faults_for("disk") if name not in OF_SECONDS) > 20
     assert min(struck[name] for name in OF_SECONDS) > 1

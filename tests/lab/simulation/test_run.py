@@ -261,6 +261,18 @@ def test_speculative_paxos_survives_random_faults(seed: int) -> None:
     assert simulate(spec, SPECULATIVE).violation is None
 
 
+@pytest.mark.parametrize("identity_files", [False, True])
+def test_a_restarted_replica_knows_the_first_incarnations_only_from_its_identity_file(identity_files: bool) -> None:
+    simulation = Simulation(SimulationSpec("speculative", operations=10, identity_files=identity_files), SPECULATIVE)
+    assert simulation.run().violation is None
+    machine = simulation.lifecycle.replicas[2]
+    first = machine.node.group.first
+    simulation.lifecycle.crash(machine)
+    simulation.lifecycle.restart(machine)
+    assert not machine.node.group.in_service
+    assert machine.node.group.first == (first if identity_files else (0, 0, 0))
+
+
 RESTARTS = SimulationSpec(
     "speculative",
     sessions=8,

@@ -114,6 +114,8 @@ def draw_spec(
         spec = _with_member(spec, {} if fixed.faults else {MEMBER: _draw_strength(strike)})
     if has_deadlines and not fixed.faults:
         spec = msgspec.structs.replace(spec, order=Random(f"order/{seed}").choice(("arrival", "arrival", "deadline", "auto")))
+    if durability == "memory" and not fixed.faults:
+        spec = msgspec.structs.replace(spec, identity_files=Random(f"identity_files/{seed}").random() < 0.5)
     if random.random() < 0.5 and "slow_operations" not in spec.weather:  # hundreds of callers would need many minutes
         spec = _crowded(spec, random, fixed.operations)
     slow = Random(f"seconds/{seed}")
@@ -169,7 +171,7 @@ _TRAITS = (
     ("replicas",),
     ("clients", "sessions", "limits"),
     ("operations", "keys", "think_ns", "queries"),
-    ("durability", "faults", "strengths", "weather"),
+    ("durability", "identity_files", "faults", "strengths", "weather"),
     ("timeouts", "disk"),
     ("links", "order"),
     ("costs", "client_costs"),

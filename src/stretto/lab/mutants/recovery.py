@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import false_starts, restarts, scenario, walks
+from stretto.lab.mutants.hunters import false_starts, restarts, scenario, steady
 from stretto.lab.mutants.mutant import Mutant
 
 _STARTUP = "stretto.replication.startup"
 _GATE = "stretto.replication.gate"
 _GROUP = "stretto.replication.group"
+
+_LATE_VIEWS = (
+    "links.between_replicas_ns=2000000",
+    "links.skew.spread_ns=30000",
+    "links.loss=0.05",
+    "think_ns=3000000",
+    "fault_ns=100000000",
+)
+"""Views change often, and their StartViews take longer than many a restart."""
 
 MUTANTS = (
     Mutant(
@@ -64,6 +73,6 @@ MUTANTS = (
         _GATE,
         "(Status.BOOTSTRAPPING, Status.RECOVERING, Status.VIEW_CHANGE)",
         "(Status.LOST_STATE, Status.BOOTSTRAPPING, Status.RECOVERING, Status.VIEW_CHANGE)",
-        walks("operations=3,views=6,timers=12,crashes=2", seconds=300),
+        steady("restart", "identity_files=true", *_LATE_VIEWS),
     ),
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Any
@@ -421,6 +422,8 @@ class Simulation:
     def _restart(self, host: Machine, start: Start, kept_state: bool) -> None:
         if self._members is not None and start.membership is None:
             start = self._members.completed(host, start)
+        if self.spec.identity_files and not host.durable and start.membership is None and not start.bootstrap:
+            start = replace(start, first=host.first)
 
         def begin(port: Port) -> Node:
             replica = self._new_replica(port, start)

@@ -28,7 +28,7 @@ WrongClock: TypeAlias = Literal[
 
 _SINGLE = (
     *("order", "clock_error_ns", "clock_drift_ppm", "wrong_clock", "wrong_from_ns", "wrong_for_ns"),
-    *("keys", "think_ns", "queries", "dead", "slow_ns", "fault_ns", "settle_ns"),
+    *("keys", "think_ns", "queries", "dead", "slow_ns", "fault_ns", "settle_ns", "identity_files"),
 )
 _TABLES = ("timeouts", "limits", "links", "fabric", "costs", "client_costs", "sequencer_costs", "disk")
 
@@ -47,6 +47,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
       after `wrong_for_ns` unless that is 0;
     - `clock_drift_ppm`: the most by which each clock is too fast or too slow, in millionths;
     - `durability`: as in a cluster's configuration; with "disk", each replica has a disk, which faults can strike too;
+    - `identity_files`: with "memory", whether a restarted replica still knows the first incarnations, as one with a data directory does;
     - `dead`: how many replicas, the last ones, stop for good when all have come into service; `slow_ns`: additional time for each burst of
       the last of the others;
     - `sequencers`: how many nodes number the requests, for a protocol that has sequencers;
@@ -94,6 +95,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     client_costs: Costs = Costs()
     sequencer_costs: Costs = Costs()
     disk: DiskTimes = DiskTimes()
+    identity_files: bool = False
 
     def config(self) -> ClusterConfig:
         """The configuration that the nodes see."""

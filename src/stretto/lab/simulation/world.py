@@ -197,6 +197,9 @@ class Machine:
     served = False
     """Whether the disk shows that the replica has been in service."""
 
+    first: tuple[int, ...] | None = None
+    """What an identity file would hold: the first incarnations of all replicas, once this one has been in service."""
+
     def __init__(self, world: World, address: Address, costs: Costs, random: Random) -> None:
         self.address = address
         self.late_ns = 0
@@ -390,7 +393,8 @@ class Machine:
         """Do nothing: this machine has no disk."""
 
     def identify(self, first: Sequence[int]) -> None:
-        """Do nothing: a machine keeps nothing without a disk."""
+        """See `stretto.core.node.Port`."""
+        self.first = tuple(first)
 
     def compact(self, records: Sequence[Message]) -> None:
         """Do nothing."""
