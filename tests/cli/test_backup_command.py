@@ -17,6 +17,7 @@ from forks import forked
 from hosting import patient
 from large_services import Large
 from stretto.apps.kv import KeyValueStore
+from stretto.cli.backup import _wait_until_committed
 from stretto.cli.main import run
 from stretto.core.config import Durability
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
@@ -203,3 +204,12 @@ def test_a_backup_on_a_full_disk_says_so(tmp_path: Path, capsys: pytest.CaptureF
         cluster.stop()
     assert "made: cannot be written: No space left on device" in capsys.readouterr().err
     assert [path.name for path in tmp_path.iterdir()] == ["one"]
+
+
+def test_a_backup_does_not_wait_for_a_leader_that_is_cut_off(monkeypatch):
+    """Its log is the longest, and nobody will commit its end."""
+    serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
+    answers = [serving | {"view": 0, "leader": 0, "committed": 8, "last_position": 20}, serving, serving]
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: answers[index])
+    monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 5.0)
+    assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")

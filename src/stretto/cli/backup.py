@@ -192,14 +192,18 @@ def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered 
 def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:
     """A replica that has committed all that any has now, the position, and the life of the cluster. A follower, if there is one.
 
-    With an `observer`, that has it too.
+    With an `observer`, that has it too. Every majority has each call that has returned, so only the most advanced one counts: a replica
+    that is cut off may have entries that are never committed.
     """
-    from stretto.runtime.metrics import fetch_metrics, metrics_or_none
+    from stretto.runtime.metrics import fetch_metrics, is_normal, metrics_or_none
 
     target: int | None = None
+    problem = "no majority of the replicas is in service; to copy what one of them has: stretto backup rescue"
     deadline = time.monotonic() + _PATIENCE_SECONDS
     while time.monotonic() < deadline:
         known = {index: metrics for index in range(config.n) if (metrics := metrics_or_none(config, index)) and metrics["in_service"]}
+        ranked = sorted(known.items(), key=lambda item: (is_normal(item[1]), item[1]["view"], item[1]["committed"]), reverse=True)
+        known = dict(ranked[: config.n // 2 + 1])
         if target is None and len(known) > config.n // 2:
             target = max(metrics["last_position"] for metrics in known.values())
         if target == 0:
@@ -214,8 +218,9 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
                 observed = fetch_metrics(config.observed_at(observer), 0)
                 if observed["committed"] >= metrics["committed"]:
                     return 0, observed["committed"], bytes.fromhex(metrics["life"])
+                problem = f"the observer stays at position {observed['committed']:,}, behind the members; leave out --from"
         time.sleep(_PAUSE_SECONDS)
-    raise ClusterUnavailable("no majority of the replicas is in service; to copy what one of them has: stretto backup rescue")
+    raise ClusterUnavailable(problem)
 
 
 async def _copy(
