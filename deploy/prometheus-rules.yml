@@ -27,6 +27,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }}: no call completes, because an operation does not end; stretto status names it."
+      - alert: StrettoWaitsForDisk
+        expr: min by (job) (stretto_warning{kind="waits_for_disk"}) > 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: no call completes, because replicas wait for disks that are full or slow; stretto status names them."
       - alert: StrettoNoRoom
         expr: min by (job) (stretto_warning{kind="no_room"}) > 0
         for: 15s
@@ -69,6 +75,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: a replica has not come into service; stretto status says what it waits for."
+      - alert: StrettoCutOff
+        expr: max by (job) (stretto_warning{kind="cut_off"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a replica runs, but is cut off from the others and falls behind; look at the network."
       - alert: StrettoBusy
         expr: max by (job) (stretto_warning{kind="busy"}) > 0
         for: 15s

@@ -99,7 +99,7 @@ def test_an_endless_operation_is_named_and_skipped(
         assert {what["method"] for what in busy.values()} == {method}
         assert all(what["for_s"] > 0 and what["position"] > 5 for what in busy.values())
         named = f"{method} ({min(busy.values(), key=str)['session']}:"
-        wait_for(lambda: run(["cluster", "status", str(tmp_path)]) == 0 and named in capsys.readouterr().out, "status names it")
+        wait_for(lambda: run(["cluster", "status", str(tmp_path)]) in (0, 1) and named in capsys.readouterr().out, "status names it")
         skip(cluster, next(iter(busy.values())), capsys)
         thread.join()
         assert [type(error) for error in errors] == [stretto.OperationSkipped]

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
+from stretto.cli.status import show
 from stretto.core.config import Epoch
+from stretto.runtime.ballast import Ballast
 from stretto.runtime.local_cluster import loopback_config
 from stretto.runtime.status import ask_members, described
-from stretto.runtime.warnings import warnings
+from stretto.runtime.warnings import warned, warnings
 
 CONFIG = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
 HEALTHY = {"status": "normal", "in_service": True, "view": 4, "leader": 1, "committed": 90, "version": 1}
@@ -93,3 +97,33 @@ def test_a_configuration_of_a_cluster_that_has_begun_anew() -> None:
     (warning,) = warnings(former, members({}, {"epoch": 0}, {"epoch": 1}))
     assert "remove that table" in warning
     assert warnings(former, members({"epoch": 2}, {"epoch": 1}, {"epoch": 2})) == []
+
+
+@pytest.mark.parametrize(
+    ("first", "status", "said"),
+    [
+        ({}, 0, ""),
+        ({"status": "view change", "view": 5, "last_normal_view": 4, "cut_off_s": 0.5}, 0, ""),
+        ({"status": "recovering", "in_service": False}, 1, "is not in service"),
+        ({"status": "lost state", "in_service": False}, 1, "is not in service"),
+        ({"view": 0, "last_normal_view": 0, "leader": 0, "cut_off_s": 47.0}, 1, "is cut off: it has heard no majority for 47 s"),
+        ({"last_normal_view": 4, "cut_off_s": 47.0}, 1, "is cut off: it has heard no leader for 47 s"),
+    ],
+)
+def test_the_exit_status_is_0_only_if_a_member_may_be_stopped(capsys, first, status, said):
+    assert show(Path("cluster.toml"), lambda: (CONFIG, members(first, {}, {})), watch=False, as_json=True) == status
+    assert said in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("what", ["waiting for the disk", "waiting for room on the disk, which is full"])
+def test_a_wait_for_the_disk_is_no_endless_operation(what):
+    waiting = {"busy": {"for_s": 9.0, "with": what}}
+    assert {kind.name for kind, _ in warned(CONFIG, members(waiting, waiting, {}))} == {"waits_for_disk", "busy"}
+
+
+def test_a_disk_without_inodes_says_so(tmp_path, monkeypatch):
+    ballast = Ballast(tmp_path)
+    ballast.is_full, ballast.room_bytes = True, 0
+    monkeypatch.setattr("os.statvfs", lambda path: SimpleNamespace(f_files=40, f_favail=0))
+    (warning,) = warnings(CONFIG, members({"disk_full": ballast.metrics()}, {}, {}))
+    assert warning == "the disk of replica 0 is full: remove files; no inodes are left (df -i); no requests"

@@ -343,3 +343,17 @@ def test_a_leader_that_wakes_does_not_take_the_rest_for_silence_of_its_followers
     stage.run(300 * MS)
     stage.replicas[0].resting.wake()
     assert stage.replicas[0].detector.hears_majority()
+
+
+@pytest.mark.parametrize("name", PROTOCOLS)
+@pytest.mark.parametrize("away", [0, 2], ids=["leader", "follower"])
+def test_only_a_replica_that_is_cut_off_says_so(name, away):
+    stage, _ = resting(name)
+    stage.run(5 * SECOND)
+    assert max(replica.metrics()["cut_off_s"] for replica in stage.replicas) < 1
+    stage.run(6 * SECOND, lambda flight: away not in (flight.source, flight.destination))
+    silences_s = [replica.metrics()["cut_off_s"] for replica in stage.replicas]
+    assert silences_s.pop(away) > 4
+    assert max(silences_s) < 1
+    stage.run(2 * SECOND)
+    assert max(replica.metrics()["cut_off_s"] for replica in stage.replicas) < 1

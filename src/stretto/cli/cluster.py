@@ -126,7 +126,7 @@ def down(directory: Path) -> None:
 @watch_option
 @json_option
 def status(directory: Path, watch: bool, as_json: bool) -> int:
-    """Show what stretto status shows, and the processes. Exit status 1 if not all of them answer, or if no call completes."""
+    """Show what stretto status shows, and the processes. Exit status 1 unless all of them serve, and calls complete."""
     from stretto.runtime.local_cluster import LocalCluster
 
     def ask() -> tuple[ClusterConfig, list[dict[str, Any]]]:

@@ -37,7 +37,7 @@ def command(config_file: Path, watch: bool, as_json: bool) -> int:
     """Show the members of a cluster, and what is wrong with it, from any machine that reaches them.
 
     For each member: its role, its view, how many requests it lags behind, how far its clock is ahead and how wrong it may be, its
-    durability, and the active version of the service. Exit status 1 if not all of them answer as one cluster, or if no call completes.
+    durability, and the active version of the service. Exit status 1 unless all of them serve as one cluster, and calls complete.
     """
     from stretto.runtime.status import ask_present_members
 
@@ -55,7 +55,7 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
     """Show the members that `ask` returns, once or until Ctrl-C. Returns the exit status. `where`: the key that says where a member is."""
     from rich.live import Live
 
-    from stretto.runtime.warnings import completes_calls, warned
+    from stretto.runtime.warnings import is_whole, warned
 
     config, members = ask()
     if as_json:
@@ -70,9 +70,7 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
                 live.update(_drawn(*ask(), where), refresh=True)
     else:
         console().print(_drawn(config, members, where))
-    found = warned(config, members)
-    are_members = all(member["state"] == "running" for member in members) and all(kind.name != "several_lives" for kind, _ in found)
-    return 0 if are_members and completes_calls(found) else 1
+    return 0 if all(member["state"] == "running" for member in members) and is_whole(warned(config, members)) else 1
 
 
 def _as_json(config_file: Path, config: ClusterConfig, members: Members) -> dict[str, Any]:

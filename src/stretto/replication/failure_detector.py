@@ -48,7 +48,7 @@ class FailureDetector(Part):
         self._timeout_ns = config.timeouts.ns("leader_timeout")
         self._heard_ns: dict[int, int] = {}
         self._busy_ns: dict[int, int] = {}  # when each member last said that it is busy
-        self._leader_heard_ns = self._began_ns = 0
+        self._leader_heard_ns = self._began_ns = self.port.now_ns
         self.handlers = {Suspect: self.on_suspect, Busy: self.on_busy, Ended: self.on_notice}
         self.timers = {"leader": self.on_leader_timer}
 
@@ -201,8 +201,14 @@ class FailureDetector(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
-        return {"unresponsive": sorted(self.unresponsive)}
+        """See `Part`. `cut_off_s`: for how long a follower has not heard its leader, or a leader no majority."""
+        group, heard_ns = self.group, self._leader_heard_ns
+        if group.rests or not group.in_service or not group.peers:
+            heard_ns = self.port.now_ns
+        elif group.led_last_view:
+            latest_first = sorted((self._heard_ns.get(peer, self._began_ns) for peer in group.peers), reverse=True)
+            heard_ns = latest_first[group.quorums.majority - 2]
+        return {"unresponsive": sorted(self.unresponsive), "cut_off_s": max(0, self.port.now_ns - heard_ns) / 1e9}
 
     def snapshot(self) -> Any:
         """See `Part`."""

@@ -226,8 +226,18 @@ class Ballast:
         self._ends = True
 
     def metrics(self) -> dict[str, Any] | None:
-        """The remaining reserve and the limit on requests while the disk is full; otherwise None."""
-        return {"left_bytes": max(0, self._left), "largest_request_bytes": self.room_bytes} if self.is_full else None
+        """While the disk is full: the remaining reserve, the limit on requests, and whether inodes are lacking. Otherwise None."""
+        if not self.is_full:
+            return None
+        return {"left_bytes": max(0, self._left), "largest_request_bytes": self.room_bytes, "lacks_inodes": self._lacks_inodes()}
+
+    def _lacks_inodes(self) -> bool:
+        """Whether the file system has a limit on its files, and has reached it."""
+        try:
+            disk = os.statvfs(self._directory)
+        except OSError:
+            return False
+        return disk.f_files > 0 and disk.f_favail == 0
 
 
 def _advice(room_bytes: int | None) -> str:

@@ -114,6 +114,11 @@ def completes_calls(found: Sequence[Warned]) -> bool:
     return all(kind.severity != "critical" for kind, _ in found)
 
 
+def is_whole(found: Sequence[Warned]) -> bool:
+    """Whether calls complete and every member that answers takes part in them, so that one may be stopped."""
+    return completes_calls(found) and all(kind.name not in ("not_in_service", "cut_off", "several_lives") for kind, _ in found)
+
+
 def alerts() -> str:
     """An alert for each kind, as the rules of Prometheus say it.
 
@@ -157,10 +162,12 @@ def no_sequencer(seen: Seen) -> Iterator[str]:
 
 @_kind("critical", "15s", "no call completes, because an operation does not end; stretto status names it.")
 def endless_operation(seen: Seen) -> Iterator[str]:
-    busy = {address: metrics["busy"] for address, metrics in seen.replicas.items() if _busy_for(metrics) >= _STANDSTILL_SECONDS}
-    if busy and (seen.leader in busy or len(busy) > seen.config.n - seen.replicas_needed):
-        address = seen.leader if seen.leader in busy else min(busy)
-        yield f"no call completes: {seen.name(address)} has been busy for {busy[address]['for_s']:.1f} s with {_occupation(busy[address])}"
+    return _held_up(seen, by_disk=False)
+
+
+@_kind("critical", "15s", "no call completes, because replicas wait for disks that are full or slow; stretto status names them.")
+def waits_for_disk(seen: Seen) -> Iterator[str]:
+    return _held_up(seen, by_disk=True)
 
 
 @_kind("critical", "15s", "no call completes, because the disks of a majority are full; make room.")
@@ -228,6 +235,15 @@ def not_in_service(seen: Seen) -> Iterator[str]:
             yield f"{seen.name(address)} is not in service: it {DOING.get(metrics['status'], metrics['status'])}"
 
 
+@_kind("warning", "1m", "a replica runs, but is cut off from the others and falls behind; look at the network.")
+def cut_off(seen: Seen) -> Iterator[str]:
+    least_s = _STANDSTILL_SECONDS + seen.config.timeouts.leader_timeout_ms / 1e3
+    for address, metrics in seen.replicas.items():
+        if (for_s := metrics.get("cut_off_s", 0.0)) >= least_s and not metrics.get("busy"):  # a busy replica reads no messages
+            unheard = "majority" if metrics["last_normal_view"] % seen.config.n == address else "leader"
+            yield f"{seen.name(address)} is cut off: it has heard no {unheard} for {_duration(for_s)}, and commits nothing"
+
+
 @_kind("warning", "15s", "a replica is in one operation for long, or waits for its disk; stretto status says which.")
 def busy(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
@@ -257,6 +273,8 @@ def disk_full(seen: Seen) -> Iterator[str]:
             takes = "; this warning ends a minute after there is room" if largest is None else takes
             advice = "make room" if largest == 0 else "delete something, or make room"
             left = f"{full['left_bytes'] / 1e6:.3g} MB are left"
+            if full.get("lacks_inodes"):
+                advice, left = "remove files", "no inodes are left (df -i)"
             yield f"the disk of {seen.name(address)} is full: {advice}; {left}{takes}"
 
 
@@ -334,6 +352,15 @@ def _duration(seconds: float) -> str:
     """A time in the largest unit of which it has at least two."""
     unit, size = next((pair for pair in (("days", 86_400), ("hours", 3_600), ("minutes", 60)) if seconds >= 2 * pair[1]), ("s", 1))
     return f"{seconds / size:.2g} {unit}" if seconds < 10 else f"{seconds / size:.0f} {unit}"
+
+
+def _held_up(seen: Seen, *, by_disk: bool) -> Iterator[str]:
+    """A line if the leader or a majority has been busy for long, and one of them with its disk, or with anything else."""
+    busy = {address: metrics["busy"] for address, metrics in seen.replicas.items() if _busy_for(metrics) >= _STANDSTILL_SECONDS}
+    needed = list(busy) if len(busy) > seen.config.n - seen.replicas_needed else [address for address in busy if address == seen.leader]
+    if found := [address for address in needed if busy[address]["with"].startswith("waiting for") == by_disk]:
+        address = seen.leader if seen.leader in found else min(found)
+        yield f"no call completes: {seen.name(address)} has been busy for {busy[address]['for_s']:.1f} s with {_occupation(busy[address])}"
 
 
 def _busy_for(metrics: dict[str, Any]) -> float:

@@ -25,6 +25,7 @@ _OF_PEERS: dict[str, Any] = {
     **dict.fromkeys(("checkpoints_installed", "chunks_asked_again", "epoch", "followers", "reconciliations", "repairs", "view_changes"), 0),
     **dict.fromkeys(("differing", "joining", "unresponsive"), ()),
     **dict.fromkeys(("membership", "undecided")),
+    "cut_off_s": 0.0,
 }
 """The metrics of parts that a group of one does not need. So all clusters have the same metrics, whatever their protocol."""
 
