@@ -16,7 +16,9 @@ from stretto.core.roles import Role
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.names import Names
 from stretto.runtime.ports import free_ports
+from stretto.runtime.probes import Probe, frame_of
 from stretto.runtime.sealing import Sealing, holding_keys, keys_of
+from stretto.runtime.upkeep import Upkeep
 from stretto.security.keys import client_key, new_ring, revoked, rotated, write_keys
 from waiting import wait_for
 
@@ -37,6 +39,31 @@ def test_addresses_that_would_cut_a_member_off_are_not_taken_over(tmp_path, host
     wait_for(lambda: names.answers, "the file is read")
     assert names.known() == Names(config if refusal else edited).known()
     assert [refusal in text and str(tmp_path) in text for text in names.refusals] == ([True] if refusal else [])
+
+
+@pytest.mark.parametrize("then", ["falls silent", "speaks from the new address"])
+def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeypatch, then):
+    config = ClusterConfig(tuple(Member(f"127.0.0.{number}", 7000) for number in (1, 2, 3)))
+    known, now_ns = Names(config).known(), 10**12
+    for module in ("upkeep", "probes"):
+        monkeypatch.setattr(f"stretto.runtime.{module}.monotonic_ns", lambda: now_ns)
+    host = Mock(address=0, endpoints=dict(known), sealing=None, largest_datagram=1_400, other_replicas=[])
+    host.place, host.bursts.is_deaf = host.endpoints.update, False
+    host.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], answers=0)
+    monkeypatch.setattr("stretto.runtime.upkeep.open_again", lambda *_: None)
+    upkeep, former, answer = Upkeep(host, config), known[1], frame_of(Probe(False, 1, 1_400, config.common()), 1_400)
+    known[1] += 1
+    for _ in range(20):
+        upkeep.probing.on_frame(former, answer)
+        now_ns += 10**9
+        upkeep.run()
+        assert host.endpoints[1] == former
+    if then == "falls silent":
+        now_ns += 10**10
+    else:
+        upkeep.probing.on_frame(known[1], answer)
+    upkeep.run()
+    assert host.endpoints == known
 
 
 def test_a_serving_process_keeps_its_keys_until_the_file_has_newer_ones(tmp_path):

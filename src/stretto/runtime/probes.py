@@ -182,6 +182,8 @@ class Probing:
         self._overhead = 0 if host.sealing is None else host.sealing.overhead_bytes
         others = (address for address in range(len(config.members)) if address != host.address)
         self.paths = {address: Path(host.largest_datagram, self._overhead) for address in others}
+        self.answered_ns: dict[Address, int] = {}
+        """When each member last answered a probe, by the monotonic clock."""
         self.group = GroupProbing(host, config)
         self._pass_on = host.wire.pass_on
         self._clients: dict[Address, int] = {}  # endpoints of clients that have moved, or take only small datagrams
@@ -219,6 +221,7 @@ class Probing:
             self._on_stranger(probe.address, source)
         elif probe.address in self.paths and not probe.asks:
             self.paths[probe.address].on_answer(len(frame))
+            self.answered_ns[probe.address] = monotonic_ns()
             if self._host.sealing is not None:
                 self._host.sealing.seals.places.hear(probe.address, monotonic_ns())
         return True

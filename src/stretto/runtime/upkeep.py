@@ -43,6 +43,8 @@ _SILENCE_NS = 500 * _MS
 """The silence after which a node with running timers suspects a problem, in nanoseconds."""
 _AGAIN_NS = 1_000 * _MS
 """The time between two lookups while something is wrong, and between two checks of a member's own address, in nanoseconds."""
+_FORMER_NS = 3_000 * _MS
+"""The silence at a member's former endpoint after which other members use its new one, in nanoseconds."""
 _MOST_ASKED = 16
 """The most endpoints that may wait to be asked for the present members."""
 _CLIENT_PROBES_NS = 2_000 * _MS
@@ -62,6 +64,7 @@ class Upkeep:
         self._log = logging.getLogger("stretto.client" if self._member is None else "stretto.replica")
         self._answers = -1  # the number of lookups handled so far
         self._named = host.sockets.names.known()  # the endpoints that those lookups gave
+        self._moves: dict[Address, int] = {}  # those of them that are new, and not in use yet
         self._strangers: dict[Address, int] = {}  # members' addresses used from an unexpected endpoint since the last lookup
         self._former_strangers: dict[Address, int] = {}  # the same for the interval before
         self._heard = self._heard_ns = self._refused = self._probed_ns = self._placed_ns = 0
@@ -104,7 +107,8 @@ class Upkeep:
         names = host.sockets.names
         if names.answers != self._answers:
             self._answers = names.answers
-            self._place_members()
+            self._note_moves()
+        self._place_members()
         if now_ns - self._looked_up_ns >= (_AGAIN_NS if is_wrong else _LOOKUPS_NS):
             self._looked_up_ns = now_ns
             self._warn_of_strangers()
@@ -148,18 +152,29 @@ class Upkeep:
         elif source & 0xFFFF:  # a stream gives no port
             self._host.place({sender: source})
 
-    def _place_members(self) -> None:
-        """Adopt the endpoints of names that resolve differently now. Other members keep their endpoints, which they may have proved."""
-        host, known = self._host, self._host.sockets.names.known()
-        moved = {address: endpoint for address, endpoint in known.items() if self._named.get(address) != endpoint}
+    def _note_moves(self) -> None:
+        """Note the endpoints of names that resolve differently now. Other members keep their endpoints, which they may have proved."""
+        known = self._host.sockets.names.known()
+        self._moves |= {address: endpoint for address, endpoint in known.items() if self._named.get(address) != endpoint}
         self._named = known
-        former = {address: host.endpoints.get(address, endpoint) for address, endpoint in moved.items()}
-        host.place(moved)
-        for address, endpoint in moved.items():
-            if former[address] != endpoint:
-                self.tell_of_move(address, former[address])
         for text in self._unknown_members():
             self.warn(text, text)
+
+    def _place_members(self) -> None:
+        """Adopt the new endpoints, except those of members that have not moved."""
+        for address, endpoint in tuple(self._moves.items()):
+            former = self._host.endpoints.get(address, endpoint)
+            if former == endpoint or not self._has_stayed(address, endpoint):
+                self._host.place({address: self._moves.pop(address)})
+                if former != endpoint:
+                    self.tell_of_move(address, former)
+
+    def _has_stayed(self, member: Address, new: int) -> bool:
+        """Whether a peer still answers at its former endpoint and is not heard from the `new` one, as after an edit that it refused."""
+        answered_ns = self.probing.answered_ns.get(member)
+        if self._member is None or answered_ns is None or self._strangers.get(member) == new:
+            return False
+        return monotonic_ns() - answered_ns < _FORMER_NS
 
     def _unknown_members(self) -> list[str]:
         names = self._host.sockets.names
