@@ -336,6 +336,8 @@ def test_the_keys_of_a_group_that_a_mending_left_out_are_not_dropped_by_the_next
     with pytest.raises(StrettoError, match="nothing was changed, because no group owns some keys"):
         groups.take(forgetful.mend())
     groups.take(forgetful.mend(lost=True))
+    with pytest.raises(GroupReset, match="the last mending has left out the group 'third'"):
+        groups.read("t")
     with pytest.raises(StrettoError, match="has left out the group 'third', and 'first' has its keys"):
         groups.mend()
     groups.lose("first", groups.backup("first"))

@@ -21,7 +21,7 @@ from stretto.transactions.directory import Directory, Move, Places
 from stretto.transactions.mending import Mended, mend
 from stretto.transactions.participant import TOO_LATE, Conflict, Decision, Holder, Holdings, NotHere, Participant, Piece, Seen
 from stretto.transactions.ranges import hashed
-from stretto.transactions.resets import reset
+from stretto.transactions.resets import first_number, generation_of, reset
 from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Steps, call
 
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.000_5, 0.25
@@ -163,6 +163,8 @@ class Coordinator:
         if not places.ranges:
             yield from self._spread()
             places = yield from call(self._groups[0], Directory.read_places)
+        if self._places is None:
+            yield from self._check_none_left_out(places)
         self._places = places
         return places
 
@@ -294,6 +296,16 @@ class Coordinator:
                 raise reset(
                     f"the group {group!r} lacks keys that the map gives it: it has begun again, or its name stands for another group here"
                 )
+
+    def _check_none_left_out(self, places: Places) -> Steps[None]:
+        """Raise GroupReset if a group that the map does not name has keys from before the last mending: other clients may still use it."""
+        unnamed = [group for group in self._groups[1:] if all(owner != group for _, owner in places.ranges)]
+        with suppress(NotActive, GroupUnavailable):  # no transaction needs these groups
+            mended_at = first_number(generation_of((yield from call(self._groups[0], Directory.inspect_places))[1])) if unnamed else 0
+            for group in unnamed if mended_at else ():
+                holdings = yield from call(group, Participant.read_holdings)
+                if holdings.owned and holdings.last_move < mended_at:
+                    raise reset(f"the last mending has left out the group {group!r}, which has keys")
 
     def _check_map_not_behind(self, groups: Iterable[str]) -> Steps[None]:
         """Raise GroupReset if one of these groups has taken part in a move that the map has not counted.

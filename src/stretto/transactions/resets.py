@@ -34,3 +34,8 @@ def check_mending(generation: int, frozen_for: int) -> None:
 def first_number(generation: int) -> int:
     """The number with which a generation begins. It is above all numbers of earlier ones, whichever backup has them."""
     return generation << _NUMBER_BITS
+
+
+def generation_of(number: int) -> int:
+    """The generation to which the number of a move belongs."""
+    return number >> _NUMBER_BITS
