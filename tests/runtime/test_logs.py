@@ -7,13 +7,14 @@ import os
 import signal
 import subprocess
 import sys
+from concurrent.futures import Future
 from pathlib import Path
 
 import pytest
 
 from hosting import local_config
 from stretto.core.errors import ConfigurationError
-from stretto.runtime import logs
+from stretto.runtime import logs, replica
 from stretto.runtime.failures import Failures
 from stretto.runtime.logs import JsonLine, logging_to
 from waiting import wait_for
@@ -134,3 +135,10 @@ def test_a_line_that_the_file_refuses_goes_to_standard_error(capfd):
         logging.getLogger("stretto").error("the disk is full")
         told = []
         wait_for(lambda: told.append(capfd.readouterr().err) or "the disk is full\n" in "".join(told), "the line is there")
+
+
+def test_a_replica_without_memory_says_so_and_needs_no_traceback(caplog):
+    ended = Future()
+    replica._fail(ended, MemoryError())
+    assert "ran out of memory" in str(ended.exception())
+    assert [(record.message, record.exc_info) for record in caplog.records] == [("out of memory", None)]

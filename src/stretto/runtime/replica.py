@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import logging
 import os
 import signal
 import socket
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import replace
@@ -529,6 +531,9 @@ def _fail(ended: asyncio.Future[Any], error: BaseException) -> None:
     if isinstance(error, StorageFailure):
         logger.critical("disk failed", extra={"details": {"reason": str(error)}})
         ended.set_exception(error)
+    elif isinstance(error, MemoryError):  # there may be no room for a traceback
+        logger.critical("out of memory")
+        ended.set_exception(StrettoError("the process ran out of memory; raise its limit, or store less"))
     else:
         logger.critical("replica failed", exc_info=error)
         ended.set_exception(StrettoError(f"the process stopped because of a bug: {error!r}; the log has the traceback"))
@@ -544,6 +549,8 @@ def _process(log: str | Path | None) -> Iterator[tuple[Failures, asyncio.Runner]
     failures = Failures(logger)
     allow_connections(MOST_CONNECTIONS)
     notice_failed_starts()
+    if sys.__stderr__ is not None:
+        faulthandler.enable(sys.__stderr__)  # msgspec crashes if it gets no memory for its output
     logger.setLevel(logging.INFO)
     with (
         logging_to(log, JsonLine(), failures) as lines,
