@@ -46,7 +46,8 @@ def test_a_cluster_goes_on_when_its_sequencer_is_killed_and_takes_it_back(tmp_pa
     try:
         assert run(["cluster", "up", str(directory)]) == 0
         assert run(["kv", "incr", "--config", file, "visits"]) == 0
-        used = max(cluster.sequencer_status(), key=lambda sequencer: sequencer["metrics"]["view"])["index"]
+        sessions = [(one["metrics"]["view"], one["metrics"]["stamped"], one["index"]) for one in cluster.sequencer_status()]
+        used = max(sessions)[2]  # after a slow start, both may have opened a session for the same view
         before = cluster.status()[0]["metrics"]["view"]
         cluster.kill(3 + used)
         assert cluster.pid_files[3 + used].wait(60)
