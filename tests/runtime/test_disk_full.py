@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import json
+import multiprocessing
 import os
 import subprocess
 import threading
@@ -15,8 +16,10 @@ import pytest
 
 import stretto
 from hosting import Note, Processes, local_config
+from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries.queues import Job, Queues
+from stretto.cli.member import _held_up
 from stretto.core.config import Limits
 from stretto.core.errors import StrettoError
 from stretto.core.protocol import ProtocolDefinition
@@ -25,6 +28,9 @@ from stretto.replication.replica import _fits
 from stretto.runtime.ballast import BALLAST
 from stretto.runtime.disk import Disk
 from stretto.runtime.files import DirectoryFiles
+from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.ports import free_ports
+from stretto.runtime.replica import run_replica
 from stretto.runtime.warnings import warned
 from stretto.storage.files import NoRoom
 from waiting import wait_for
@@ -339,6 +345,27 @@ def test_one_small_disk_does_not_stop_the_others(tmp_path, small_disks, protocol
             assert client.call(KeyValueStore.get, b"0") is not None
     finally:
         assert cluster.end() == [0, 0, 0]
+
+
+@pytest.mark.thorough
+def test_an_observer_that_waits_for_room_says_so(tmp_path, small_disks):
+    disk = small_disks("observer.data", 1)
+    config = local_config(1, protocol="adaptive", durability="disk")
+    cluster = Processes(config, tmp_path)
+    try:
+        place = ("127.0.0.1", *free_ports("127.0.0.1", 1))
+        arguments = (catalog.protocol_for(config), config, place, catalog.service(config.service))
+        observer = multiprocessing.get_context("fork").Process(target=run_replica, args=arguments, kwargs={"data": disk})
+        observer.start()
+        cluster.children.append(observer)
+        with stretto.connect(config) as client:
+            for number in range(60):
+                client.call(KeyValueStore.put, b"%d" % number, os.urandom(30_000))
+        wait_for(lambda: "is waiting for room on the disk" in _held_up(config, [*config.places, place]), "it says what it waits for")
+        resize(disk, 100)
+        wait_for(lambda: (metrics_or_none(config.observed_at(place), 0) or {}).get("busy", True) is None, "it goes on")
+    finally:
+        cluster.end()
 
 
 def test_a_replica_that_waits_for_room_says_so_and_ends_in_order(tmp_path, small_disks):

@@ -218,13 +218,21 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
         if not reason:
             return
         if answer.progress is None:
-            raise StrettoError(reason)
+            raise StrettoError(_held_up(config, places) or reason)
         patience.note(answer.progress)
         if time.monotonic() >= shows_at:
             click.echo(reason, err=True)
             shows_at = time.monotonic() + _SHOWN_SECONDS
         time.sleep(_FETCHING_PAUSE_SECONDS)
     raise StrettoError(f"the members have not changed, after {patience.timeout_s:g} seconds without progress; {reason}")
+
+
+def _held_up(config: ClusterConfig, places: Sequence[Place]) -> str:
+    """What the new members among `places` say that they wait for. The leader does not hear one whose disk is full."""
+    from stretto.runtime.metrics import metrics_or_none
+
+    said = {place: (metrics_or_none(config.observed_at(place), 0) or {}).get("busy") for place in places if place not in config.places}
+    return "; ".join(f"the process at {_text(place)} is {busy['with']}" for place, busy in said.items() if busy)
 
 
 def _await_state(config: ClusterConfig, new: Sequence[str], timeout_s: float) -> str:

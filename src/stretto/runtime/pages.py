@@ -128,7 +128,9 @@ class _Pages:
         """The page `/readyz`. A member is ready if it serves in a cluster in which calls complete. All warnings follow the first line."""
         role = role_of(self._config, self._host.address, metrics)
         texts = [text for _, text in found]
-        if role not in ("leader", "follower", "sequencer") and not (role == "observer" and metrics["in_service"]):
+        if role == "observer" and metrics.get("busy"):
+            first, is_ready = f"{self._name} is not ready: it is {metrics['busy']['with']}", False
+        elif role not in ("leader", "follower", "sequencer") and not (role == "observer" and metrics["in_service"]):
             first, is_ready = f"{self._name} is not ready: {DOING.get(metrics['status'], metrics['status'])}", False
         else:
             is_ready = completes_calls(found)

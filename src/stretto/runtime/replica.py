@@ -48,6 +48,7 @@ from stretto.runtime.streams import MOST_CONNECTIONS
 from stretto.runtime.threads import notice_failed_starts
 from stretto.runtime.tripwires import Tripwires
 from stretto.runtime.watchdog import Watchdog
+from stretto.runtime.while_busy import answering_on_a_full_disk
 from stretto.security.keys import read_ring
 from stretto.storage.files import NoRoom, StorageFailure
 
@@ -292,6 +293,8 @@ async def _observe(
         host.start(node)
         tripwires.follow(host)
         opened.enter_context(_pages(answering, own))
+        if disk is not None:
+            opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
         opened.enter_context(collected_between_turns(loop))
         _report("waits to become a member", {"place": f"{place[0]}:{place[1]}"})
         _tell_supervisor()

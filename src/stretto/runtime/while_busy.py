@@ -8,15 +8,21 @@ from __future__ import annotations
 
 import select
 import socket
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from threading import Event, Thread
 from time import monotonic, sleep
 from typing import Any
 
+from stretto.runtime.ballast import Ballast
 from stretto.runtime.host import NodeHost
+from stretto.runtime.inspection import WAITING_FOR_ROOM
 from stretto.runtime.streams import LENGTH_BYTES, with_length
 
 _PAUSE_SECONDS = 0.005
 """The time between two checks of connections that have sent nothing yet, in seconds."""
+_LOOK_SECONDS = 0.25
+"""The time between two checks whether an observer waits for room on its disk, in seconds."""
 
 
 class Reception:
@@ -76,3 +82,26 @@ class Reception:
         """Hand the remaining connections to the node, which is no longer busy."""
         while self._open:
             self._host.take(self._open.pop())
+
+
+@contextmanager
+def answering_on_a_full_disk(host: NodeHost, ballast: Ballast) -> Iterator[None]:
+    """Let a thread answer the questions to `host` whenever a write waits for room. An observer has no watchdog that would."""
+    reception, ends = Reception(host), Event()
+
+    def run() -> None:
+        while not ends.wait(_LOOK_SECONDS):
+            since = monotonic()
+            while ballast.waits and not ends.is_set():
+                reception.serve({"for_s": round(monotonic() - since, 3), "with": WAITING_FOR_ROOM}, _LOOK_SECONDS)
+            reception.end()
+
+    thread = Thread(target=run, name="stretto reception", daemon=True)
+    with suppress(RuntimeError):  # at the limit of threads, the observer does without
+        thread.start()
+    try:
+        yield
+    finally:
+        ends.set()
+        if thread.is_alive():
+            thread.join()
