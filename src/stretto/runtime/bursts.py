@@ -1,4 +1,4 @@
-"""Everything that makes a burst of a node, and all cases of its input and output. `stretto.runtime.wire` has the loop of the bursts.
+"""The starts of a node's bursts, and all cases of their input and output. `stretto.runtime.wire` has the loop that runs them.
 
 A readable socket, a timer, a frame from a stream and a call from outside each make a burst. The node's messages leave at its end.
 """
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 _DATAGRAMS_A_CALL = 64
 _BYTES_A_CALL = 131_072
-"""The most bytes that one call receives, but at least eight datagrams: what has been received is handled before anything else."""
+"""The most bytes that one call receives, though always room for eight datagrams. The limit matters because a batch is handled whole."""
 _UNREADABLE = 20
-"""The number of receptions in a row that fail until the sockets are opened anew."""
+"""The number of consecutive failed receives after which the sockets are reopened."""
 _MOST_MESSAGES = 0xFFFF
 """The most messages that a frame can count."""
 
@@ -95,20 +95,20 @@ class Bursts:
         self.wire.in_burst = True  # messages that the node still sends are never flushed
 
     def progress(self) -> int | None:
-        """What changes with each burst, since the node's messages leave at its end; None while the node is idle. Any thread may ask."""
+        """A number that changes with each burst, for the watchdog; None while the node is idle. Any thread may call this."""
         return self.wire.begun if self.wire.in_burst else None
 
-    # What fails
+    # Failures
 
     def call_node(self, call: Callable[..., object], *arguments: Any) -> None:
-        """Call into the node. What it raises ends the process: after a bug, any message could be wrong."""
+        """Call into the node. An exception ends the process: after a bug, any message could be wrong."""
         try:
             call(*arguments)
         except Exception as error:
             self.fail(error)
 
     def fail(self, error: BaseException) -> None:
-        """The node has failed, or what it persists cannot be stored."""
+        """Report that the node has failed, or that its records cannot be stored."""
         self.wire.stopped |= self._host.address < len(self._host.config.members)
         self._on_failed(error)
 
@@ -118,7 +118,7 @@ class Bursts:
         self._host.failures.bear("receiving" if isinstance(error, OSError) else "taking datagrams", error)
 
     def on_send_error(self, error: Exception) -> None:
-        """See `WireOwner`. If the messages were sent later, those to the node itself would come twice."""
+        """See `WireOwner`. There is no retry: it would deliver the node's messages to itself twice."""
         if isinstance(error, OSError):  # the network loses messages too
             self._host.failures.bear("sending", error)
         else:  # the node has sent something that cannot be packed
@@ -143,7 +143,7 @@ class Bursts:
         self.ask_for_turn()
 
     def call_as_turn(self, call: Callable[..., object], *arguments: Any) -> None:
-        """The same, but its messages leave at once."""
+        """Call into the node as `call_between` does, but send its messages at once."""
         self.wire.in_burst = True
         self.call_node(call, *arguments)
         self._fire_timers()
@@ -283,7 +283,7 @@ class Bursts:
             self.syncs = False
 
     def _gather(self, for_ns: int) -> None:
-        """Before a sync, go on to take input for this time: what comes now need not wait for the next sync then."""
+        """Keep taking input for `for_ns` before a sync, so that requests which arrive meanwhile share this sync."""
         poll, until_ns = select.poll(), monotonic_ns() + for_ns
         for sock in self._readable:
             poll.register(sock, select.POLLIN)
@@ -312,7 +312,7 @@ class Bursts:
         return [(endpoint, frame) for endpoint in endpoints for frame in frames]
 
     def _stream(self, messages: Sequence[Message], nodes: Sequence[Address]) -> None:
-        """Send messages that are too large for a datagram. One that no stream takes now is not even packed."""
+        """Send messages that are too large for a datagram. A message that no stream accepts now is not even packed."""
         streams, sealing = self._host.streams, self._host.sealing
         endpoints = {node: self._host.endpoints.get(node, node) for node in nodes}
         for message in messages:

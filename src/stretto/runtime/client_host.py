@@ -42,7 +42,7 @@ class ClientHost:
     ) -> None:
         self.loop = loop
         self.timeout_ns = config.timeouts.ns("request_timeout") if request_timeout_ms is None else timeout_in_ns(request_timeout_ms)
-        """How long a call may take that says nothing else."""
+        """The timeout of calls that do not give their own, in nanoseconds."""
         self.host = NodeHost(
             loop,
             config,
@@ -78,7 +78,7 @@ class ClientHost:
         return self.host.config
 
     def tell(self, membership: Membership) -> None:
-        """Somebody else in this process has learned that the members have changed. Any thread may say so."""
+        """Pass on a change of members that another part of this process has learned. Any thread may call this."""
         with suppress(RuntimeError):  # the loop has ended
             self.loop.call_soon_threadsafe(self.host.succeed, membership)
 
