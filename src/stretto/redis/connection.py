@@ -219,11 +219,11 @@ class Client(asyncio.Protocol):
             self._transport.resume_reading()
 
     def eof_received(self) -> bool:
-        """See asyncio.Protocol. What was sent before is still answered."""
+        """See asyncio.Protocol. What was sent before is still answered, except over TLS, which cannot stay half open."""
         self._has_ended = True
         self._leave()
         self.go_on()
-        return self.waiter is None
+        return self.waiter is None and self._transport.can_write_eof()
 
     def _leave(self) -> None:
         """Nobody may be there any more for the answer to the present call."""

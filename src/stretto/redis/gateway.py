@@ -150,6 +150,8 @@ class Gateway:
         self.most_clients = allowed_connections(MOST_CLIENTS)  # an operator may have changed the limit of files
         if len(self.clients) >= self.most_clients:
             self.rejected += 1
+            advice = "" if self.most_clients == MOST_CLIENTS else "; raise its limit of open files (ulimit -n)"
+            self._host.host.failures.warn("clients", f"refuses new clients, since it has {len(self.clients)}{advice}")
             return False
         self.clients[client.number] = client
         return True
