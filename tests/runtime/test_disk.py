@@ -7,9 +7,11 @@ import errno
 import json
 import os
 import resource
+import shutil
 import threading
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -508,7 +510,7 @@ def test_a_file_is_written_late_if_no_spare_descriptor_helps(tmp_path, monkeypat
     files.replace("log", [b"a"])
 
     def refusing(path, *arguments, **options):
-        if path == tmp_path / "log" and next(refusals, None) is not None:
+        if path == "log" and next(refusals, None) is not None:
             raise OSError(errno.EMFILE, "Too many open files")
         return opening(path, *arguments, **options)
 
@@ -516,3 +518,30 @@ def test_a_file_is_written_late_if_no_spare_descriptor_helps(tmp_path, monkeypat
     files.append("log", b"b")
     files.close()
     assert (tmp_path / "log").read_bytes() == b"ab"
+
+
+def test_a_directory_that_is_renamed_stays_in_use(tmp_path):
+    data, moved = tmp_path / "data", tmp_path / "moved"
+    with closing(DirectoryFiles(data)) as files:
+        files.replace("1.seg", [b"a"])
+        files.append("1.seg", b"b")
+        data.rename(moved)
+        files.replace("2.seg", [b"c"])
+        files.append("2.seg", b"d")
+        files.remove("1.seg")
+        files.ballast.hold(files.data_bytes())
+        assert (set(files.names()) - {"ballast"}, files.read("2.seg"), files.is_deleted()) == ({"2.seg"}, b"cd", True)
+        data.mkdir()
+        (data / "2.seg").write_bytes(b"cd")
+        assert files.is_deleted(), "a copy in its place gets no further writes"
+        shutil.rmtree(data)
+        moved.rename(data)
+        assert not files.is_deleted()
+
+
+def test_nothing_new_is_stored_in_a_directory_that_was_deleted(tmp_path):
+    with closing(DirectoryFiles(tmp_path / "data")) as files:
+        (tmp_path / "data").rmdir()
+        (tmp_path / "data").mkdir()
+        with pytest.raises(StorageFailure, match="cannot be written"):
+            files.replace("1.seg", [b"a"])

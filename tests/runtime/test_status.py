@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -11,7 +12,7 @@ import pytest
 
 from stretto.cli.status import show
 from stretto.core.config import Epoch
-from stretto.runtime.ballast import Ballast
+from stretto.runtime.files import DirectoryFiles
 from stretto.runtime.local_cluster import loopback_config
 from stretto.runtime.status import ask_members, described
 from stretto.runtime.warnings import warned, warnings
@@ -122,7 +123,8 @@ def test_a_wait_for_the_disk_is_no_endless_operation(what):
 
 
 def test_a_disk_without_inodes_says_so(tmp_path, monkeypatch):
-    ballast = Ballast(tmp_path)
+    with closing(DirectoryFiles(tmp_path)) as files:
+        ballast = files.ballast
     ballast.is_full, ballast.room_bytes = True, 0
     monkeypatch.setattr("os.statvfs", lambda path: SimpleNamespace(f_files=40, f_favail=0))
     (warning,) = warnings(CONFIG, members({"disk_full": ballast.metrics()}, {}, {}))

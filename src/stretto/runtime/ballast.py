@@ -59,7 +59,9 @@ _libc.fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c
 
 
 class Ballast:
-    """The ballast in `directory`. `hold` allocates it; the ballast of an earlier process can be released before that.
+    """The ballast in `directory`, which is open as `descriptor`.
+
+    `hold` allocates it; the ballast of an earlier process can be released before that.
 
     - `room_bytes`: the largest request for which there is room; None if there is room for all;
     - `is_full`: whether the disk was full, and there is not yet enough room again;
@@ -69,15 +71,17 @@ class Ballast:
     Any thread may call the methods.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, descriptor: int) -> None:
         self.room_bytes: int | None = None
         self.is_full = self.is_tight = False
         self._directory = directory
-        self._file = directory / BALLAST
+        self._descriptor = descriptor
         self._reserve = 0  # the reserve's target size; 0 if there can be no ballast
         self._copy = 0  # the room that a copy of the data needs, less what the running compaction has got
         self._grown = 0  # by how much the data has grown since the last compaction
-        self._size = self._file.stat().st_size if self._file.exists() else 0
+        self._size = 0
+        with suppress(FileNotFoundError):
+            self._size = os.stat(BALLAST, dir_fd=descriptor).st_size
         self._looks = 0
         self._is_short = False  # whether the disk had too little room at the last attempt
         self.waits = self._ends = False
@@ -91,7 +95,7 @@ class Ballast:
 
     def hold(self, data_bytes: int) -> None:
         """Size the ballast for one copy of `data_bytes` of data, plus the reserve. No compaction may be running."""
-        disk = os.statvfs(self._directory)
+        disk = os.statvfs(self._descriptor)
         with self._changing:
             self._reserve, self._copy = min(_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _SHARE), data_bytes
             self._grown = 0
@@ -154,13 +158,13 @@ class Ballast:
 
     def free_bytes(self) -> int:
         """The free space that users other than root have on the disk, in bytes. The ballast counts as used."""
-        disk = os.statvfs(self._directory)
+        disk = os.statvfs(self._descriptor)
         return disk.f_bavail * disk.f_frsize
 
     def _take(self, more: int) -> bool:
         """Let the file grow by `more` bytes, in blocks of its own. Returns whether there was room for that."""
         try:
-            descriptor = os.open(self._file, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            descriptor = self._open(BALLAST, os.O_WRONLY | os.O_CREAT)
         except OSError:
             return False
         try:
@@ -207,9 +211,12 @@ class Ballast:
 
     def _shrink(self, size: int) -> None:
         self._size = size - size % _BLOCK_BYTES
-        with suppress(OSError), self._file.open("r+b") as file:  # the file holds no data, and may have been removed
+        with suppress(OSError), open(BALLAST, "r+b", opener=self._open) as file:  # the file holds no data, and may have been removed
             file.truncate(min(self._size, os.fstat(file.fileno()).st_size))
             os.fsync(file.fileno())  # some file systems free the room only now
+
+    def _open(self, name: str, flags: int) -> int:
+        return os.open(name, flags, 0o600, dir_fd=self._descriptor)
 
     def _details(self) -> dict[str, Any]:
         return {"directory": str(self._directory), "left_bytes": max(0, self._left)}
@@ -234,7 +241,7 @@ class Ballast:
     def _lacks_inodes(self) -> bool:
         """Whether the file system has a limit on its files, and has reached it."""
         try:
-            disk = os.statvfs(self._directory)
+            disk = os.statvfs(self._descriptor)
         except OSError:
             return False
         return disk.f_files > 0 and disk.f_favail == 0

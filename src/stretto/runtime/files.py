@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from io import FileIO
 from pathlib import Path
 from threading import Lock
 from time import monotonic_ns, sleep
@@ -47,15 +48,27 @@ class ReadOnlyDirectory:
     def names(self) -> list[str]:
         """See `ReadableFiles`."""
         with self._failing("cannot be listed"):
-            return [name for name in self._with_file(partial(os.listdir, self._directory)) if not name.endswith(_UNFINISHED)]
+            return [name for name in self._with_file(self._list) if not name.endswith(_UNFINISHED)]
 
     def read(self, name: str) -> bytes:
         """See `ReadableFiles`."""
-        file = self._directory / name
-        if not file.exists():
-            raise FileNotFoundError(file)
-        with self._failing("cannot be read", name):
-            return self._with_file(file.read_bytes)
+        with self._failing("cannot be read", name), suppress(FileNotFoundError), self._with_file(partial(self._file, name, "rb")) as file:
+            return file.read()
+        raise FileNotFoundError(self._directory / name)
+
+    def _list(self) -> list[str]:
+        descriptor = self._opener(".", os.O_RDONLY | os.O_DIRECTORY)  # not a shared one: threads would share its position
+        try:
+            return os.listdir(descriptor)
+        finally:
+            os.close(descriptor)
+
+    def _file(self, name: str, mode: str) -> FileIO:
+        return FileIO(name, mode, opener=self._opener)
+
+    def _opener(self, name: str, flags: int) -> int:
+        """Open a file of the directory, and return its descriptor."""
+        return os.open(self._directory / name, flags)
 
     def _with_file(self, opening: Callable[[], _T]) -> _T:
         """Call `opening`, which opens one file, and return its result."""
@@ -97,6 +110,8 @@ def is_in_use(directory: Path) -> bool:
 class DirectoryFiles(ReadOnlyDirectory):
     """The files of `directory`, which is made if needed. This process has exclusive use of it until `close`.
 
+    Files are reached through the directory's descriptor, so renaming it changes nothing. If it is deleted, no file can be created.
+
     `ballast` releases room for writes when the disk is full.
 
     Raises ConfigurationError if the directory cannot be made or opened, or if another process uses it.
@@ -133,8 +148,11 @@ class DirectoryFiles(ReadOnlyDirectory):
             for unfinished in self._directory.glob("*" + _UNFINISHED):
                 unfinished.unlink()
         self._fsync(self._descriptor, self.place)
-        self.ballast = Ballast(self._directory)
+        self.ballast = Ballast(self._directory, self._descriptor)
         self._keep_spares()
+
+    def _opener(self, name: str, flags: int) -> int:
+        return os.open(name, flags, 0o666, dir_fd=self._descriptor)
 
     def _keep_spares(self) -> None:
         """Keep some descriptors for files that must be opened when the process, or the system, has too many open."""
@@ -188,11 +206,11 @@ class DirectoryFiles(ReadOnlyDirectory):
 
     def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
         """See `Files`."""
-        unfinished, spare = self._directory / (name + _UNFINISHED), not isinstance(chunks, Sequence)
+        unfinished, spare = name + _UNFINISHED, not isinstance(chunks, Sequence)
         try:
             with (
                 self._failing("cannot be written", name),
-                self._with_room(partial(self._with_file, partial(unfinished.open, "wb", buffering=0)), _ENTRY_BYTES, spare) as file,
+                self._with_room(partial(self._with_file, partial(self._file, unfinished, "wb")), _ENTRY_BYTES, spare) as file,
             ):
                 for chunk in chunks:
                     self._write(file.fileno(), chunk, spare)
@@ -200,11 +218,11 @@ class DirectoryFiles(ReadOnlyDirectory):
         except StorageFailure as failure:
             with suppress(OSError):
                 if isinstance(failure, NoRoom):
-                    failure.written_bytes = unfinished.stat().st_size
-                unfinished.unlink()
+                    failure.written_bytes = os.stat(unfinished, dir_fd=self._descriptor).st_size
+                os.unlink(unfinished, dir_fd=self._descriptor)
             raise
         with self._failing("cannot be put in its place", name):
-            self._with_room(partial(unfinished.rename, self._directory / name), _ENTRY_BYTES)
+            self._with_room(partial(os.rename, unfinished, name, src_dir_fd=self._descriptor, dst_dir_fd=self._descriptor), _ENTRY_BYTES)
         if not spare:
             self.ballast.waits = False
         self._fsync(self._descriptor, self.place)
@@ -213,7 +231,7 @@ class DirectoryFiles(ReadOnlyDirectory):
     def remove(self, name: str) -> None:
         """See `Files`."""
         with self._failing("cannot be removed", name):
-            (self._directory / name).unlink()
+            os.unlink(name, dir_fd=self._descriptor)
             descriptor = self._appended.pop(name, None)
             if descriptor is not None:
                 os.close(descriptor)
@@ -230,13 +248,16 @@ class DirectoryFiles(ReadOnlyDirectory):
 
     def is_deleted(self) -> bool:
         """Whether the newest file that is appended to has been deleted or moved. Writes still succeed, but no start would find them."""
-        newest = max(tuple(self._appended), default=None)  # a compaction removes older ones from its own thread
-        return newest is not None and not os.path.exists(self._directory / newest)
+        newest = max(tuple(self._appended), default=".")  # a compaction removes older ones from its own thread
+        try:
+            return not os.path.samestat(os.stat(self._directory / newest), os.stat(newest, dir_fd=self._descriptor))
+        except OSError:
+            return True
 
     def _open(self, name: str) -> int:
         descriptor = self._appended.get(name)
         if descriptor is None:
-            opening = partial(os.open, self._directory / name, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+            opening = partial(self._opener, name, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
             descriptor = self._appended[name] = self._with_file(opening)
         return descriptor
 
@@ -262,7 +283,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         size = 0
         for name in filter(is_data_file, self.names()):
             with suppress(OSError):  # it may be gone by now
-                size += (self._directory / name).stat().st_size
+                size += os.stat(name, dir_fd=self._descriptor).st_size
         return size
 
     def _fsync(self, descriptor: int, what: str) -> None:

@@ -278,11 +278,14 @@ def disk_full(seen: Seen) -> Iterator[str]:
             yield f"the disk of {seen.name(address)} is full: {advice}; {left}{takes}"
 
 
-@_kind("warning", "15s", "the data of a running replica was deleted or moved; make a backup, then restart that replica with --repair.")
+@_kind("warning", "15s", "the data of a running replica was moved or deleted; move it back, or else see stretto status.")
 def data_deleted(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
         if metrics.get("data_deleted"):
-            yield f"the data of {seen.name(address)} was deleted or moved while it runs: make a backup, then restart it with --repair"
+            yield (
+                f"the data of {seen.name(address)} was moved or deleted while it runs: move it back, or name its new place in --data"
+                " before the next start; if it is gone, make a backup, then restart the replica with --repair"
+            )
 
 
 @_kind("warning", "1m", "the state of a replica differs from that of the others; its log says where.")
