@@ -19,7 +19,7 @@ demo: setup
 	$(BIN)/stretto demo
 
 # Many tests wait for processes, so there are more workers than processors. One worker runs all tests of an xdist_group, which share something,
-# such as a cluster. OPTIONS=--thorough runs those too that are more of a kind, as .ci/run does.
+# such as a cluster. OPTIONS=--thorough runs the slow ones too, as .ci/run does.
 test: setup
 	$(BIN)/python $(PYTEST) $(OPTIONS)
 

@@ -35,10 +35,12 @@ def test_every_example_is_a_file_that_is_run_here():
     assert PAGE.count("```python") == len(FILES)
 
 
+@pytest.mark.thorough
 def test_the_tests_pass(folder):
     assert "2 passed" in python(folder, "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_auction.py")
 
 
+@pytest.mark.thorough
 def test_the_programs_call_a_cluster_and_an_observer(folder, start_stretto):
     commands = re.findall(r"^stretto (.*)$", PAGE, re.MULTILINE)
     try:

@@ -6,6 +6,8 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 from stretto.core.config import Limits, Timeouts
 
 ROOT = Path(__file__).parent.parent
@@ -27,6 +29,7 @@ def timers(module: Path) -> set[str]:
     return {ast.literal_eval(name) for name, delay in of_timers if not (isinstance(delay, ast.Constant) and delay.value == 0)}
 
 
+@pytest.mark.thorough
 def test_every_timer_is_in_the_table() -> None:
     modules = [module for package in ("replication", "protocols") for module in (SOURCE / package).rglob("*.py")]
     in_code = {(str(module.relative_to(SOURCE)), name) for module in modules for name in timers(module)}

@@ -175,6 +175,7 @@ def machines(network: Network, tmp_path: Path) -> Iterator[list[Machine]]:
             machine.stop(signal.SIGKILL)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("network", [5], indirect=True)
 def test_a_cluster_lives_for_years(operator: Operator, machines: list[Machine]) -> None:
     operator.run("keys", "new")

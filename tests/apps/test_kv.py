@@ -102,6 +102,7 @@ def test_the_largest_compare_and_set_fits_a_request() -> None:
     assert len(encoded) <= Limits().max_request_bytes
 
 
+@pytest.mark.thorough
 def test_it_can_be_replicated() -> None:
     check_service(KeyValueStore, max_examples=30)
     numbers = st.integers(-(2**63), 2**63 - 1).map(lambda number: b"%d" % number)

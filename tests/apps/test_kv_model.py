@@ -30,6 +30,7 @@ _calls = st.one_of(
 )
 
 
+@pytest.mark.thorough
 @given(st.lists(_calls, max_size=30))
 def test_the_model_does_what_the_store_does(calls: list[tuple[Any, ...]]) -> None:
     machine = ServiceMachine(kv.KeyValueStore)

@@ -58,6 +58,7 @@ def test_a_lock_is_held_by_one_at_a_time_while_the_leader_dies(processes: Start)
     assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.thorough
 def test_readers_share_a_lock_and_writers_do_not_while_the_leader_dies(processes: Start) -> None:
     config = config_of(3)
     started = processes(config)
@@ -108,6 +109,7 @@ def test_a_lock_has_as_many_places_as_all_holders_allow() -> None:
         locks.acquire_lock("printer", 10_000, 0)
 
 
+@pytest.mark.thorough
 def test_others_learn_who_leads_while_the_leader_of_the_cluster_dies(processes: Start) -> None:
     config = config_of(3)
     started = processes(config)
@@ -137,6 +139,7 @@ def test_a_lease_that_has_ended_cannot_be_renewed_though_many_have_ended_at_once
     assert locks.lock_holder("report") == second
 
 
+@pytest.mark.thorough
 def test_a_lock_whose_holder_died_is_free_after_its_lease(cluster: stretto.Cluster) -> None:
     cluster.call(Locks.acquire_lock, "other", 600_000)  # by somebody who does nothing more
     with pytest.raises(NotLocked), hold(cluster, "other", timeout=0.05):
@@ -149,6 +152,7 @@ def test_a_lock_whose_holder_died_is_free_after_its_lease(cluster: stretto.Clust
         assert cluster.call(Locks.lock_holder, "report") == lock.token
 
 
+@pytest.mark.thorough
 def test_who_waits_learns_that_a_lease_ends_earlier(cluster: stretto.Cluster) -> None:
     token, _ = cluster.call(Locks.acquire_lock, "report", 60_000)
     shortened = threading.Timer(0.2, cluster.call, (Locks.renew_lock, "report", token, 100))
@@ -160,6 +164,7 @@ def test_who_waits_learns_that_a_lease_ends_earlier(cluster: stretto.Cluster) ->
     shortened.join()
 
 
+@pytest.mark.thorough
 def test_a_holder_learns_that_its_lock_is_lost(cluster: stretto.Cluster) -> None:
     with pytest.raises(LockLost):
         hold_until_lost(cluster)
@@ -172,6 +177,7 @@ def hold_until_lost(cluster: stretto.Cluster) -> None:
             time.sleep(0.01)
 
 
+@pytest.mark.thorough
 def test_jobs_are_done_though_workers_fail(cluster: stretto.Cluster) -> None:
     done: Counter[bytes] = Counter()
 
@@ -256,6 +262,7 @@ def test_a_late_worker_keeps_its_job_only_until_another_takes_it():
     assert isinstance(queues.take_job("q", 100), int)
 
 
+@pytest.mark.thorough
 def test_priority_delay_and_dead_letters(cluster: stretto.Cluster) -> None:
     queues = cluster.service(Queues)
     queues.put_job("q", b"low")
@@ -277,6 +284,7 @@ def test_priority_delay_and_dead_letters(cluster: stretto.Cluster) -> None:
     assert not queues.finish_job(dead.number, dead.attempt)
 
 
+@pytest.mark.thorough
 def test_in_asyncio(processes: Start) -> None:
     config = config_of(1)
     processes(config)
@@ -315,6 +323,7 @@ async def take_one(cluster: stretto.AsyncCluster) -> bytes:
 TTL_MS = st.integers(100, 1_000)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("service", "arguments"),
     [

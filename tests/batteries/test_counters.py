@@ -14,6 +14,7 @@ from stretto.batteries import AsyncIds, Counters, Ids
 from stretto.testing import check_service, local
 
 
+@pytest.mark.thorough
 def test_ids_are_unique_while_the_leader_dies(processes: Start) -> None:
     config = config_of(3)
     started = processes(config)
@@ -65,5 +66,6 @@ def test_a_counter_changes_only_as_it_was_expected() -> None:
     assert counters.read_counter("visitors") == 2**63 - 1
 
 
+@pytest.mark.thorough
 def test_counters_can_be_replicated() -> None:
     check_service(Counters, max_examples=25)

@@ -45,6 +45,7 @@ def _service(name: str) -> tuple[str, type[Service]]:
     return place, catalog.service_class(place)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", SERVICES)
 def test_it_does_what_the_service_does(name: str) -> None:
     place, service = _service(name)
@@ -115,6 +116,7 @@ def test_operations_of_texts_and_those_without_a_model() -> None:
         locks.operation("acquire_lock", ["report", 10_000])
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", SERVICES)
 def test_simulations_check_them(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--service", _service(name)[0], "--operations", "2000", "--set", "keys=20", "--seed", "3", "--json"]

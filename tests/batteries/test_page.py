@@ -28,6 +28,7 @@ def test_the_services_can_be_combined():
     assert local(names["Everything"]).add_to_counter("visitors") == 1
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("struck", range(len(EXAMPLES)))
 def test_the_examples_run_though_the_leader_dies(struck: int, processes: Start) -> None:
     """It dies just before the example with the number `struck`, whose first call finds no leader."""

@@ -15,6 +15,7 @@ from stretto.batteries import RateLimits
 from stretto.testing import check_service, local
 
 
+@pytest.mark.thorough
 def test_clients_together_keep_to_the_rate_while_the_leader_dies(processes: Start) -> None:
     config = config_of(3)
     started = processes(config)
@@ -52,6 +53,7 @@ def test_impossible_limits_are_refused(size: int, refill_ms: int, count: int) ->
         local(RateLimits).take_tokens("api", size, refill_ms, count)
 
 
+@pytest.mark.thorough
 def test_limits_can_be_replicated() -> None:
     arguments = {"size": st.integers(1, 4), "refill_ms": st.sampled_from([0, 1, 86_400_000]), "count": st.integers(1, 3)}
     check_service(RateLimits, arguments={"take_tokens": arguments}, max_examples=25)

@@ -14,6 +14,7 @@ from stretto.batteries import Record, Records, WrongVersion, watch
 from stretto.testing import check_service, local
 
 
+@pytest.mark.thorough
 def test_no_change_is_lost_and_watchers_see_the_last_while_the_leader_dies(processes: Start) -> None:
     config = config_of(3)
     started = processes(config)
@@ -50,6 +51,7 @@ def test_no_change_is_lost_and_watchers_see_the_last_while_the_leader_dies(proce
         assert seen == sorted(set(seen))
 
 
+@pytest.mark.thorough
 def test_who_watches_learns_that_a_record_has_expired(cluster: stretto.Cluster) -> None:
     seen = watch(cluster, Records.present_record, "a")
     assert next(seen) is None
@@ -79,6 +81,7 @@ def test_versions_and_expiry() -> None:
         records.write_record("a", b"", ttl_ms=0)
 
 
+@pytest.mark.thorough
 def test_records_can_be_replicated() -> None:
     versions, keys = st.sampled_from([None, None, 0, 1, 2]), st.sampled_from(["", "a", "ab"])
     write = {"key": keys, "expected": versions, "ttl_ms": st.sampled_from([None, 1, 31_622_400_000])}

@@ -13,6 +13,7 @@ from stretto.services.service import Service, ServiceCodec, ServiceMachine
 LASTING = 200
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("service", "method", "arguments", "container"),
     [

@@ -57,6 +57,7 @@ def healthy(check: Callable[[], dict[str, Any]]) -> dict[str, Any]:
     return reports[-1]
 
 
+@pytest.mark.thorough
 def test_before_the_first_start_and_while_it_runs(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     before = healthy(lambda: check(cluster, capsys, "--data", str(cluster.data[0])))
     assert before["places"].keys() == {"here"}
@@ -82,6 +83,7 @@ def test_before_the_first_start_and_while_it_runs(cluster: LocalCluster, capsys:
     assert silent.endswith("Connection refused; start it, or run stretto check --serve on its machine")
 
 
+@pytest.mark.thorough
 def test_there_is_nobody_to_answer_for_where_all_run(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     cluster.start()
     assert run(["check", "--config", str(cluster.file), "--serve"]) == 2

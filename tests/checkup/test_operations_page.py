@@ -73,6 +73,7 @@ def interrupt(*processes: subprocess.Popen[str]) -> None:
         assert process.wait(60) == 0
 
 
+@pytest.mark.thorough
 def test_every_command_does_what_the_page_says(
     network: Network, tmp_path: Path, start_stretto: Callable[..., subprocess.Popen[str]]
 ) -> None:
@@ -107,6 +108,7 @@ def test_every_command_does_what_the_page_says(
     interrupt(*units)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("round_trip", "sync", "calls_a_second"),
     [(0.2, 1, 11_151), (0.2, 5, 2_371), (0.2, 35, 351), (0.2, 100, 122), (20, 0, 787), (100, 0, 158)],

@@ -132,6 +132,7 @@ def write_on(store: KeyValueStore, number: int, ends: threading.Event) -> None:
         number += 1
 
 
+@pytest.mark.thorough
 def test_what_one_disk_has_is_rescued(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     former = LocalCluster.create(tmp_path / "former", patient(loopback_config(3, "adaptive", SERVICE, durability="disk")))
     try:

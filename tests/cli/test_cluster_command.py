@@ -59,6 +59,7 @@ def directory(tmp_path: Path) -> Iterator[Path]:
         LocalCluster(tmp_path).stop()
 
 
+@pytest.mark.thorough
 def test_the_store(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("get", "a") == (1, "", "stretto: 'a' has no value\n")
     assert kv("put", "a", "hello") == (0, "", "")
@@ -124,6 +125,7 @@ def store(directory: Path, capsys: pytest.CaptureFixture[str], *arguments: str) 
     return capsys.readouterr().out
 
 
+@pytest.mark.thorough
 def test_a_replica_that_died_comes_back_from_the_others(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys)
     store(directory, capsys, "put", "a", "1")
@@ -138,6 +140,7 @@ def test_a_replica_that_died_comes_back_from_the_others(directory: Path, capsys:
     assert store(directory, capsys, "get", "a") == "1\n"
 
 
+@pytest.mark.thorough
 def test_the_loss_of_a_majority_in_memory_mode_is_reported(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys)
     kill(cluster, 0, 2)
@@ -151,6 +154,7 @@ def test_the_loss_of_a_majority_in_memory_mode_is_reported(directory: Path, caps
     assert states(cluster) == ["running"] * 3
 
 
+@pytest.mark.thorough
 def test_another_durability_is_said_and_loses_nothing(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Once, replicas in memory were said to be on disk; and data on disk was said to be lost, with advice that did not help."""
     cluster = init(directory, capsys)
@@ -189,6 +193,7 @@ def test_what_is_on_disk_outlives_all_replicas(directory: Path, capsys: pytest.C
     assert "replica-0.data: is in use by another replica process" in capsys.readouterr().err
 
 
+@pytest.mark.thorough
 def test_a_member_keeps_its_files_when_others_leave_and_join(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys, "--durability", "disk")
     store(directory, capsys, "put", "a", "1")
@@ -214,6 +219,7 @@ def test_a_member_keeps_its_files_when_others_leave_and_join(directory: Path, ca
         assert LocalCluster(directory).start() == []
 
 
+@pytest.mark.thorough
 def test_a_cluster_in_memory_starts_anew_after_its_members_have_changed(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys)
     first, second, _ = (f"{host}:{port}" for host, port in cluster.config.places)
@@ -226,6 +232,7 @@ def test_a_cluster_in_memory_starts_anew_after_its_members_have_changed(director
     assert run(["cluster", "status", str(directory)]) == 0
 
 
+@pytest.mark.thorough
 def test_members_elsewhere_are_not_waited_for(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Once, `up` waited for ever: for a replica that has left to be made a member again, or for the new one, without its data."""
     cluster = init(directory, capsys, "--replicas", "1", "--durability", "disk")
@@ -269,6 +276,7 @@ def states(cluster: LocalCluster) -> list[str]:
     return [cluster.state(index) for index in range(cluster.config.n)]
 
 
+@pytest.mark.thorough
 def test_damaged_data_is_refused_and_repaired_from_the_others(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys, "--durability", "disk")
     store(directory, capsys, "put", "a", "1")
@@ -288,6 +296,7 @@ def test_damaged_data_is_refused_and_repaired_from_the_others(directory: Path, c
     assert store(directory, capsys, "get", "a") == "1\n"
 
 
+@pytest.mark.thorough
 def test_no_more_is_set_aside_than_a_majority_can_replace(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = init(directory, capsys, "--durability", "disk")
     assert run(["cluster", "down", str(directory)]) == 0
@@ -305,6 +314,7 @@ def test_no_more_is_set_aside_than_a_majority_can_replace(directory: Path, capsy
     assert "running" not in states(cluster)
 
 
+@pytest.mark.thorough
 def test_a_first_start_that_did_not_come_about_can_be_tried_again(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     config = loopback_config(3, "speculative", "stretto.core.state_machine:NullMachine", durability="disk")
     cluster = LocalCluster.create(directory, config)
@@ -317,6 +327,7 @@ def test_a_first_start_that_did_not_come_about_can_be_tried_again(directory: Pat
     assert run(["cluster", "down", str(directory)]) == 0
 
 
+@pytest.mark.thorough
 def test_what_takes_long_to_load_is_waited_for(
     directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -358,6 +369,7 @@ def test_a_replica_that_is_stopped_is_silent_and_ended_all_the_same(directory: P
     assert cluster.state(0) == "stopped"
 
 
+@pytest.mark.thorough
 def test_up_does_not_call_a_replica_up_that_does_not_answer(
     directory: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

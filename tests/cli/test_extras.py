@@ -53,6 +53,7 @@ def test_clusters_and_plain_simulations_need_neither(tmp_path: Path) -> None:
     assert {command: (status, errors) for command, (status, _, errors) in ends.items()} == dict.fromkeys(ends, (0, ""))
 
 
+@pytest.mark.thorough
 def test_the_demo_needs_none_of_them(tmp_path):
     """After a plain install, it leaves out the comparison."""
     ((status, output, errors),) = without((NUMPY, MATPLOTLIB), tmp_path, "demo --seconds 3 --sessions 4").values()
@@ -61,6 +62,7 @@ def test_the_demo_needs_none_of_them(tmp_path):
     assert "Every answer was right" in output
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("packages", "commands"),
     [

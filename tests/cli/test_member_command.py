@@ -173,6 +173,7 @@ def counting(file: Path) -> Iterator[list[int]]:
         running.result(60)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("machines", [pytest.param(("memory", False), marks=pytest.mark.thorough), ("disk", True)], indirect=True)
 def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) -> None:
     first, second, third, fourth, fifth = machines.places
@@ -298,7 +299,7 @@ def test_how_long_calls_wait_for_a_change(machines: Machines, capsys: pytest.Cap
 @pytest.mark.parametrize("machines", [("memory", False)], ids=["memory"], indirect=True)
 @pytest.mark.parametrize("event", ["configuration", "epoch over", "replica started"])
 def test_a_leader_that_dies_while_the_members_change_is_replaced_without_a_timeout(machines: Machines, event: str) -> None:
-    """It is killed as soon as its log shows the event. `pytest -s` shows the longest call."""
+    """It is killed as soon as its log shows the event. `pytest -s --thorough` shows the longest call."""
     for name in ("cluster.toml", "first.toml"):
         file = machines.folder / name
         file.write_text(file.read_text().replace("request_timeout_ms = 60000", "leader_timeout_ms = 30000"))

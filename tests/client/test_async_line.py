@@ -59,6 +59,7 @@ async def begun(cluster, call):
     return task
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("protocol", "replicas", "has_keys"), [("adaptive", 3, False), ("adaptive", 3, True), ("speculative", 5, False)])
 def test_calls_that_are_alone_bypass_the_node(processes, tmp_path, protocol, replicas, has_keys):
     config = local_config(replicas, protocol=protocol, multicast=True, timeouts=CALM)

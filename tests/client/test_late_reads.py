@@ -86,6 +86,7 @@ def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machine
             process.wait()
 
 
+@pytest.mark.thorough
 def test_an_observer_answers_through_all_that_happens_to_its_cluster(machines: Machines) -> None:
     with stretto.connect(machines.file) as cluster:
 
@@ -121,6 +122,7 @@ def test_an_observer_answers_through_all_that_happens_to_its_cluster(machines: M
         count_to(12)
 
 
+@pytest.mark.thorough
 def test_late_reads_for_asyncio(machines: Machines) -> None:
     async def run() -> None:
         async with stretto.connect_async(machines.file) as cluster:

@@ -116,6 +116,7 @@ def test_after_the_machine_has_slept_the_line_stamps_nothing(client, on_line, mo
     assert on_line == [None]
 
 
+@pytest.mark.thorough
 def test_threads_that_call_at_once_share_no_session(client, on_line):
     store = client.service(KeyValueStore)
 
@@ -212,6 +213,7 @@ def test_a_handler_that_raises_after_any_step_of_a_wait_for_a_future_harms_no_ca
     assert calls > 5
 
 
+@pytest.mark.thorough
 def test_a_handler_that_raises_ends_a_call_and_harms_no_other(client, alarm):
     store, done, stops, is_calling = client.service(KeyValueStore), 0, [0], False
 
@@ -235,6 +237,7 @@ def test_a_handler_that_raises_ends_a_call_and_harms_no_other(client, alarm):
     assert done <= int(store.get(b"n")) < done + len(stops)
 
 
+@pytest.mark.thorough
 def test_a_handler_may_call_while_its_thread_is_in_a_call(client, alarm):
     store, done, calls = client.service(KeyValueStore), 0, [0]
 
@@ -321,6 +324,7 @@ def test_a_session_that_comes_back_after_close_harms_nothing(client):
     assert lender.line is None
 
 
+@pytest.mark.thorough
 def test_two_clusters_are_on_their_lines_at_once(processes):
     configs = [local_config(3, protocol="adaptive") for _ in range(2)]
     for config in configs:
@@ -357,6 +361,7 @@ def test_a_child_does_not_use_the_line_of_its_parent(client):
     assert store.increment(b"n") == 1
 
 
+@pytest.mark.thorough
 def test_no_session_is_lent_while_a_replica_is_dead(processes, monkeypatch):
     """Each call would wait for it in vain."""
     monkeypatch.setattr(line, "WAIT_US", 1_000)
@@ -376,6 +381,7 @@ def test_no_session_is_lent_while_a_replica_is_dead(processes, monkeypatch):
         assert store.increment(b"n") == 101
 
 
+@pytest.mark.thorough
 def test_members_that_are_replaced_or_get_other_keys_lose_no_call(processes, monkeypatch, tmp_path):
     """A member that starts anew knows nobody, and asks; with other keys, nobody hears anybody until all have read them."""
     monkeypatch.setattr(line, "WAIT_US", 5_000)
@@ -447,6 +453,7 @@ def traced(pid, *options):
             tracer.kill()
 
 
+@pytest.mark.thorough
 @pytest.mark.own_python
 def test_a_call_takes_six_system_calls(processes, start_python, tmp_path):
     """One sends, three receive, and two ask which process this is. Their number does not depend on the machine."""

@@ -25,6 +25,7 @@ def config_of(protocol: str = "adaptive", replicas: int = 3, **changes: Any) -> 
     return local_config(replicas, protocol=protocol, service=SERVICE, timeouts=Timeouts(request_timeout_ms=60_000), **changes)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", catalog.protocol_names())
 def test_events_arrive_once_and_in_order(processes: Start, protocol: str) -> None:
     config = config_of(protocol, catalog.protocol(protocol).max_replicas or 3)
@@ -47,6 +48,7 @@ def test_events_arrive_once_and_in_order(processes: Start, protocol: str) -> Non
             assert [next(again), next(again)] == heard[2:]
 
 
+@pytest.mark.thorough
 def test_nothing_is_missed_or_told_twice_while_the_leader_dies(processes: Start) -> None:
     config = config_of()
     cluster_processes = processes(config)

@@ -22,6 +22,7 @@ def unpacked(archive, folder):
     return folder
 
 
+@pytest.mark.thorough
 def test_a_replica_that_was_behind_when_its_data_was_converted_copies_that_of_the_others(tmp_path):
     """The others have a later checkpoint, so they are of another life."""
     cluster = LocalCluster(unpacked("e079fa5-behind.tar.xz", tmp_path))
@@ -62,6 +63,7 @@ def test_a_cluster_of_an_earlier_commit_goes_on(commit, protocol, tmp_path):
             cluster.stop()
 
 
+@pytest.mark.thorough
 def test_a_cluster_with_keys_goes_on_and_a_new_one_begins_with_its_backup(tmp_path):
     folder = unpacked("a670420-keys.tar.xz", tmp_path)
     for restore in (None, folder / "backup"):
@@ -78,6 +80,7 @@ def test_a_cluster_with_keys_goes_on_and_a_new_one_begins_with_its_backup(tmp_pa
             shutil.rmtree(data)
 
 
+@pytest.mark.thorough
 def test_what_was_answered_before_a_power_failure_is_there(tmp_path):
     """The replicas ended at different positions, and had not committed all of it."""
     cluster = LocalCluster(unpacked("e079fa5-killed.tar.xz", tmp_path))
@@ -102,6 +105,7 @@ def test_a_service_has_what_its_containers_held(tmp_path):
         cluster.stop()
 
 
+@pytest.mark.thorough
 def test_a_redis_has_its_keys(tmp_path):
     cluster = LocalCluster(unpacked("a670420-redis.tar.xz", tmp_path))
     try:
@@ -114,6 +118,7 @@ def test_a_redis_has_its_keys(tmp_path):
         cluster.stop()
 
 
+@pytest.mark.thorough
 def test_a_store_over_groups_has_its_items(tmp_path):
     folder = unpacked("a670420-groups.tar.xz", tmp_path)
     clusters = [LocalCluster(folder / name) for name in GROUPS]

@@ -31,6 +31,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
         made.stop()
 
 
+@pytest.mark.thorough
 def test_a_browser_shows_the_cluster(cluster: LocalCluster, start_stretto: Callable[..., subprocess.Popen[str]]) -> None:
     dashboard: Any = start_stretto("dashboard", "--config", str(cluster.file), "--listen", "127.0.0.1:0")
     url = dashboard.stdout.readline().split()[0]
@@ -61,6 +62,7 @@ def test_a_browser_shows_the_cluster(cluster: LocalCluster, start_stretto: Calla
     assert dashboard.stderr.read() == ""
 
 
+@pytest.mark.thorough
 def test_who_watches_follows_the_members(cluster: LocalCluster, start_stretto: Callable[..., subprocess.Popen[str]]) -> None:
     file = str(cluster.file)
     dashboard: Any = start_stretto("dashboard", "--config", file, "--listen", "127.0.0.1:0")

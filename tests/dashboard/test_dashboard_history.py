@@ -86,6 +86,7 @@ def test_a_change_of_members() -> None:
     assert history.events[-1].text == "the members changed: h:1, h:2 left"
 
 
+@pytest.mark.thorough
 def test_it_is_bounded() -> None:
     history = History(CONFIG)
     for time_s in range(MOST_ROWS + 100):

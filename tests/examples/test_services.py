@@ -28,6 +28,7 @@ ARGUMENTS: dict[type[Service], Arguments] = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("service", ARGUMENTS, ids=lambda service: service.__name__)
 def test_it_can_be_replicated(service: type[Service]) -> None:
     check_service(service, arguments=ARGUMENTS[service], max_examples=30)

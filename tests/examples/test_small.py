@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from small import SMALL
 from small.replica import Prepare, PrepareOk, SmallReplica, StartView, Vote
 from stretto.core.config import ClusterConfig, Member
@@ -79,5 +81,6 @@ class TakesFromLowerViews(SmallReplica):
             self.view = former
 
 
+@pytest.mark.thorough
 def test_the_explorer_finds_a_replica_that_votes_and_goes_on():
     assert searched(TakesFromLowerViews, Bounds(clients=1, operations=1, views=1, timers=2)).found is not None

@@ -38,6 +38,7 @@ def test_every_sender_reaches_every_member_once(design: Design) -> None:
             assert (verdict.checked, verdict.violations) == (len(topology.hosts), [])
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("design", [ALL[0], ALL[-1]], ids=lambda d: f"{d.name}-{d.merge}")  # small networks are checked with all
 def test_data_centre(design: Design) -> None:
     topology = datacentre()
@@ -122,6 +123,7 @@ def test_paths_of_one_tree_join_below_the_roots() -> None:
     assert Design("topology_aware", "early") == Design("topology_aware", "one_tree")
 
 
+@pytest.mark.thorough
 def test_only_host_ports_have_rules_for_senders() -> None:
     topology = datacentre()
     group, routes = everyone(topology, 2), Routes(topology)

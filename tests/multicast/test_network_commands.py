@@ -78,6 +78,7 @@ def test_verify_all_hosts_and_failures_out_of_reach() -> None:
         assert line["cut"] > 0
 
 
+@pytest.mark.thorough
 def test_reorder_rows(tmp_path: Path) -> None:
     picture = tmp_path / "reorder.png"
     arguments = ("reorder", *SMALL, "--load", "0,0.3", "--messages", "200", "--workers", "1", "--plot", str(picture))

@@ -70,6 +70,7 @@ def test_answers_are_those_of_a_real_redis(server):
     assert asked(server.port) == expected
 
 
+@pytest.mark.thorough
 def test_a_key_that_expires_is_told_though_nobody_asks_for_it(server):
     client = server.client()
     client.config_set("notify-keyspace-events", "Ex")

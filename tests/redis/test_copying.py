@@ -171,6 +171,7 @@ def test_a_value_that_is_refused_leaves_the_one_that_is_there(cluster: Server, r
     assert cluster.client().keys() == [b"large"]
 
 
+@pytest.mark.thorough
 def test_wrong_use_is_told_in_a_line(cluster: Server, real: redis.Redis) -> None:
     def reason(url: str) -> str:
         status, output, errors = stretto(cluster.cluster.folder, "import", url)
@@ -185,6 +186,7 @@ def test_wrong_use_is_told_in_a_line(cluster: Server, real: redis.Redis) -> None
     assert "does not accept the password" in reason(url_of(real).replace("//", "//:wrong@"))
 
 
+@pytest.mark.thorough
 def test_ctrl_c_ends_it_and_says_how_far_it_came(cluster: Server, real: redis.Redis) -> None:
     real.mset({f"key {number}": "x" * 1_000 for number in range(50_000)})
     process = begin(cluster.cluster.folder, "import", url_of(real))
@@ -200,6 +202,7 @@ def test_ctrl_c_ends_it_and_says_how_far_it_came(cluster: Server, real: redis.Re
     assert 0 < target.dbsize() < 50_000
 
 
+@pytest.mark.thorough
 def test_what_an_interrupted_copy_has_left_is_not_part_of_the_next(cluster: Server, real: redis.Redis) -> None:
     real.rpush("jobs", "a", "b")
     cluster.client().rpush("stretto draft: jobs", "a")

@@ -42,6 +42,7 @@ def contents(ask, key):
     return sorted(found) if kind in (b"set", b"hash") else found
 
 
+@pytest.mark.thorough
 @needs_server
 @pytest.mark.parametrize("most", [600, pytest.param(3_000, marks=pytest.mark.thorough)])
 def test_each_restores_what_the_other_has_dumped(most):

@@ -4,9 +4,11 @@ import resource
 import socket
 from contextlib import ExitStack
 
+import pytest
 from gateways import config_of, serving
 
 
+@pytest.mark.thorough
 def test_a_leaking_pool_disturbs_no_other_client(tmp_path):
     with serving(config_of(1, protocol="unreplicated"), tmp_path) as server, server.client() as client, ExitStack() as leaked:
         assert client.incr("n") == 1

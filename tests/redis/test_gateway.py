@@ -124,6 +124,7 @@ def test_counters_of_many_clients(server: Server) -> None:
     assert server.client().get("count") == b"80"
 
 
+@pytest.mark.thorough
 def test_a_client_waits_for_an_element(server: Server, client: redis.Redis) -> None:
     def pair(*items: object) -> object:
         return list(items) if server.client().get_connection_kwargs()["protocol"] == 3 else items
@@ -299,6 +300,7 @@ def test_a_refused_command_discards_its_transaction(server: Server) -> None:
     connection.close()
 
 
+@pytest.mark.thorough
 def test_large_values_and_too_large_ones(client: redis.Redis) -> None:
     value = b"x" * 5_000_000
     client.set("large", value)
@@ -346,6 +348,7 @@ def resident_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()
 
 
+@pytest.mark.thorough
 def test_a_client_that_does_not_read_is_paused(server: Server, client: redis.Redis) -> None:
     client.set("large", b"x" * 1_000_000)
     counter = os.urandom(8).hex().encode()  # what another connection has sent before it was closed is still executed
@@ -525,6 +528,7 @@ def test_nothing_is_lost_when_the_leader_is_killed(tmp_path: Path) -> None:
         assert numbers == list(range(1, 101))
 
 
+@pytest.mark.thorough
 def test_a_command_of_who_gives_up_counts_at_most_twice(tmp_path):
     """As with a Redis that hangs: the first one was sent, and the last one, whose client still waits. Others see it, too, and only wait."""
     config = config_of(1, protocol="unreplicated", timeouts=Timeouts(request_timeout_ms=500))

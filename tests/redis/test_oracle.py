@@ -198,6 +198,7 @@ def test_commands_that_need_many_tries(only: str) -> None:
     assert compare(seed=21, seconds=SECONDS, tell=told.append, only=only) > 100, "\n".join(told)
 
 
+@pytest.mark.thorough
 @needs_server
 def test_searches_among_many_places_find_the_same_in_the_same_order() -> None:
     random, ours = Random(7), Store()

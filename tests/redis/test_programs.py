@@ -83,6 +83,7 @@ def check(server: Server, results: Callable[[], list[Any]]) -> None:
     assert sorted(map(int, client.lrange(tasks.DONE, 0, -1))) == list(range(COUNT))
 
 
+@pytest.mark.thorough
 def test_a_lock_is_never_held_twice(server: Server) -> None:
     held, overlaps, turns = threading.Lock(), [], 0
 

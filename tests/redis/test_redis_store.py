@@ -53,6 +53,7 @@ def blocking(seed: int) -> list[bytes]:
     return drawing.command()
 
 
+@pytest.mark.thorough
 def test_it_can_be_replicated() -> None:
     batches = st.integers(0, 1 << 32).map(commands)
     versions = st.tuples(st.integers(0, 15), st.sampled_from([b"st0", b"li0", b"so1"]), st.integers(0, 5))
@@ -72,6 +73,7 @@ def test_it_can_be_replicated() -> None:
     )
 
 
+@pytest.mark.thorough
 def test_changes_of_streams_and_their_groups_are_undone_and_kept() -> None:
     """Random commands, each of them undone once; and a new replica that begins with the state goes on as the others."""
     machine, other, drawing = newest(RedisStore), newest(RedisStore), Drawing(Random(8), "stream")
@@ -357,6 +359,7 @@ def test_the_state_is_read_in_pieces_while_it_changes() -> None:
         assert other.snapshot() == then, "values undo their changes in their new place, too"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", ["string", "hash", "list", "set", "sorted set", "stream"])
 @pytest.mark.parametrize("counts", [(64, 512), pytest.param((4_096, 16_384), marks=pytest.mark.thorough)], ids=["small", "large"])
 def test_values_of_every_size_are_read_while_they_change(kind, counts):

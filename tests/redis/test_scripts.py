@@ -147,6 +147,7 @@ def test_the_power_operator_is_lua_s_in_all_else(expression, expected):
     assert text_of(f"return tostring({expression})") == expected
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "script",
     [

@@ -42,6 +42,7 @@ def two(tmp_path: Path) -> Iterator[tuple[Server, Server]]:
         yield one, other
 
 
+@pytest.mark.thorough
 def test_elements_and_messages_come_through_another_gateway(two: tuple[Server, Server]) -> None:
     one, other = two[0].client(), two[1].client()
     listener = two[0].client().pubsub(ignore_subscribe_messages=True)
@@ -65,6 +66,7 @@ def test_elements_and_messages_come_through_another_gateway(two: tuple[Server, S
     listener.close()
 
 
+@pytest.mark.thorough
 def test_every_entry_comes_to_one_consumer_and_to_all_readers(two: tuple[Server, Server]) -> None:
     """Though the leader is killed. They wait at both gateways, and entries are added through both."""
     count = 60
@@ -107,6 +109,7 @@ def test_every_entry_comes_to_one_consumer_and_to_all_readers(two: tuple[Server,
     assert two[1].client().xpending("s", "g")["pending"] == 0
 
 
+@pytest.mark.thorough
 def test_what_clients_see_is_linearizable(two: tuple[Server, Server]) -> None:
     codec, processes = ServiceCodec(KeyValueStore), count()
     history: list[Operation] = []

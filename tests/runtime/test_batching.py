@@ -94,6 +94,7 @@ def test_wrong_use_is_an_error(form: Any, sockets: tuple[socket.socket, socket.s
         send_many(one, [(1 << 40, b"x")])
 
 
+@pytest.mark.thorough
 def test_no_memory_leaks(form: Any, sockets: tuple[socket.socket, socket.socket]) -> None:
     make_receiver, send_many = form
     one, other = sockets

@@ -216,6 +216,7 @@ def test_a_burst_costs_one_sync_and_a_burst_without_messages_none(play: Play, sy
     play(config, scenario)
 
 
+@pytest.mark.thorough
 def test_on_a_slow_disk_a_sync_waits_for_what_comes_just_now(play: Play, synced: Synced, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_module, "_LONGEST_GATHERING_NS", 2_000 * MS)
     config = local_config(1)

@@ -120,6 +120,7 @@ def test_a_write_that_was_done_in_part_is_completed_when_there_is_room(tmp_path,
     assert records_in(tmp_path) == [0, 1, 2]
 
 
+@pytest.mark.thorough
 def test_what_waits_for_room_is_written_once_and_a_process_that_ends_waits_no_more(small_disks):
     directory, loop = small_disks("data", 2), asyncio.new_event_loop()
     disk = opened(directory)
@@ -191,6 +192,7 @@ def test_a_later_checkpoint_takes_the_place_of_one_that_had_no_room(small_disks)
     assert set(records_in(directory)) <= {3, 4}
 
 
+@pytest.mark.thorough
 def test_a_start_waits_for_room_for_a_copy_of_the_data(small_disks):
     directory, loop = small_disks("data", 4), asyncio.new_event_loop()
     disk = opened(directory)
@@ -275,6 +277,7 @@ def members(cluster):
     return [{"state": "running", "metrics": cluster.metrics(index)} for index in range(cluster.config.n)]
 
 
+@pytest.mark.thorough
 def test_a_full_disk_answers_deletes_and_goes_on_without_a_restart(tmp_path, small_disks):
     disk = small_disks("replica-0.data", 2)
     config = local_config(1, protocol="unreplicated", durability="disk")
@@ -304,6 +307,7 @@ def put_jobs_until_refused(client, size):
     return numbers
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("megabytes", "size"), [(2, 20_000), pytest.param(20, 60_000, marks=pytest.mark.thorough)])
 def test_a_queue_is_drained_on_full_disks(tmp_path, small_disks, megabytes, size):
     """Nobody makes room, and no checkpoint is due by the number of operations."""
@@ -328,6 +332,7 @@ def test_a_queue_is_drained_on_full_disks(tmp_path, small_disks, megabytes, size
         assert cluster.end() == [0, 0, 0]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", ["adaptive", "multipaxos"])
 @pytest.mark.parametrize("small", [0, 2], ids=["leader", "follower"])
 def test_one_small_disk_does_not_stop_the_others(tmp_path, small_disks, protocol, small):

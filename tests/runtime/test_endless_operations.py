@@ -72,6 +72,7 @@ def skip(cluster: Cluster, what: dict[str, Any], capsys: pytest.CaptureFixture[s
     assert json.loads(capsys.readouterr().out) == {"operation": name, "method": what["method"], "skipped": True, "reason": None}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("method", "protocol", "durability"),
     all_if_thorough(
@@ -131,6 +132,7 @@ def test_calls_that_travelled_with_it_go_on(clusters: list[LocalCluster], tmp_pa
     assert sorted(outcomes) == list(range(1, 37))
 
 
+@pytest.mark.thorough
 def test_a_replica_that_died_meanwhile_comes_back_without_the_operation(
     clusters: list[LocalCluster], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -169,6 +171,7 @@ def test_several_endless_operations_are_skipped_one_by_one(
         assert service.add(1) == 2
 
 
+@pytest.mark.thorough
 def test_mistakes_are_one_line(clusters: list[LocalCluster], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = Cluster(clusters, tmp_path)
     nothing = "no replica that answers is busy with an operation"

@@ -177,6 +177,7 @@ def test_a_handler_runs_during_the_wait_and_may_end_it(form, sockets):
         signal.signal(signal.SIGUSR1, former)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("form", FORMS)
 def test_bad_datagrams_are_kept_for_the_node(form, sockets):
     config = local_config(3)

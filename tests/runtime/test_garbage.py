@@ -55,6 +55,7 @@ def play(turns: int, turn: Callable[[], None], handled: Callable[[], int] = lamb
         runner.run(run())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("objects", [1_000, 60_000, 200_000])
 def test_the_cycles_of_an_operation_are_collected(objects: int) -> None:
     """However long it needs them: Python looks through the young objects again and again meanwhile."""
@@ -92,6 +93,7 @@ def test_a_state_is_not_looked_through_again_and_again() -> None:
     assert max(sizes) < 10_000
 
 
+@pytest.mark.thorough
 def test_objects_are_looked_through_after_so_many_messages() -> None:
     """Also where each operation replaces what an earlier one made, so that there are never many more objects than before."""
     made: list[list[list[int]]] = [[[number] for number in range(100)] for _ in range(1_000)]

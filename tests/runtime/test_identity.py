@@ -103,6 +103,7 @@ def units(tmp_path: Path) -> Iterator[Units]:
         units.kill(*list(units.processes))
 
 
+@pytest.mark.thorough
 def test_the_same_line_starts_and_recovers(units: Units) -> None:
     units.start(0, 1, 2)
     wait_for(lambda: units.serve(0, 1, 2), "the first start")
@@ -116,6 +117,7 @@ def test_the_same_line_starts_and_recovers(units: Units) -> None:
         assert store.get(b"a") == b"1"
 
 
+@pytest.mark.thorough
 def test_a_majority_without_state_says_what_to_do(units: Units) -> None:
     units.start(0, 1, 2)
     wait_for(lambda: units.serve(0, 1, 2), "the first start")

@@ -20,6 +20,7 @@ def serves(cluster: LocalCluster, index: int) -> bool:
     return in_service(cluster.status()[index]["metrics"])
 
 
+@pytest.mark.thorough
 def test_the_prefix_comes_before_the_command(tmp_path: Path) -> None:
     config = loopback_config(1, "unreplicated", NULL)
     cluster = LocalCluster.create(tmp_path, config, lambda index: ("env", f"STARTED_AS={index}"))
@@ -31,6 +32,7 @@ def test_the_prefix_comes_before_the_command(tmp_path: Path) -> None:
         cluster.stop()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["memory", "disk"])
 def test_one_replica_is_restarted(tmp_path: Path, durability: str) -> None:
     cluster = LocalCluster.create(tmp_path, loopback_config(3, "speculative", NULL, durability=durability))  # type: ignore[arg-type]
@@ -71,6 +73,7 @@ def test_two_replicas_are_replaced_at_once(tmp_path: Path) -> None:
         cluster.stop()
 
 
+@pytest.mark.thorough
 def test_too_few_directories_are_no_first_start(tmp_path: Path) -> None:
     """Two of three were deleted. What the third one has is gone, but an empty cluster does not begin by itself."""
     cluster = LocalCluster.create(tmp_path, loopback_config(3, "speculative", NULL, durability="disk"))

@@ -36,6 +36,7 @@ def views_known(cluster: LocalCluster) -> list[int]:
     return [state["metrics"]["view"] for state in cluster.status() if state["metrics"] is not None]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("protocol", "method"),
     all_if_thorough(
@@ -74,6 +75,7 @@ def slower(tmp_path: Path) -> Iterator[Path]:
         yield file
 
 
+@pytest.mark.thorough
 def test_a_disk_that_is_slow_changes_no_view(clusters: list[LocalCluster], tmp_path: Path, slower: Path) -> None:
     """Every sync takes longer than a leader may be silent."""
     slower.write_text("0.3")
@@ -96,7 +98,7 @@ def test_a_disk_that_is_slow_changes_no_view(clusters: list[LocalCluster], tmp_p
 @pytest.mark.thorough
 @pytest.mark.parametrize("slower_ms", [30, 150])
 def test_callers_share_the_syncs_of_slow_disks(clusters: list[LocalCluster], tmp_path: Path, slower: Path, slower_ms: int) -> None:
-    """With the default times. `pytest -s` shows the figures that docs/operations.md has; the test only asks for a part of them."""
+    """With the default times. `pytest -s --thorough` shows the figures of docs/operations.md; the test asks for only some."""
     slower.write_text(f"{slower_ms / 1e3}")
     cluster = cluster_of(tmp_path / "cluster", "adaptive", "disk", Timeouts(request_timeout_ms=60_000))
     clusters.append(cluster)
@@ -124,6 +126,7 @@ def syncs(cluster: LocalCluster) -> int:
     return fsyncs
 
 
+@pytest.mark.thorough
 def test_what_lasts_longer_than_max_operation_ms_counts_as_silent(clusters: list[LocalCluster], tmp_path: Path) -> None:
     """The leader alone stands still, in one operation that the others finish at once."""
     timeouts = msgspec.structs.replace(TIMEOUTS, max_operation_ms=1_000)

@@ -25,6 +25,7 @@ TESTS = (
 )
 
 
+@pytest.mark.thorough
 @pytest.mark.own_python
 def test_no_datagram_lets_c_read_or_write_elsewhere(tmp_path):
     """Every kind of bad datagram is in these tests."""

@@ -52,6 +52,7 @@ def test_three_different_results_answer_nobody(cluster: LocalCluster, method: st
     wait_for(lambda: any("no call completes" in line for line in warnings(cluster.config, cluster.status())), "a warning in the status")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["memory", "disk"])
 def test_the_one_that_differs_stops_and_the_others_go_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, durability: str) -> None:
     cluster = cluster_of(tmp_path, monkeypatch, durability)
@@ -85,6 +86,7 @@ def test_no_call_ends_a_replica(cluster: LocalCluster, method: str) -> None:
     assert all(in_service(status["metrics"]) for status in cluster.status())
 
 
+@pytest.mark.thorough
 def test_a_checkpoint_of_other_code_is_refused_in_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The code was replaced by older code, which lacks a container."""
     code = tmp_path / "code"

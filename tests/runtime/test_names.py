@@ -105,6 +105,7 @@ def restart(cluster: LocalCluster, index: int) -> None:
     cluster.restart(index)
 
 
+@pytest.mark.thorough
 def test_a_member_comes_back_at_another_address(cluster: LocalCluster, hosts: Hosts) -> None:
     """Then the others restart too, one by one, and nothing is lost: all are known at their present addresses."""
     with stretto.connect(cluster.file) as client:
@@ -121,6 +122,7 @@ def test_a_member_comes_back_at_another_address(cluster: LocalCluster, hosts: Ho
         assert "replicas[2] is at 127.0.0.22" in cluster.logs[0].read_text()
 
 
+@pytest.mark.thorough
 def test_an_address_that_is_written_in_the_file_changes_there(tmp_path: Path) -> None:
     """The others read the file again. They need no restart, in which they would lose what they have in memory."""
     before = LocalCluster.create(tmp_path, config_of("127.0.0.10", "127.0.0.11", "127.0.0.12"))
@@ -142,6 +144,7 @@ def test_an_address_that_is_written_in_the_file_changes_there(tmp_path: Path) ->
         before.stop()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("cluster", ["disk"], indirect=True)
 def test_a_member_without_an_address_does_not_stop_the_others(cluster: LocalCluster, hosts: Hosts) -> None:
     cluster.end(2)
@@ -166,6 +169,7 @@ def test_a_member_without_an_address_does_not_stop_the_others(cluster: LocalClus
         until_all_serve(cluster)
 
 
+@pytest.mark.thorough
 def test_a_lookup_that_hangs_keeps_nobody_waiting(cluster: LocalCluster, hosts: Hosts) -> None:
     """To recover, replica 1 needs the member whose name hangs; that one knows where replica 1 is, and speaks."""
     hosts.write(r2="hangs")

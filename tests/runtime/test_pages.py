@@ -169,6 +169,7 @@ def test_without_them_a_replica_does_not_start(
     assert error.count("\n") == 1
 
 
+@pytest.mark.thorough
 def test_many_who_ask_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
 
     def views() -> list[int]:
@@ -237,6 +238,7 @@ def test_a_replica_tells_its_supervisor_that_it_is_ready(start_stretto: Callable
         assert supervisor.recv(100) == b"READY=1"
 
 
+@pytest.mark.thorough
 def test_a_real_prometheus_reads_the_replicas(cluster: LocalCluster, tmp_path: Path) -> None:
     prometheus = shutil.which("prometheus")
     if prometheus is None:

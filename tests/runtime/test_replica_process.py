@@ -158,6 +158,7 @@ def test_reports_of_the_node_are_logged_also_when_the_file_was_moved_away(tmp_pa
     assert first["view"] == 7
 
 
+@pytest.mark.thorough
 def test_every_protocol_runs_in_processes(processes: Start) -> None:
     for name in catalog.protocol_names():
         limit = catalog.protocol(name).max_replicas

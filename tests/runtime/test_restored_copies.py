@@ -77,6 +77,7 @@ def test_one_old_copy_is_refused_and_nothing_is_lost(cluster: LocalCluster, inde
     assert missing(cluster) == []
 
 
+@pytest.mark.thorough
 def test_all_were_down_and_the_leader_has_an_old_copy(cluster: LocalCluster) -> None:
     put(cluster, 0, KEYS // 2)
     copy = copy_of(cluster, 0)
@@ -100,6 +101,7 @@ def test_all_were_down_and_the_leader_has_an_old_copy(cluster: LocalCluster) -> 
     assert missing(cluster) == []
 
 
+@pytest.mark.thorough
 def test_one_start_line_serves_for_ever(cluster: LocalCluster) -> None:
     put(cluster, 0, KEYS)
     for index in range(3):

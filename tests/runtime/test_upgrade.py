@@ -91,6 +91,7 @@ class Tally(Service):
 """
 
 
+@pytest.mark.thorough
 def test_an_upgrade_that_failed_is_mended_in_the_version_after_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

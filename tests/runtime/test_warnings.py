@@ -92,6 +92,7 @@ def cluster_of(tmp_path, protocol="adaptive", service=KV):
         cluster.stop()
 
 
+@pytest.mark.thorough
 def test_no_majority_and_then_one_without_state(tmp_path, capsys):
     with cluster_of(tmp_path) as cluster:
         wait_for(lambda: all_well(cluster, capsys), "a healthy cluster")
@@ -117,6 +118,7 @@ def test_data_that_is_deleted_under_a_replica(tmp_path):
         cluster.stop()
 
 
+@pytest.mark.thorough
 def test_an_operation_that_does_not_end(tmp_path, capsys, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]), prepend=":")
     with cluster_of(tmp_path, service="endless_services:Endless") as cluster:
@@ -147,6 +149,7 @@ def cluster_on(network, tmp_path, protocol):
             cluster.stop()
 
 
+@pytest.mark.thorough
 def test_nobody_hears_multicasts(network, tmp_path, capsys):
     """As behind a switch that snoops, and that no querier asks."""
     with cluster_on(network, tmp_path, "adaptive") as cluster:
@@ -159,6 +162,7 @@ def test_nobody_hears_multicasts(network, tmp_path, capsys):
         wait_for(lambda: all_well(cluster, capsys), "it is over")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", ["multipaxos", "speculative"])
 def test_operations_that_nobody_commits(network, tmp_path, capsys, protocol):
     """A firewall passes TCP between the replicas, and not UDP, so each serves as far as it knows.

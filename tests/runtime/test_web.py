@@ -70,6 +70,7 @@ def test_it_encrypts(serve: Callable[..., WebServer], keys: tuple[str, str]) -> 
         silent.sendall(b"GET / HTTP/1.0\r\n\r\n")
 
 
+@pytest.mark.thorough
 def test_nobody_can_occupy_it(serve: Callable[..., WebServer], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.runtime.web._SILENCE_SECONDS", 3_600)
     server = serve()
@@ -84,6 +85,7 @@ def test_nobody_can_occupy_it(serve: Callable[..., WebServer], monkeypatch: pyte
         connection.close()
 
 
+@pytest.mark.thorough
 def test_junk_changes_nothing(serve: Callable[..., WebServer]) -> None:
     server, random = serve(), Random(1)
     junk = [b"\r\n", b"GET\r\n\r\n", b"GET / HTTP/9.9\r\n\r\n", b"POST / HTTP/1.1\r\n\r\n", b"GET " + b"a" * 70_000, b"A: b\r\n" * 200]

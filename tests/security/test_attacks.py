@@ -140,6 +140,7 @@ def test_who_has_no_key_is_not_heard_and_learns_why(sealed: Sealed, caplog: pyte
     assert "does not hear this one: its keys are those of another cluster" in caplog.text
 
 
+@pytest.mark.thorough
 def test_a_client_with_keys_learns_that_the_cluster_has_none(
     sealed: Sealed, processes: Callable[[ClusterConfig], Processes], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -217,6 +218,7 @@ class Translator:
         self._outside.close()
 
 
+@pytest.mark.thorough
 def test_keys_are_replaced_and_revoked_while_clients_call(sealed: Sealed, monkeypatch: pytest.MonkeyPatch) -> None:
     """No call fails during a rotation, in which clients get new keys. A revoked one is not heard any more."""
     monkeypatch.setattr(upkeep, "_LOOKUPS_NS", SOON_NS)
@@ -265,6 +267,7 @@ def generation_of(cluster: stretto.Cluster) -> int:
     return sealing.keys.generation
 
 
+@pytest.mark.thorough
 @pytest.mark.usefixtures("recording")
 def test_a_flood_of_junk_and_records(sealed: Sealed) -> None:
     """Calls go on, nothing is executed again, and memory stays flat."""

@@ -167,10 +167,12 @@ class CountsInAttribute(Counter):
         self.calls = 1
 
 
+@pytest.mark.thorough
 def test_a_good_service_passes() -> None:
     check_service(Counter, max_examples=30)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("service", "text"),
     [
@@ -196,6 +198,7 @@ def test_what_cannot_be_replicated_is_found(service: type[Service], text: str) -
     assert f"seed 0: check_service({service.__name__}, seed=0) finds it again" in caught.value.__notes__
 
 
+@pytest.mark.thorough
 def test_arguments_can_be_given() -> None:
     check_service(HasBug, arguments={"divide": {"by": st.integers(1, 5)}}, max_examples=20)
     with pytest.raises(ValueError, match="Counter has no operation 'sub'"):
@@ -233,12 +236,14 @@ class Sleeps(Counter):
         time.sleep(1e6)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("service", "call"), [(Seats, r"open_show\(count=\d{5,}\)"), (Sleeps, r"wait\(\)")])
 def test_an_operation_that_does_not_end_is_named(service, call):
     with pytest.raises(AssertionError, match=rf"{service.__name__}: {call} does not end; it was interrupted after 0.2 s"):
         check_service(service, operation_seconds=0.2)
 
 
+@pytest.mark.thorough
 def test_methods_that_never_succeed_are_named():
     with pytest.warns(UserWarning, match=r"these methods never succeeded.*: buy \(ApplicationError: there is no seat -?\d+\); draw"):
         check_service(Seats, arguments={"open_show": {"count": st.integers(0, 9)}}, max_examples=5)

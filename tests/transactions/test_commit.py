@@ -83,6 +83,7 @@ def test_each_call_may_stay_without_an_answer(fate: str) -> None:
     assert steps >= 9
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "others",
     [

@@ -316,6 +316,7 @@ def walk(seed):
     assert groups.read(*safe) == list(safe.values()), f"walk({seed})"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seeds", [range(30), pytest.param(range(30, 600), marks=pytest.mark.thorough)], ids=["some", "many"])
 def test_what_a_healthy_group_has_survives_any_losses_and_mendings(seeds):
     for seed in seeds:

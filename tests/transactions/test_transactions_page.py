@@ -16,6 +16,7 @@ from stretto.transactions import Store
 PAGE = (Path(__file__).parents[2] / "docs" / "transactions.md").read_text(encoding="utf-8")
 
 
+@pytest.mark.thorough
 def test_the_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     [example] = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
     commands = re.findall(r"^stretto (cluster .*)$", PAGE, re.MULTILINE)

@@ -62,6 +62,7 @@ def run(seed: int, service: type = TransactionalStore) -> tuple[World, Anomaly |
     return world, world.anomaly()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seeds", [range(start, start + 100) for start in range(0, 400, 100)], ids=str)
 def test_histories_are_strictly_serializable(seeds: range) -> None:
     outcomes: Counter[str] = Counter()

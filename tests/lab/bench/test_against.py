@@ -70,6 +70,7 @@ def compare(capsys: pytest.CaptureFixture[str], *arguments: str) -> dict[str, An
     return printed
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", all_if_thorough(["adaptive", "nopaxos"], "nopaxos"))
 def test_nodes_in_one_process(capsys: pytest.CaptureFixture[str], protocol: str) -> None:
     printed = compare(capsys, "--turns", "--pairs", "1", "--protocol", protocol, "--sessions", "7", "--operation", "kv")
@@ -83,6 +84,7 @@ def test_nodes_in_one_process(capsys: pytest.CaptureFixture[str], protocol: str)
     assert figures["process_us_per_op"]["this"] > 3 * figures["replica_us_per_op"]["this"] + figures["client_us_per_op"]["this"] / 2
 
 
+@pytest.mark.thorough
 def test_the_parts_of_a_turn_are_less_than_the_turn(capsys: pytest.CaptureFixture[str]) -> None:
     figures = compare(capsys, "--turns", "--parts", "--pairs", "1", "--sessions", "7")["figures"]
     for role in ("replica", "client"):
@@ -111,6 +113,7 @@ def test_each_order_has_its_own_clusters(capsys: pytest.CaptureFixture[str]) -> 
     assert p50_us["this"] != p50_us["other"]
 
 
+@pytest.mark.thorough
 def test_turns_in_each_order(capsys: pytest.CaptureFixture[str]) -> None:
     """With the order of arrival, nothing is held."""
     arguments = ["--order", "deadline", "--against-order", "arrival", "--turns", "--pairs", "1", "--sessions", "1"]
@@ -119,6 +122,7 @@ def test_turns_in_each_order(capsys: pytest.CaptureFixture[str]) -> None:
     assert replica_us["this"] != replica_us["other"]
 
 
+@pytest.mark.thorough
 def test_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", "--against", str(HERE), "--turns", "--pairs", "1", "--protocol", "unreplicated"]) == 0
     output = capsys.readouterr().out

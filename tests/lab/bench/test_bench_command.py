@@ -76,6 +76,7 @@ def test_kv_with_floor(capsys: pytest.CaptureFixture[str]) -> None:
     assert figures["kill"] is None
 
 
+@pytest.mark.thorough
 def test_disk_is_synced_once_a_burst(capsys: pytest.CaptureFixture[str]) -> None:
     figures = bench(capsys, "--durability", "disk", "--sessions", "16")
     check(figures)
@@ -85,6 +86,7 @@ def test_disk_is_synced_once_a_burst(capsys: pytest.CaptureFixture[str]) -> None
     assert all(0 < times["p50"] <= times["p99"] for times in figures["fsync_us"])
 
 
+@pytest.mark.thorough
 def test_client_processes_and_one_request_per_datagram(capsys: pytest.CaptureFixture[str]) -> None:
     figures = bench(capsys, "--client-processes", "2", "--sessions", "41", "--one-request-per-datagram")
     check(figures)
@@ -92,6 +94,7 @@ def test_client_processes_and_one_request_per_datagram(capsys: pytest.CaptureFix
     assert figures["datagrams_per_op"] > 1
 
 
+@pytest.mark.thorough
 def test_in_one_order_nothing_is_rolled_back(capsys: pytest.CaptureFixture[str]) -> None:
     figures = bench(capsys, "--client-processes", "2", "--sessions", "16", "--one-order")
     check(figures)
@@ -99,6 +102,7 @@ def test_in_one_order_nothing_is_rolled_back(capsys: pytest.CaptureFixture[str])
     assert figures["rolled_back_operations"] == 0
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("target", ["leader", "follower"])
 def test_a_killed_replica(capsys: pytest.CaptureFixture[str], target: str) -> None:
     changes = int(target == "leader")
@@ -126,11 +130,13 @@ def test_a_rolling_restart(capsys: pytest.CaptureFixture[str]) -> None:
     assert figures["kill"]["back_in_service_ms"] > 0
 
 
+@pytest.mark.thorough
 def test_without_a_follower_speculative_paxos_reconciles(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--protocol", "speculative", "--kill", "follower", "--sessions", "8"]
     bench_until(lambda figures: figures["view_changes"] == 0 < figures["reconciliations"], capsys, *arguments)
 
 
+@pytest.mark.thorough
 def test_a_killed_replica_that_is_started_again(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--kill", "follower", "--restart", "--memory", "--sessions", "8"]
     figures = bench_until(lambda figures: figures["kill"]["back_in_service_ms"] is not None, capsys, *arguments)
@@ -142,6 +148,7 @@ def test_a_killed_replica_that_is_started_again(capsys: pytest.CaptureFixture[st
     assert all(5 < rss < 500 for sample in samples for rss in sample["rss_mb"] if rss is not None)
 
 
+@pytest.mark.thorough
 def test_an_open_loop(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--rate", "500", "--seed", "7", "--sessions", "8", "--client-processes", "2", "--repeat", "2"]
     figures = bench_until(lambda figures: all(one["operations"] > 50 for one in figures["runs"]), capsys, *arguments)
@@ -152,6 +159,7 @@ def test_an_open_loop(capsys: pytest.CaptureFixture[str]) -> None:
         assert 0 <= one["wait_us"]["p50"] <= one["wait_us"]["max"] < one["latency_us"]["max"]
 
 
+@pytest.mark.thorough
 def test_an_overloaded_open_loop_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     figures = bench(capsys, "--rate", "500000", "--sessions", "2", "--seconds", "1")
     check(figures)
@@ -160,6 +168,7 @@ def test_an_overloaded_open_loop_is_reported(capsys: pytest.CaptureFixture[str])
     assert figures["oldest_call_ms"] > 500
 
 
+@pytest.mark.thorough
 def test_a_running_cluster_several_times(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = LocalCluster.create(tmp_path, loopback_config(3, "speculative", "stretto.apps.kv:KeyValueStore"))
     try:
@@ -173,6 +182,7 @@ def test_a_running_cluster_several_times(tmp_path: Path, capsys: pytest.CaptureF
         check(one)
 
 
+@pytest.mark.thorough
 def test_flame_graphs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     if os.geteuid() and Path("/proc/sys/kernel/yama/ptrace_scope").read_text().strip() != "0":
         pytest.skip("only root may look at other processes here")
@@ -182,6 +192,7 @@ def test_flame_graphs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
     assert all("stretto/" in graph for graph in graphs.values())
 
 
+@pytest.mark.thorough
 def test_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bench", *SHORT, "--protocol", "unreplicated", "--repeat", "2", "--floor"]) == 0
     output = capsys.readouterr().out
@@ -189,6 +200,7 @@ def test_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
         assert word in output
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("protocol", "times"), all_if_thorough([("adaptive", 2), ("multipaxos", 1)], ("adaptive", 2)))
 def test_a_replica_whose_state_differs_is_found_out(capsys: pytest.CaptureFixture[str], protocol: str, times: int) -> None:
     assert run(["bench", "--differ", "--sessions", "16", "--protocol", protocol, "--repeat", str(times), "--json"]) == 0
@@ -197,6 +209,7 @@ def test_a_replica_whose_state_differs_is_found_out(capsys: pytest.CaptureFixtur
     assert 0 <= min(figures["runs_ms"]) <= figures["found_after_ms"] <= max(figures["runs_ms"])
 
 
+@pytest.mark.thorough
 def test_without_a_difference_nothing_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.lab.bench.divergence._MARK", "STRETTO_NOBODY_LOOKS_FOR_THIS")
     monkeypatch.setattr("stretto.lab.bench.divergence._SECONDS", 1.0)
@@ -265,6 +278,7 @@ def test_without_a_cluster_nothing_can_be_measured(monkeypatch: pytest.MonkeyPat
         measure(Plan(seconds=1), loopback_config(3, "speculative", NULL_SERVICE), None, lambda what, done: None)
 
 
+@pytest.mark.thorough
 def test_a_signal_ends_everything(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     process = start_python("-m", "stretto", "bench", "--seconds", "600", env=os.environ | {"TMPDIR": str(tmp_path)})
     wait_for(lambda: len(alive(tmp_path)) >= 5, "bench, three replicas and a client")

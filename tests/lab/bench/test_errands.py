@@ -9,6 +9,7 @@ import pytest
 from stretto.cli.main import run
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("workload", "calls"), [("locks", 2), ("queues", 3)])
 def test_the_command_measures_ready_made_services(workload: str, calls: int, capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--protocol", "unreplicated", "--seconds", "0.4", "--warm-up", "0.1", "--sessions", "8"]

@@ -11,6 +11,7 @@ from stretto.lab.packets.experiment import Setting
 SETTINGS = [Setting("testbed", design, load=0.2, senders=2, receivers=3, messages=200) for design in ("plain", "serialised")]
 
 
+@pytest.mark.thorough
 def test_local_workers_and_dask_agree() -> None:
     distributed = pytest.importorskip("distributed")
     alone = [outcome for outcome, _ in sweep(SETTINGS, 1)]

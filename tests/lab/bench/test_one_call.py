@@ -24,6 +24,7 @@ def may_sample(directory):
     return shutil.which("perf") is not None and subprocess.run(probe, capture_output=True, check=False).returncode == 0
 
 
+@pytest.mark.thorough
 def test_a_put_is_compared_with_the_network_and_with_other_code(capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr("tempfile.tempdir", None)

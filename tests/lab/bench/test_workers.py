@@ -26,6 +26,7 @@ def test_an_error_of_the_work_is_raised(workers: int) -> None:
         list(work_off(squared, [1, -1], workers))
 
 
+@pytest.mark.thorough
 def test_a_cluster_gives_the_same() -> None:
     distributed = pytest.importorskip("distributed")
     where = {"protocol": "tcp://", "host": "127.0.0.1", "dashboard_address": "127.0.0.1:0"}

@@ -154,6 +154,7 @@ def test_simulated_machines_spend_what_the_file_says(tmp_path: Path, capsys: pyt
     assert charged["latency_us"]["p50"] > free["latency_us"]["p50"] + 15
 
 
+@pytest.mark.thorough
 def test_processes_that_share_cores_are_simulated_so(monkeypatch: pytest.MonkeyPatch) -> None:
     load = Load("unreplicated", 1)
     monkeypatch.setattr("os.sched_getaffinity", lambda _: {0, 1})
@@ -162,6 +163,7 @@ def test_processes_that_share_cores_are_simulated_so(monkeypatch: pytest.MonkeyP
     assert simulated(load, FILE, 1)["leader"]["cpu_us"] == pytest.approx(alone + 20, rel=0.01)
 
 
+@pytest.mark.thorough
 def test_a_calibration_and_its_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(loads, "_QUICK_SHAPES", ((1, 1, False), (16, 2, True)))
     monkeypatch.setattr(validation, "_SHAPES", ((4, 1, False),))
@@ -181,6 +183,7 @@ def test_a_calibration_and_its_check(tmp_path: Path, monkeypatch: pytest.MonkeyP
         assert 0.1 < row["charged_ratio"]["leader"] < 10
 
 
+@pytest.mark.thorough
 def test_an_interrupt_leaves_nothing_behind(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     command = ["-m", "stretto", "calibrate", "--seconds", "600", "--out", str(tmp_path / "costs.json")]
     process = start_python(*command, env=os.environ | {"TMPDIR": str(tmp_path)})

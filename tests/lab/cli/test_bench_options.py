@@ -5,6 +5,8 @@ from __future__ import annotations
 from itertools import combinations
 from pathlib import Path
 
+import pytest
+
 from stretto.cli.main import stretto
 from stretto.core.errors import ConfigurationError
 from stretto.runtime.local_cluster import loopback_config
@@ -52,6 +54,7 @@ def table():
     return "".join(f"{name}: {' '.join(sorted(others))}\n" for name, others in sorted(accepted.items()))
 
 
+@pytest.mark.thorough
 def test_which_options_go_together(tmp_path, monkeypatch):
     """The file has what `table` returns; write it anew after a change that is meant."""
     monkeypatch.chdir(tmp_path)

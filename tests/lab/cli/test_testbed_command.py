@@ -22,6 +22,7 @@ def root() -> Iterator[None]:
     fabric.down(NAME)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
@@ -48,6 +49,7 @@ def test_without_root_it_says_so(capsys: pytest.CaptureFixture[str], monkeypatch
     assert "root" in capsys.readouterr().err
 
 
+@pytest.mark.thorough
 @pytest.mark.usefixtures("root")
 @pytest.mark.xdist_group("testbed")
 def test_up_look_kill_revive_down(capsys: pytest.CaptureFixture[str]) -> None:

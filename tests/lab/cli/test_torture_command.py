@@ -57,6 +57,7 @@ def check_nothing_is_left(place: Path) -> None:
     assert str(place) not in Path("/proc/self/mounts").read_text()
 
 
+@pytest.mark.thorough
 @pytest.mark.own_python  # so that each replica has an order of sets of its own
 @pytest.mark.parametrize("durability", all_if_thorough(["memory", "disk"], "disk"))
 def test_a_cluster_survives_torture(capsys: pytest.CaptureFixture[str], place: Path, durability: str) -> None:
@@ -85,6 +86,7 @@ def test_members_change_while_others_fail(capsys: pytest.CaptureFixture[str], pl
     check_nothing_is_left(place)
 
 
+@pytest.mark.thorough
 def test_a_protocol_with_fixed_members_skips_their_change(capsys: pytest.CaptureFixture[str], place: Path) -> None:
     assert run(["torture", "--protocol", "nopaxos", "--seconds", "1", "--seed", "4", "--faults", "member"]) == 2
     assert "member: the members of a cluster with the protocol nopaxos cannot change" in capsys.readouterr().err
@@ -101,6 +103,7 @@ def check_kept(kept: Path, report: dict[str, Any]) -> None:
     assert {path.name for path in kept.iterdir()} >= {"cluster.toml", "replica-0.log", "replica-1.log", "replica-2.log"}
 
 
+@pytest.mark.thorough
 def test_clients_of_redis_lose_nothing_when_replicas_and_gateways_are_killed(capsys: pytest.CaptureFixture[str], place: Path) -> None:
     report = tortured(capsys, lambda report: report["checked"] > 50, 5, "--redis", "--seed", "5", "--faults", "kill,pause")
     assert (report["verdict"], report["lost"], report["repeated"], report["died"]) == ("ok", 0, 0, {})
@@ -109,6 +112,7 @@ def test_clients_of_redis_lose_nothing_when_replicas_and_gateways_are_killed(cap
     check_nothing_is_left(place)
 
 
+@pytest.mark.thorough
 def test_without_root_it_is_on_loopback_and_says_what_it_skips(
     capsys: pytest.CaptureFixture[str], place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -122,6 +126,7 @@ def test_without_root_it_is_on_loopback_and_says_what_it_skips(
     check_nothing_is_left(place)
 
 
+@pytest.mark.thorough
 def test_the_table_is_for_people(capsys: pytest.CaptureFixture[str]) -> None:
     assert run([*TORTURE, "--seconds", "1", "--seed", "3", "--faults", "pause"]) == 0
     output = capsys.readouterr()
@@ -162,6 +167,7 @@ def test_it_ends_early_with_what_there_is(place: Path, number: signal.Signals, s
     check_nothing_is_left(place)
 
 
+@pytest.mark.thorough
 def test_a_replica_that_ends_by_itself_is_reported_and_everything_kept(
     place: Path, start_python: Callable[..., subprocess.Popen[str]]
 ) -> None:
@@ -193,6 +199,7 @@ def test_a_run_that_is_killed_is_cleaned_up_by_the_next(
     check_nothing_is_left(place)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

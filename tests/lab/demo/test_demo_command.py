@@ -37,6 +37,7 @@ def test_service_goes_on_after_a_kill(capsys: pytest.CaptureFixture[str]) -> Non
     assert result["comparison"] == []
 
 
+@pytest.mark.thorough
 def test_redis_clients_find_what_they_stored_after_a_kill(tmp_path: Path) -> None:
     """All that was started ends with it."""
     program = "import stretto.cli.redis as redis; redis.LISTEN = ('127.0.0.1', 0); from stretto.cli.main import main; main()"
@@ -65,6 +66,7 @@ def test_redis_clients_find_what_they_stored_after_a_kill(tmp_path: Path) -> Non
             os.kill(pid, 0)
 
 
+@pytest.mark.thorough
 def test_it_ends_with_all_protocols_side_by_side(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -116,6 +118,7 @@ def test_a_picture_that_cannot_be_drawn_is_refused_at_once(
     assert output.err.count("\n") == 1
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_it_ends_what_it_started_when_it_is_interrupted(
     tmp_path: Path, number: signal.Signals, start_python: Callable[..., subprocess.Popen[str]]

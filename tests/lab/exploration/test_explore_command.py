@@ -40,6 +40,7 @@ def test_time_is_up(capsys: pytest.CaptureFixture[str]) -> None:
     assert not json.loads(capsys.readouterr().out)["exhausted"]
 
 
+@pytest.mark.thorough
 def test_walks_are_decided_by_the_seed(capsys: pytest.CaptureFixture[str]) -> None:
     assert run([*GUIDED, "--seconds", "0.000001", "--json"]) == 0
     first, second = json.loads(capsys.readouterr().out), None

@@ -111,6 +111,7 @@ def naively_reached(world: World) -> set[bytes]:
     return reached
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("replica", "bounds"),
     [
@@ -132,6 +133,7 @@ def outcomes(search: Search) -> set[tuple[object, ...]]:
     return {(*search.world.replicas(state), search.world.past(state)) for state in search.reached()}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("definition", "bounds", "durable"),
     [
@@ -187,6 +189,7 @@ def test_a_timer_that_is_set_again_is_set_once():
     assert (port.timers, list(port.at_burst_end)) == ({"later"}, ["at once"])
 
 
+@pytest.mark.thorough
 def test_the_search_ends_at_max_states() -> None:
     search = Search(World(SPECULATIVE, Bounds()), max_states=500)
     for _ in search.run():

@@ -30,6 +30,7 @@ def quick_workers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.lab.fuzzing.hunt.get_context", get_context)
 
 
+@pytest.mark.thorough
 def test_a_few_random_runs(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["fuzz", "--protocol", "unreplicated", "--seed", "3", "--runs", "5", "--workers", "1", "--json"]) == 0
     totals = json.loads(capsys.readouterr().out)
@@ -37,6 +38,7 @@ def test_a_few_random_runs(capsys: pytest.CaptureFixture[str]) -> None:
     assert totals["operations"] > 0
 
 
+@pytest.mark.thorough
 def test_all_protocols_by_turns(capsys: pytest.CaptureFixture[str]) -> None:
     names = protocol_names()
     assert (
@@ -48,6 +50,7 @@ def test_all_protocols_by_turns(capsys: pytest.CaptureFixture[str]) -> None:
     assert "1 replicas: 2" in printed
 
 
+@pytest.mark.thorough
 def test_protocols_run_without_a_fault_that_they_cannot_have(capsys: pytest.CaptureFixture[str]) -> None:
     protocols = ["--protocol", "multipaxos", "--protocol", "nopaxos"]
     assert run(["fuzz", *protocols, "--faults", "member", "--runs", "2", "--operations-per-run", "30", "--workers", "1", "--json"]) == 0
@@ -70,6 +73,7 @@ def test_a_fault_that_no_protocol_can_have_is_refused(options: list[str], reason
     assert reason in capsys.readouterr().err
 
 
+@pytest.mark.thorough
 def test_a_budget_of_operations_gives_the_same_runs_each_time(capsys: pytest.CaptureFixture[str]) -> None:
     fuzz = ["fuzz", "--protocol", "unreplicated", "--protocol", "multipaxos", "--seed", "13", "--operations", "300", "--json"]
 
@@ -109,6 +113,7 @@ class Forked(NullMachine):
 """
 
 
+@pytest.mark.thorough
 def test_a_violation_is_status_1_and_can_be_had_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -142,6 +147,7 @@ def test_a_violation_is_status_1_and_can_be_had_again(
     assert [finding["spec"] for finding in totals["violations"]] == [small]
 
 
+@pytest.mark.thorough
 def test_a_corpus_keeps_what_reached_something_new(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     fuzz = ["fuzz", "--seed", "5", "--workers", "1", "--corpus", str(tmp_path), "--json"]
     assert run([*fuzz, "--runs", "3"]) == 0
@@ -185,6 +191,7 @@ def running(corpus: Path, start_python: Callable[..., subprocess.Popen[str]]) ->
     return process
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_an_interrupt_ends_it_with_the_totals_so_far(
     number: signal.Signals, tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]
@@ -199,6 +206,7 @@ def test_an_interrupt_ends_it_with_the_totals_so_far(
     assert process.returncode == 130
 
 
+@pytest.mark.thorough
 def test_a_second_interrupt_ends_it_at_once(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     process = running(tmp_path, start_python)
     process.send_signal(signal.SIGINT)
@@ -209,6 +217,7 @@ def test_a_second_interrupt_ends_it_at_once(tmp_path: Path, start_python: Callab
     assert process.returncode in (130, -signal.SIGINT)
 
 
+@pytest.mark.thorough
 def test_no_worker_outlives_a_hunt_that_is_killed(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     process = running(tmp_path, start_python)
     process.kill()
@@ -221,6 +230,7 @@ def without_end(spec: SimulationSpec) -> SimulationResult:
     raise AssertionError(spec)
 
 
+@pytest.mark.thorough
 def test_a_run_that_takes_too_long_is_given_up_after_the_deadline() -> None:
     began = monotonic()
     plan = Plan([protocol("multipaxos")], "a.module:Class", 1, None, None, None, DRAW_ALL)

@@ -76,6 +76,7 @@ def test_it_ends_with_its_budget() -> None:
     assert shrink(LARGE, lambda _: False, budget=10_000).spec == LARGE
 
 
+@pytest.mark.thorough
 def test_a_real_mistake_is_made_small(monkeypatch: pytest.MonkeyPatch) -> None:
     """A roll-back that leaves the session table as it is."""
 

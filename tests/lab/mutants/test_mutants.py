@@ -76,6 +76,7 @@ def test_some_are_found(capsys: pytest.CaptureFixture[str]) -> None:
     assert report["findings"][2]["effort"]["walks"] > 0
 
 
+@pytest.mark.thorough
 def test_a_scenario_finds_what_only_costs_time(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["mutants", "--only", "deadlines-copy-taken-for-late", "--json"]) == 0
     (finding,) = json.loads(capsys.readouterr().out)["findings"]
@@ -94,6 +95,7 @@ def test_a_scenario_that_passes_or_is_none_has_not_found(
     assert (finding["found"], finding["kind"]) == (False, kind)
 
 
+@pytest.mark.thorough
 def test_what_changes_nothing_is_not_found(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(mutants_command, "MUTANTS", (HARMLESS,))
     assert run(["mutants", "--budget", "1", "--markdown"]) == 1
@@ -103,6 +105,7 @@ def test_what_changes_nothing_is_not_found(monkeypatch: pytest.MonkeyPatch, caps
     assert "| NOT FOUND |" in row
 
 
+@pytest.mark.thorough
 def test_what_fails_without_the_mutant_too_is_not_found(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     impatient = replace(HARMLESS, hunter=swarm("--operations-per-run", "5", "--set", "settle_ns=1"))
     monkeypatch.setattr(mutants_command, "MUTANTS", (impatient,))
@@ -143,6 +146,7 @@ def test_the_list(capsys: pytest.CaptureFixture[str]) -> None:
     assert "undo-without-machine" in capsys.readouterr().out
 
 
+@pytest.mark.thorough
 def test_ctrl_c_ends_it_with_what_there_is(start_python: Callable[..., subprocess.Popen[str]]) -> None:
     names = ["merge-with-duplicates", "last-normal-view-from-the-log"]
     process = start_python("-m", "stretto", "mutants", *(word for name in names for word in ("--only", name)), "--json")

@@ -60,6 +60,7 @@ def test_the_changes_of_a_module() -> None:
     }
 
 
+@pytest.mark.thorough
 def test_every_change_has_a_name_of_its_own_and_fits() -> None:
     made = changes()
     assert len(made) > 2_000
@@ -201,6 +202,7 @@ def test_tests_that_fail_by_themselves(content: str, tmp_path: Path, start_pytho
     assert "Traceback" not in errors
 
 
+@pytest.mark.thorough
 def test_a_sweep_without_tests_or_with_another_record(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["mutants", "--sweep", "--tests", str(tmp_path)]) == 2
     assert "needs the tests of a source tree" in capsys.readouterr().err
@@ -209,6 +211,7 @@ def test_a_sweep_without_tests_or_with_another_record(tmp_path: Path, capsys: py
     assert "is not the record of a sweep" in capsys.readouterr().err
 
 
+@pytest.mark.thorough
 def test_ctrl_c_ends_a_sweep_with_what_there_is(tmp_path: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     slow = ENTIRE_TEST + "    import time; time.sleep(2)\n"
     tests, record = directory_with(tmp_path, slow), tmp_path / "record.jsonl"

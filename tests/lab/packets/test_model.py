@@ -68,6 +68,7 @@ def compare(topology: Topology, rules: Rules, messages: Messages, conditions: Co
     return got, due
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("design", ALL, ids=lambda d: f"{d.name}-{d.merge}")
 def test_equals_the_oracle(design: Design) -> None:
     dice = random.Random(11)
@@ -81,6 +82,7 @@ def test_equals_the_oracle(design: Design) -> None:
     assert dropped > 0
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("design", all_if_thorough(ALL, ALL[0], ALL[-1]), ids=lambda d: f"{d.name}-{d.merge}")
 def test_live_equals_all_at_once(design: Design) -> None:
     dice = random.Random(7)

@@ -127,6 +127,7 @@ def test_charts_can_be_downloaded_in_every_form(html: str) -> None:
     assert msgspec.json.decode(b64decode(found["rates.json"]))[3] == {"line": "Multi-Paxos", "rate": 0.0, "ops/s": 2.0}
 
 
+@pytest.mark.thorough
 def test_a_chart_in_the_page_has_the_colours_of_the_page() -> None:
     drawing = draw(CHART)
     assert style_of("speculative").light not in drawing.inline

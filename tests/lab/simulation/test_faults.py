@@ -199,6 +199,7 @@ def test_every_fault_strikes_and_is_healed(name: str) -> None:
         assert len(run.lifecycle.lost_state()) == 0
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("durable", [False, True])
 def test_no_mix_of_faults_makes_more_than_f_replicas_lose_their_state(durable: bool) -> None:
     """The assertion is in `Stricter`."""
@@ -249,6 +250,7 @@ def test_partition(name: str) -> None:
     assert bool(crossings["out"]) == (name == "one_way_partition")
 
 
+@pytest.mark.thorough
 def test_a_deaf_replica_hears_only_other_replicas_and_is_never_healed() -> None:
     mute = set()
     for seed in range(6):
@@ -302,6 +304,7 @@ def kept_states(run: Stricter) -> Counter[bool]:
     return Counter(kept_state for *_, kept_state in run.begun)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", all_if_thorough(["kill", "power_cut", "disk_full", "failing_sync"], "power_cut"))
 def test_records_that_a_message_depended_on_survive(name: str) -> None:
     """Only a replica that has never persisted anything begins with lost state."""
@@ -335,6 +338,7 @@ def test_a_flipped_bit_is_detected_or_harmless() -> None:
     assert found[False] > found[True] > 0
 
 
+@pytest.mark.thorough
 def test_slow_disk() -> None:
     # A sync takes 10 us, two of them where a segment ends.
     assert Stricter(durable=True).journeys() == {30_000, 40_000}
@@ -364,6 +368,7 @@ def test_pause() -> None:
     assert {record.reason for record in run.of(Dropped)} <= {"queue full"}
 
 
+@pytest.mark.thorough
 def test_strengths_set_frequency_duration_and_severity() -> None:
     often, seldom = (Stricter("loss", strength=Strength(frequency=frequency)).faults.struck["loss"] for frequency in (1, 0.01))
     assert often > 4 * seldom > 0
@@ -388,6 +393,7 @@ def test_many_strikes_come_right_after_a_report() -> None:
     assert 0.25 < close / len(struck) < 0.75
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["memory", "disk"])
 def test_the_same_seed_strikes_in_the_same_way(durability: str) -> None:
     names = [name for name in faults_for(durability) if name not in ELSEWHERE]

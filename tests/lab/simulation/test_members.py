@@ -28,6 +28,7 @@ def run_of(protocol: str, *faults: str, **settings: object) -> SimulationSpec:
     return msgspec.structs.replace(spec, strengths={MEMBER: Strength(frequency=3)}, limits=Limits(checkpoint_operations=20), **settings)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["memory", "disk"])
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_members_come_and_go(protocol: str, durability: str) -> None:
@@ -73,6 +74,7 @@ def test_the_same_seed_changes_the_members_in_the_same_way() -> None:
     assert lines(1) != lines(2)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", APART_FROM_MEMBER)
 def test_members_stay_where_they_could_copy_what_is_damaged(name: str) -> None:
     result = simulate(run_of("speculative", name, durability="disk"), catalog.protocol("speculative"))

@@ -234,6 +234,7 @@ def everything(request: pytest.FixtureRequest) -> SimulationSpec:
     return msgspec.structs.replace(spec, durability=request.param, faults=faults, strengths=strengths)
 
 
+@pytest.mark.thorough
 def test_the_same_seed_gives_the_same_trace_to_the_byte(everything: SimulationSpec) -> None:
     once, result = traced(everything)
     again, _ = traced(everything)
@@ -248,6 +249,7 @@ def test_the_same_seed_gives_the_same_trace_to_the_byte(everything: SimulationSp
     assert b"".join(map(to_line, records)) == once
 
 
+@pytest.mark.thorough
 def test_checks_do_not_change_a_run(everything: SimulationSpec) -> None:
     _, watched = traced(everything)
     unwatched = simulate(msgspec.structs.replace(everything, checks=False), SPECULATIVE)
@@ -255,6 +257,7 @@ def test_checks_do_not_change_a_run(everything: SimulationSpec) -> None:
         assert getattr(watched, figure) == getattr(unwatched, figure), figure
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(1, 12))
 def test_speculative_paxos_survives_random_faults(seed: int) -> None:
     spec = draw_spec("speculative", "stretto.core.state_machine:NullMachine", seed)
@@ -320,6 +323,7 @@ def test_a_replica_with_lost_state_recovers_after_a_mistaken_bootstrap() -> None
     assert result.crashed == []
 
 
+@pytest.mark.thorough
 def test_a_power_cut_loses_nothing_that_was_acknowledged() -> None:
     spec = msgspec.structs.replace(RESTARTS, durability="disk", faults=("power_cut",))
     result = simulate(spec, SPECULATIVE, Tape)
@@ -339,6 +343,7 @@ def struck_by(fault: str, durability: Literal["memory", "disk"] = "memory", freq
     return result
 
 
+@pytest.mark.thorough
 def test_a_replica_with_an_old_copy_of_its_disk_stops_and_recovers() -> None:
     result = struck_by("old_copy", "disk")
     assert result.recoveries > 2

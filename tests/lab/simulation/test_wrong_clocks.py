@@ -40,6 +40,7 @@ def test_a_wrong_clock_violates_nothing(protocol: str, wrong: WrongClock) -> Non
     assert result.operations == 300
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("fault", ["wrong_clock", "clock_drift"])
 def test_clocks_that_jump_and_drift_violate_nothing(fault: str) -> None:
     result = simulate(spec_of("adaptive", "deadline", 2_000, faults=(fault,)), catalog.protocol("adaptive"))
@@ -47,6 +48,7 @@ def test_clocks_that_jump_and_drift_violate_nothing(fault: str) -> None:
     assert result.struck[fault]
 
 
+@pytest.mark.thorough
 def test_deadlines_keep_the_fast_path_where_the_order_of_arrival_does_not() -> None:
     def share(order: Order) -> float:
         fast: float = measure_simulated(spec_of("adaptive", order, 1_500), catalog.protocol("adaptive"))["fast_path_share"]

@@ -29,6 +29,7 @@ def controller(testbed: Fabric) -> ControllerClient:
     return ControllerClient(testbed.plan.controller_socket)
 
 
+@pytest.mark.thorough
 def test_all_messages_arrive_in_one_order_and_other_datagrams_are_ignored(testbed: Fabric, controller: ControllerClient) -> None:
     install(controller, Design("serialised"), GROUP)
     messages = evenly(GROUP, 200, 1_000)
@@ -55,6 +56,7 @@ def test_missing_messages_count_as_lost_after_a_short_wait(testbed: Fabric, cont
     assert NEVER not in exchanged.at["leaf1h0"]
 
 
+@pytest.mark.thorough
 def test_an_exchange_continues_while_the_caller_does_other_work(testbed: Fabric, controller: ControllerClient) -> None:
     install(controller, Design("serialised"), GROUP)
     with exchange(testbed.plan, GROUP, evenly(GROUP, 400, 500)) as exchanging:

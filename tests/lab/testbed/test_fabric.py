@@ -89,6 +89,7 @@ def drain(receiver: socket.socket, expected: int = 0) -> list[bytes]:
         return got
 
 
+@pytest.mark.thorough
 def test_up_again_changes_nothing_and_another_topology_is_refused(testbed: Fabric) -> None:
     before = testbed.status()
     assert before.healthy
@@ -106,6 +107,7 @@ def test_every_host_reaches_every_other(testbed: Fabric) -> None:
     assert all(eventually(partial(reaches, testbed, source, target)) for source in hosts for target in hosts if source != target)
 
 
+@pytest.mark.thorough
 def test_a_sender_that_is_a_member_gets_its_own_multicast_from_the_switches(testbed: Fabric) -> None:
     controller = ControllerClient(testbed.plan.controller_socket)
     controller.set_design(Design("serialised"))
@@ -193,6 +195,7 @@ def test_up_restarts_processes_that_have_died(testbed: Fabric) -> None:
     assert eventually(lambda: reaches(testbed, "leaf0h0", "leaf1h0"))
 
 
+@pytest.mark.thorough
 def test_up_makes_a_testbed_again_that_cannot_be_repaired(testbed: Fabric) -> None:
     with testbed.entered("leaf0"):
         assert os.system("ip link delete port1") == 0

@@ -78,6 +78,7 @@ rules_of_a_switch = st.lists(
 )
 
 
+@pytest.mark.thorough
 @given(rules_of_a_switch)
 @settings(max_examples=100, deadline=None)
 def test_any_rules_are_obeyed(rules: list[Rule]) -> None:

@@ -45,6 +45,7 @@ def test_reorder_on_a_testbed_for_this_run_only(name: str, tmp_path: Path, capsy
     assert not fabric.down(name), "something of it was left"
 
 
+@pytest.mark.thorough
 @pytest.mark.xdist_group("testbed")
 def test_results_so_far_are_shown_when_interrupted(
     testbed: Fabric, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -69,6 +70,7 @@ def _interrupted_at(count: int) -> Callable[..., Any]:
     return interrupted
 
 
+@pytest.mark.thorough
 @pytest.mark.xdist_group("testbed")
 def test_failover_reports_both_events(testbed: Fabric, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "BEFORE_S", 0.2)
@@ -104,6 +106,7 @@ def test_wrong_use_is_one_line_and_status_2(arguments: tuple[str, ...], said: st
     assert len(error.splitlines()) == 1
 
 
+@pytest.mark.thorough
 @pytest.mark.xdist_group("testbed")
 def test_a_group_that_does_not_fit_leaves_nothing_behind(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--name", name, "--topology", TOPOLOGY, "--senders", "9"]

@@ -86,6 +86,7 @@ def test_a_replica_whose_interface_is_made_again_joins_its_group(network: Networ
         assert client.service(KeyValueStore).increment(b"n", 1) == 1
 
 
+@pytest.mark.thorough
 def test_calls_of_all_sizes_pass_a_path_that_carries_less_than_it_seems_to(network: Network, cluster: LocalCluster) -> None:
     """Packets that are too large vanish, those of TCP too. That is learned, and told."""
     for host in (CLIENTS, *(replica_port(index) for index in range(3))):

@@ -49,6 +49,7 @@ def test_calls_complete_while_the_leader_hears_no_client(network: Network, tmp_p
         wait_for(lambda: put(store, 5) and metrics(cluster, (leader + 1) % 3).get("leader") != leader, "the deaf leader still leads")
 
 
+@pytest.mark.thorough
 def test_a_replica_that_a_switch_has_forgotten_says_that_it_hears_no_multicast(network: Network, tmp_path: Path) -> None:
     with cluster_in(network, "adaptive", tmp_path) as cluster, stretto.connect(cluster.file) as connected:
         store = connected.service(KeyValueStore)

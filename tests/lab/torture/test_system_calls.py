@@ -21,6 +21,7 @@ def tracing():
         pytest.skip(str(error))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("chosen", all_if_thorough([",".join(EACH[:2]), ",".join(EACH)], ",".join(EACH[:2])))
 def test_no_error_ends_a_process_or_makes_it_mute(tracing, capsys, tmp_path, monkeypatch, chosen):
     monkeypatch.chdir(tmp_path)
@@ -30,6 +31,7 @@ def test_no_error_ends_a_process_or_makes_it_mute(tracing, capsys, tmp_path, mon
     assert all(each["injected"] and each["bad"] is None for each in tried)
 
 
+@pytest.mark.thorough
 def test_a_failed_write_of_data_may_end_a_replica(tracing, capsys, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert run(["torture", "--system-calls", "--durability", "disk", "--faults", "replica:fdatasync:EIO", "--json"]) == 0
@@ -52,6 +54,7 @@ def test_a_kind_is_chosen_by_its_beginning():
         kinds("memory", ["replica:accept"])
 
 
+@pytest.mark.thorough
 def test_ordinary_days_are_noticed_by_nobody(capsys, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     days = "health_checks,few_files,hung_log,log_rotation,hangup"

@@ -100,6 +100,7 @@ def reaches(network: Network, address: str) -> bool:
         return asyncio.run(connect())
 
 
+@pytest.mark.thorough
 def test_a_host_that_moves_has_its_other_address(network: Network) -> None:
     first = host_address(1)
     assert reaches(network, first)

@@ -1,4 +1,4 @@
-"""What real machines do to a cluster under load: service goes on. `pytest -s` shows the figures that docs/reliability.md has."""
+"""What real machines do to a cluster under load: service goes on. `pytest -s --thorough` shows the figures that docs/reliability.md has."""
 
 from __future__ import annotations
 
@@ -70,6 +70,7 @@ def view(cluster: LocalCluster) -> int:
     return max((int(answer["view"]) for answer in answers if answer is not None), default=0)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", all_if_thorough(["adaptive", "multipaxos"], "adaptive"))
 def test_replicas_that_run_for_a_fifth_of_the_time_serve(tmp_path: Path, protocol: str) -> None:
     """Each is stopped for 80 ms of every 100, as by a processor quota, and at other times than the others."""
@@ -107,6 +108,7 @@ def test_replicas_that_run_for_a_fifth_of_the_time_serve(tmp_path: Path, protoco
     assert changes < 40
 
 
+@pytest.mark.thorough
 @pytest.mark.xdist_group("namespaces")
 @pytest.mark.parametrize("protocol", all_if_thorough(["adaptive", "multipaxos"], "adaptive"))
 def test_a_follower_that_was_cut_off_returns_without_a_stall(network: Network, tmp_path: Path, protocol: str) -> None:

@@ -72,6 +72,7 @@ def test_real_time(transactions: list[str], kind: str | None) -> None:
         assert [edge.after for edge in anomaly.dependencies] == [*befores[1:], befores[0]]
 
 
+@pytest.mark.thorough
 def test_a_serial_history_is_right_until_a_read_is_changed() -> None:
     random = Random(1)
     lists: dict[str, tuple[int, ...]] = {}

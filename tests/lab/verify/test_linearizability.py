@@ -225,6 +225,7 @@ def test_many_writers_of_one_key_are_searched_quickly() -> None:
     assert check_steps([*steps, Step(99, ("read",), 105, 106, 18)], CasRegister(), at_most(50_000)).verdict == NOT_LINEARIZABLE
 
 
+@pytest.mark.thorough
 def test_many_operations_that_never_returned_are_searched_quickly() -> None:
     steps = [Step(process, ("write", process), 0, None, UNKNOWN) for process in range(200)]
     steps += [Step(999, ("read",), 10 + 2 * value, 11 + 2 * value, value) for value in range(0, 200, 2)]
