@@ -358,3 +358,31 @@ def test_a_cluster_that_an_operator_has_begun_does_not_count_as_begun_by_a_start
     operator(stage)
     stage.run(100 * MS)
     assert (statuses(stage), stage.replicas[0].metrics()["began_empty_s"]) == ([SERVING] * 3, None)
+
+
+@pytest.mark.parametrize("durable", [False, True])
+@pytest.mark.parametrize("heard_by", [(0,), (1,), (0, 1)])
+def test_an_order_that_comes_after_a_replica_has_joined_the_first_start_changes_nothing(durable, heard_by):
+    """It would take a second first incarnation, and peers that know different ones would stop."""
+    stage = blank(durable=durable)
+    node = operator(stage)
+
+    def is_late(flight):
+        return flight.destination == 2 and isinstance(flight.message, Begin) and flight.message.ticket
+
+    def is_lost(flight):
+        is_reply = isinstance(flight.message, BootstrapReply)
+        return is_late(flight) or (is_reply and (flight.source != 2 or flight.destination not in heard_by))
+
+    for _ in range(3):
+        stage.settle(lambda flight: not is_lost(flight))
+        for replica in stage.replicas:
+            replica.on_timer("startup")
+    assert statuses(stage)[2] == "bootstrapping"
+    joined = stage.replicas[2].group.incarnation
+    assert [stage.replicas[index].group.first[2] for index in heard_by] == [joined] * len(heard_by)
+    node.on_timer("ask")
+    stage.settle(is_late)
+    stage.run(500 * MS)
+    assert (statuses(stage), node.is_obeyed) == ([SERVING] * 3, True)
+    assert [replica.group.incarnations[2] for replica in stage.replicas] == [joined] * 3

@@ -116,6 +116,7 @@ class Startup(Part):
             self.backup = self._read_backup()
         except ConfigurationError as error:
             return self.port.stop(f"no cluster begins without its backup: {error}")
+        self.ticket = 0  # if this replica has joined the others before its own order comes, that order must not begin again
         self.group.change_status(Status.BOOTSTRAPPING)
         if not self.bootstrapping:
             self._take_incarnation(FIRST)
@@ -227,7 +228,6 @@ class Startup(Part):
         """Tell an operator whether a cluster could begin here, and begin if the message has our ticket."""
         group = self.group
         if self._is_blank and self.ticket and message.ticket == self.ticket:
-            self.ticket = 0
             self._may_begin, self._is_unattended, self._knows_of_state = True, False, False
             if group.life:  # otherwise nothing has been said yet that could contradict the others
                 self._forget()
