@@ -35,7 +35,7 @@ def test_all_connections_end_with_the_state_of_the_cluster() -> None:
 
     async def scenario() -> list[bool]:
         calls: list[Callable[[Any], None]] = []
-        host = SimpleNamespace(call=lambda operation, done, reads: calls.append(done), call_now=lambda make_calls: make_calls())
+        host = SimpleNamespace(call=lambda operation, done, reads: calls.append(done))
         gateway = Gateway(cast(Any, host), cast(Any, None), ClusterConfig(()), with_password(None))
         clients = [(Client(gateway), Transport()) for _ in range(2)]
         for client, transport in clients:

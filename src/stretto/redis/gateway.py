@@ -97,7 +97,9 @@ class Gateway:
         self.monitors: set[Client] = set()
         self.subscriptions = Subscriptions()
         self.events = Events(self.call, self._on_news, lambda: bool(self.waiting.count or self.subscriptions), self._subscribe)
-        self._together = {method: Together(method, self._submit, self.largest_command, host.call_now) for method in ("run", "read")}
+        self._together = {
+            method: Together(method, self._submit, config.limits.max_request_bytes - _CALL_BYTES) for method in ("run", "read")
+        }
         self._host = host
         self._definition = definition
         self._server: Server | None = None

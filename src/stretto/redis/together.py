@@ -23,16 +23,15 @@ _decode: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 class Together:
-    """The turns of clients that come before the event loop has looked at all connections once more.
+    """The turns of clients that come in one turn of the event loop.
 
     `method`: the method of the store that takes them; `submit`: calls the store with a method and its arguments; `most_bytes`: how many a
-    call may have; `call_now`: see `ClientHost.call_now`.
+    call may have.
     """
 
-    def __init__(self, method: str, submit: Submit, most_bytes: int, call_now: Callable[[Callable[[], None]], None]) -> None:
+    def __init__(self, method: str, submit: Submit, most_bytes: int) -> None:
         self._method = method
         self._submit = submit
-        self._call_now = call_now
         self._most_bytes = most_bytes
         self._bytes = 0
         self._turns: list[tuple[msgspec.Raw, Done]] = []
@@ -43,8 +42,7 @@ class Together:
         if self._turns and self._bytes + len(encoded) > self._most_bytes:
             self._send()
         if not self._turns:
-            # The next iteration runs timers after its readers, and `call_soon` before them.
-            asyncio.get_running_loop().call_later(0, self._call_now, self._send)
+            asyncio.get_running_loop().call_soon(self._send)
         self._turns.append((msgspec.Raw(encoded), done))
         self._bytes += len(encoded)
 

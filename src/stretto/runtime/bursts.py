@@ -142,7 +142,7 @@ class Bursts:
         self.wire.in_burst = False
         self.ask_for_turn()
 
-    def call_as_turn(self, call: Callable[..., object], *arguments: Any) -> None:
+    def _call_as_turn(self, call: Callable[..., object], *arguments: Any) -> None:
         """Call into the node as `call_between` does, but send its messages at once."""
         self.wire.in_burst = True
         self.call_node(call, *arguments)
@@ -153,7 +153,7 @@ class Bursts:
         """A timer of the node fires."""
         if not self.wire.stopped:
             self._host.upkeep.wake()
-            self.call_as_turn(self.wire.node.on_timer, name)
+            self._call_as_turn(self.wire.node.on_timer, name)
 
     def fire_at_end(self, name: str) -> None:
         """Fire this timer at the end of the burst."""
@@ -199,7 +199,7 @@ class Bursts:
         if self._host.endpoints.get(sender, sender) >> 16 != host:
             return self._refuse_stranger(sender, host << 16)
         self.wire.messages_received += len(messages)
-        return self.call_as_turn(self.wire.deliver, sender, messages)
+        return self._call_as_turn(self.wire.deliver, sender, messages)
 
     # Input
 

@@ -68,10 +68,6 @@ class ClientHost:
         """
         self.node.call(operation, done, self.timeout_ns if timeout_ns is None else timeout_ns, order, reads)
 
-    def call_now(self, make_calls: Callable[[], None]) -> None:
-        """Run `make_calls`, whose calls leave at once and not in the next iteration of the loop. Must not be called from within `done`."""
-        self.host.call_as_turn(make_calls)
-
     @property
     def config(self) -> ClusterConfig:
         """The configuration, with the members that the cluster has now, as far as this client has heard. Any thread may ask."""

@@ -182,11 +182,6 @@ class NodeHost:
         """See `Bursts.call_node`."""
         self.bursts.call_node(call, *arguments)
 
-    def call_as_turn(self, call: Callable[[], None]) -> None:
-        """Call into the node between two turns, and send its messages at once. Does nothing if the host is closed."""
-        if not self._closed:
-            self.bursts.call_as_turn(call)
-
     def tell(self, member: Address, notice: Message) -> None:
         """Give the node a notice about a member, after the queued datagrams: an older datagram would seem to disprove the notice."""
         if not self._closed:
