@@ -11,7 +11,7 @@ import ssl
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -74,6 +74,17 @@ def get(config: ClusterConfig, index: int, path: str) -> tuple[int, str]:
         return error.code, error.read().decode()
 
 
+def await_page(config, path, status, text):
+    """Wait until replica 0 has a page with this status, which contains the text."""
+
+    def has_it():
+        with suppress(OSError):
+            answer = get(config, 0, path)
+            return answer[0] == status and text in answer[1]
+
+    wait_for(has_it, f"{path} says {text!r}")
+
+
 def test_the_real_parser_reads_all_metrics(cluster: LocalCluster) -> None:
     member = cluster.config.replicas[0]
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
@@ -119,16 +130,54 @@ def test_a_replica_that_waits_for_others_is_not_ready(start_stretto: Callable[..
     (tmp_path / "cluster.toml").write_text(config.to_toml())
     start_stretto("replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0", "--bootstrap")
 
-    def answered() -> bool:
-        try:
-            return get(config, 0, "/livez")[0] == 200
-        except URLError:
-            return False
-
-    wait_for(answered, "it has started")
-    status, text = get(config, 0, "/readyz")
-    assert (status, text.splitlines()[0]) == (503, "replica 0 is not ready: waits until all replicas have started")
+    await_page(config, "/readyz", 503, "replica 0 is not ready: waits until all replicas have started\n")
     assert "stretto_in_service 0\n" in get(config, 0, "/metrics")[1]
+
+
+SLOW_START = """
+import os, time, stretto
+from stretto.runtime import disk
+
+def hold(name):
+    open(f"{os.path.dirname(__file__)}/in {name}", "w").close()
+    while not os.path.exists(f"{os.path.dirname(__file__)}/after {name}"):
+        time.sleep(0.02)
+
+def store(*arguments, store=disk.Store):
+    if not os.path.exists(f"{os.path.dirname(__file__)}/after disk"):
+        raise disk.NoRoom("no room")
+    Slow.is_opened = True
+    return store(*arguments)
+
+disk.Store = store
+
+class Slow(stretto.Service):
+    is_opened = False
+
+    def __init__(self):
+        if Slow.is_opened:
+            hold("state")
+
+    @stretto.operation
+    def nothing(self) -> None: ...
+"""
+
+
+def test_a_replica_is_alive_while_it_waits_for_room_and_loads_its_state(start_stretto, tmp_path, monkeypatch):
+    """A liveness probe would otherwise restart it for ever."""
+    (tmp_path / "slow.py").write_text(SLOW_START)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    config = patient(loopback_config(1, "adaptive", "slow:Slow", durability="disk", http=True))
+    (tmp_path / "cluster.toml").write_text(config.to_toml())
+    start_stretto("replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0", "--bootstrap", "--data", str(tmp_path / "data"))
+    await_page(config, "/readyz", 503, "the last warning in its log: the disk is full: waits for room")
+    assert get(config, 0, "/livez") == (200, "alive\n")
+    (tmp_path / "after disk").touch()
+    wait_for((tmp_path / "in state").exists, "it loads its state")
+    assert get(config, 0, "/livez") == (200, "alive\n")
+    assert get(config, 0, "/readyz") == (503, "not ready: the process starts, and loads its data\n")
+    (tmp_path / "after state").touch()
+    await_page(config, "/readyz", 200, "ready")
 
 
 def test_an_address_for_others_needs_a_token_and_is_encrypted(

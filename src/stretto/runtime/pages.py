@@ -9,6 +9,8 @@ No member knows the health of the whole cluster. So while these pages are being 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from http import HTTPStatus
 from pathlib import Path
 from threading import Event, Lock, Thread
@@ -40,19 +42,58 @@ _LOOK_SECONDS = 1.0
 _READ_SECONDS = 60.0
 """The time after the last request for a page at which polling stops, in seconds."""
 
+_ALIVE = Page(b"alive\n")
+"""The page `/livez`. It depends on nothing: a replica that is busy, or loads much data, must not be restarted for that."""
+
 
 def serving_pages(host: NodeHost, config: ClusterConfig) -> WebServer:
     """The server of the member that `host` drives, where the configuration says. Raises ConfigurationError if it cannot listen there."""
+    return _server(config, config.members[host.address].port, _Pages(host, config).answer)
+
+
+@contextmanager
+def serving_first_pages(config: ClusterConfig, port: int) -> Iterator[None]:
+    """Serve the pages of the member with this port while it has no node yet: it reads its data, or waits for room or for the network.
+
+    If nothing can listen now, the start goes on without pages. `serving_pages` reports the reason later, if it still holds.
+    """
+    log, last = logging.getLogger("stretto.replica"), _LastWarning(logging.WARNING)
+    with ExitStack() as opened:
+        log.addHandler(last)
+        opened.callback(log.removeHandler, last)
+        with suppress(ConfigurationError, RuntimeError):
+            opened.enter_context(_server(config, port, lambda path: _ALIVE if _page_of(path) == "/livez" else _starting(last.line)))
+        yield
+
+
+class _LastWarning(logging.Handler):
+    """Keeps the last warning of the log, which says what a start waits for."""
+
+    line = ""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.line = f"the last warning in its log: {record.getMessage()}\n"
+
+
+def _starting(more: str = "") -> Page:
+    return Page(f"not ready: the process starts, and loads its data\n{more}".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
+
+
+def _page_of(path: str) -> str:
+    return path.partition("?")[0]
+
+
+def _server(config: ClusterConfig, port: int, answer: Callable[[str], Page]) -> WebServer:
     http = config.http
     assert http is not None
-    place = http.place(config.members[host.address].port)
+    place = http.place(port)
     files = (Path(file) if file else None for file in (http.certificate, http.key))
     try:
         tls = tls_context(place[0], *files, has_secret=bool(http.token), insecure=http.insecure)
     except ConfigurationError as error:
         raise ConfigurationError(error.reason, key="http", file=error.file) from None
     log = logging.getLogger("stretto.replica.http")
-    return WebServer(place, _Pages(host, config).answer, log, key="http.listen", token=http.token, tls=tls)
+    return WebServer(place, answer, log, key="http.listen", token=http.token, tls=tls)
 
 
 class _Lookout:
@@ -109,12 +150,14 @@ class _Pages:
 
     def answer(self, path: str) -> Page:
         """The page of this path."""
-        page = path.partition("?")[0]
+        page = _page_of(path)
         if page == "/livez":
-            return Page(b"alive\n")  # a node that is busy must not be restarted for it
+            return _ALIVE
         make = {"/readyz": self._ready, "/metrics": self._exposed, "/status": self._status}.get(page)
         if make is None:
             return Page(b"there are /metrics, /livez, /readyz and /status\n", status=HTTPStatus.NOT_FOUND)
+        if self._host.node is None:
+            return _starting()
         with self._asking:
             try:
                 if monotonic() - self._asked >= _FRESH_SECONDS:

@@ -156,6 +156,7 @@ class _Member:
         self._sockets: NodeSockets | None = None  # between two epochs: a closed port would look like the end of the process
         self._disk: Disk | None = None
         self._opened: Disk | IdentityFile | DirectoryFiles | None = None
+        self._first_pages = ExitStack()  # served until the first node has pages of its own
 
     def join(self, runner: asyncio.Runner, config: ClusterConfig, start: Start) -> tuple[ClusterConfig, Start | None]:
         """If necessary, observe the cluster until this process is a member and knows how its epoch began. Returns as `run` does."""
@@ -163,6 +164,7 @@ class _Member:
             return config, start
         await_network(partial(_check_member, config, self._place), _tell_of_waiting)
         disk = self._disk_for_observer(start)
+        self._first_pages.close()
         joined = runner.run(_observe(self._definition, config, self._place, self._machine_factory, self._failures, disk, self._tripwires))
         if joined is None:
             return config, None
@@ -185,6 +187,7 @@ class _Member:
         role = _Role("replica", index, index, self._file, self._tripwires, self._sockets)
         if self._sockets is None:
             _await_network(config, role)
+        self._first_pages.close()
         identity = self._opened if isinstance(self._opened, IdentityFile) and start.membership is None else None
         ended = runner.run(_serve(self._definition, config, role, self._disk, identity, build, self._failures))
         if ended is None:
@@ -203,6 +206,10 @@ class _Member:
 
     def open(self, config: ClusterConfig, start: Start, repair: bool) -> Start:
         """Open what the replica has on disk, and return `start` with that added. Raises what `Disk` and `IdentityFile` do."""
+        if config.http is not None:
+            from stretto.runtime.pages import serving_first_pages
+
+            self._first_pages.enter_context(serving_first_pages(config, self._place[1]))
         data, is_member = self._data, self._place in config.places
         if data is None:
             return start
@@ -243,6 +250,7 @@ class _Member:
 
     def close(self) -> None:
         """Release the sockets and the directory."""
+        self._first_pages.close()
         if self._sockets is not None:
             self._sockets.close()
         if self._opened is not None:
@@ -394,14 +402,15 @@ async def _serve(
         opened.enter_context(_ended_by_signals(partial(_begin_to_leave, loop, leaving, disk or identity)))
         failures.take_from(loop)
         pages = patiently(partial(_pages, host, config))
+        patiently(partial(opened.enter_context, pages))  # before the node, which may take long to load its state
         host.start(node := build(host))
         if role.tripwires is not None:
             role.tripwires.follow(host)
         if not ended.done():
             _report_start(host, definition, role)
         with collected_between_turns(loop, partial(work_of, host)), ExitStack() as threads:
-            for beside in (pages, Watchdog(host, config, _report) if role.kind == "replica" else nullcontext()):
-                patiently(partial(threads.enter_context, beside))
+            if role.kind == "replica":
+                patiently(partial(threads.enter_context, Watchdog(host, config, _report)))
             _tell_supervisor()
             reason = await ended
         if disk is not None:
