@@ -34,6 +34,7 @@ from stretto.dashboard.watching import Watcher
 from stretto.runtime.exposition import METRICS, Exposition
 from stretto.runtime.histogram import Histogram
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.ports import free_ports
 from waiting import wait_for
 
@@ -178,6 +179,31 @@ def test_a_replica_is_alive_while_it_waits_for_room_and_loads_its_state(start_st
     assert get(config, 0, "/readyz") == (503, "not ready: the process starts, and loads its data\n")
     (tmp_path / "after state").touch()
     await_page(config, "/readyz", 200, "ready")
+
+
+WITHOUT_THREADS = """
+import os, threading
+from stretto.apps.kv import KeyValueStore
+
+def start(thread, start=threading.Thread.start):
+    if os.path.exists(f"{os.path.dirname(__file__)}/limit"):
+        raise RuntimeError("can't start new thread")
+    start(thread)
+
+threading.Thread.start = start
+"""
+
+
+def test_a_replica_at_its_limit_of_threads_is_ready(start_stretto, tmp_path, monkeypatch):
+    (tmp_path / "limited.py").write_text(WITHOUT_THREADS)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    config = patient(loopback_config(1, "adaptive", "limited:KeyValueStore", http=True))
+    (tmp_path / "cluster.toml").write_text(config.to_toml())
+    start_stretto("replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0", "--bootstrap")
+    wait_for(lambda: (metrics_or_none(config, 0) or {}).get("in_service"), "it serves")
+    (tmp_path / "limit").touch()
+    assert get(config, 0, "/readyz")[0] == 200
+    assert 'stretto_warning{kind="no_majority"} 0' in get(config, 0, "/metrics")[1]
 
 
 def test_an_address_for_others_needs_a_token_and_is_encrypted(

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Collection, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -23,6 +22,7 @@ from stretto.core.membership import Membership, Place
 from stretto.runtime.addresses import endpoint_of
 from stretto.runtime.metrics import ask, metrics_or_none
 from stretto.runtime.sealing import keys_of
+from stretto.runtime.threads import side_by_side
 
 _PATIENCE_S = 0.5
 
@@ -100,8 +100,7 @@ def present_members(config: ClusterConfig, tell: Callable[[Membership], object] 
     keys_of(config)  # or each question would fail with it, as if no member answered
     observers, has_answered = set[str](), False
     while True:
-        with ThreadPoolExecutor(config.n) as asking:
-            answers = [metrics for metrics in asking.map(partial(metrics_or_none, config), range(config.n)) if metrics is not None]
+        answers = [metrics for metrics in side_by_side(partial(metrics_or_none, config), range(config.n)) if metrics is not None]
         has_answered |= bool(answers)
         observers |= {place for metrics in answers for place in metrics.get("joining", ())}
         later = later_members(config, map(members_in, answers))

@@ -113,20 +113,28 @@ class _Lookout:
         if self._thread is None or not self._thread.is_alive():
             self._has_looked.clear()
             self._thread = Thread(target=self._run, name="stretto lookout", daemon=True)
-            self._thread.start()
+            try:
+                self._thread.start()
+            except RuntimeError:  # the system gives no thread; an error would take a working member out of its load balancer
+                self._look()
         self._has_looked.wait(_ANSWER_SECONDS)
         return warned(*self._seen)
 
     def _run(self) -> None:
-        while monotonic() - self._read < _READ_SECONDS:
-            try:
-                self._seen = ask_present_members(self._where_members_are(), _LOOK_SECONDS)
-            except Exception as error:
-                if self._host.sockets.datagrams.fileno() < 0:  # the node has ended
-                    return
-                self._host.failures.bear("a look at the members", error)
-            self._has_looked.set()
+        while monotonic() - self._read < _READ_SECONDS and not self._has_ended():
+            self._look()
             sleep(_LOOK_SECONDS)
+
+    def _look(self) -> None:
+        try:
+            self._seen = ask_present_members(self._where_members_are(), _LOOK_SECONDS)
+        except Exception as error:
+            if not self._has_ended():
+                self._host.failures.bear("a look at the members", error)
+        self._has_looked.set()
+
+    def _has_ended(self) -> bool:
+        return self._host.sockets.datagrams.fileno() < 0
 
     def _where_members_are(self) -> ClusterConfig:
         """The configuration with the addresses that the node uses now."""

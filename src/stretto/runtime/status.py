@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from stretto.core.config import ClusterConfig
@@ -11,6 +10,7 @@ from stretto.core.errors import StrettoError
 from stretto.core.http import host_and_port
 from stretto.runtime.inquiry import later_members, members_in
 from stretto.runtime.metrics import fetch_metrics, is_normal
+from stretto.runtime.threads import side_by_side
 
 DOING = {
     "bootstrapping": "waits until all replicas have started",
@@ -38,8 +38,7 @@ def ask_members(config: ClusterConfig, timeout_s: float = 1.0) -> list[dict[str,
         except StrettoError as error:
             return {**known, "state": "silent", "metrics": None, "problem": str(error)}
 
-    with ThreadPoolExecutor(len(config.members)) as asking:
-        return list(asking.map(ask, range(len(config.members))))
+    return side_by_side(ask, range(len(config.members)))
 
 
 def ask_present_members(config: ClusterConfig, timeout_s: float = 1.0) -> tuple[ClusterConfig, list[dict[str, Any]]]:

@@ -1,4 +1,4 @@
-"""Keeps a thread that fails to start from blocking the thread that starts it.
+"""Threads that may fail to start: `side_by_side` does without them, and `notice_failed_starts` keeps them from blocking their starter.
 
 `Thread.start` waits until the new thread says that it runs. If that thread finds no memory for its first frame, it ends without a word,
 and CPython waits for ever (python/cpython#140746). Executors and HTTP servers start their threads in the same way, so the remedy is in
@@ -9,14 +9,37 @@ from __future__ import annotations
 
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
 from functools import cache, partial
-from typing import Any
+from typing import Any, TypeVar
+
+_Item = TypeVar("_Item")
+_Result = TypeVar("_Result")
 
 _LAUNCHERS = ("_start_new_thread", "_start_joinable_thread")
 """The function with which `Thread.start` makes a thread of the system, until Python 3.12 and from 3.13 on."""
 _LOOK_S = 0.002
 """The time between two looks whether a new thread has died, in seconds."""
+
+
+def side_by_side(work: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
+    """The results of `work` for all items, each computed in a thread of its own, or in this one if the system gives no thread."""
+
+    def run(item: _Item, result: Future[_Result]) -> None:
+        try:
+            result.set_result(work(item))
+        except Exception as error:
+            result.set_exception(error)
+
+    results = []
+    for item in items:
+        results.append(result := Future[_Result]())
+        try:
+            threading.Thread(target=run, args=(item, result), name="stretto asks", daemon=True).start()
+        except RuntimeError:
+            run(item, result)
+    return [result.result() for result in results]
 
 
 @cache
