@@ -97,6 +97,25 @@ def test_a_late_sign_of_an_earlier_life_leaves_the_present_one_known():
     assert client.life == second not in (0, first)
 
 
+@pytest.mark.parametrize("first_sign", ["a new session", "a refusal"])
+def test_a_call_that_waits_for_a_session_does_not_reach_a_new_life(first_sign):
+    """It may end a lease of the former life, whose number belongs to another client now."""
+    stage = Stage(SPECULATIVE, 3, NullMachine)
+    client = stage.client()
+    stage.call(client, b"before")
+    stage.run(50 * MS)
+    start_anew(stage)
+    stage.call(client, b"takes the only session")
+    waiting = stage.call(client, b"ends a lease")
+    if first_sign == "a refusal":
+        stage.settle(lambda flight: not isinstance(flight.message, Request) or session_of(flight) != 0)
+    else:
+        stage.settle(lambda flight: not isinstance(flight.message, OtherLife))
+    stage.run(1_000 * MS)
+    assert isinstance(stage.results[waiting], ClusterReset)
+    assert all(executed(replica) == [] for replica in stage.replicas)
+
+
 def executed(replica: Any) -> list[bytes]:
     state, log = replica.state, replica.state.log
     places = [place for place in range(log.start + 1, log.last + 1) if state.results_at(place) is not None]
@@ -229,7 +248,8 @@ def test_views_of_an_earlier_life_are_forgotten() -> None:
     for replica in (0, 1):
         client.on_message(replica, cast(Any, OtherLife(first.session, first.number)))
     assert isinstance(ended["first"], ClusterReset)
+    client.call(b"third", lambda outcome: ended.update(third=outcome))
     for replica in (0, 1):
         answer(opening, msgspec.msgpack.encode((1 << 62) + 6), 0, replica, MATCHED)
     answer(last_request(), b"done", 0, 0, COMMITTED)
-    assert ended["second"] == b"done"
+    assert ended["third"] == b"done"

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar
 
 import msgspec
@@ -150,7 +150,7 @@ class SessionClient(ABC):
         """Replicate `operation`; see `stretto.core.node.Client`."""
         if len(operation) > self._max_request_bytes:
             reason = f"an operation of {len(operation)} bytes; max_request_bytes is {self._max_request_bytes}"
-            return self._fail(done, RequestTooLarge(reason))
+            return self._end(Call(operation, done, 0), RequestTooLarge(reason))
         now_ns = self.port.now_ns
         deadline_ns = now_ns + (self._timeout_ns if timeout_ns is None else timeout_ns)
         call = Call(operation, done, deadline_ns, order)
@@ -355,8 +355,8 @@ class SessionClient(ABC):
     def _take_session(self, session: int) -> None:
         """Take a newly opened session into use."""
         if session in self._sent:
-            self._end_session(session)  # this name belongs to another session now, so the cluster was started anew
-        self.life = life_in(session)
+            self._reset(self._sent.pop(session).calls)  # this name belongs to another session now, so the cluster was started anew
+        self._note_life(life_in(session))
         self._idle.append((session, 0))
 
     # Other members
@@ -407,8 +407,8 @@ class SessionClient(ABC):
     def _forget_other_life(self, session: int) -> None:
         """Drop this session, and all idle ones of the same life: the cluster was started anew, empty, since they were opened."""
         if self.life == life_in(session):
-            self.life = 0
-        self._end_session(session)
+            self._note_life(0)
+        self._reset(self._sent.pop(session).calls)
         self._idle = [(idle, number) for idle, number in self._idle if not share_life(idle, session)]
         for sent in self._sent.values():
             sent.tally = None  # the views of a new life begin at 0
@@ -417,22 +417,25 @@ class SessionClient(ABC):
     def forget_views(self) -> None:  # noqa: B027, a hook that not every protocol needs
         """Forget which view the cluster is in."""
 
-    def _end_session(self, session: int) -> None:
-        """End the calls of a session that the cluster does not have any more."""
+    def _note_life(self, life: int) -> None:
+        """Note the cluster's life. Calls that have waited since a former one end: they may be about its leases or its values."""
+        former, self.life = self.life, life
+        if former not in (0, life):
+            waiting, self._waiting = self._waiting, deque()
+            self._reset(waiting)
+
+    def _reset(self, calls: Iterable[Call]) -> None:
         reason = "the cluster was started anew since this client opened its session; the operation may have happened before that"
-        for call in self._sent.pop(session).calls:
+        for call in calls:
             self._end(call, ClusterReset(reason))
 
     def _end(self, call: Call, error: StrettoError) -> None:
         """End one call with an error, unless it has ended. Its request goes on for the other calls."""
         done, call.done = call.done, ended
         if done is not ended:
-            self._fail(done, error)
-
-    def _fail(self, done: Done, error: StrettoError) -> None:
-        name = type(error).__name__
-        self._failures[name] = self._failures.get(name, 0) + 1
-        done(error)
+            name = type(error).__name__
+            self._failures[name] = self._failures.get(name, 0) + 1
+            done(error)
 
     # Time
 
