@@ -21,8 +21,8 @@ from stretto.runtime.kernel_clock import clock_error_ms
 if TYPE_CHECKING:
     from stretto.runtime.host import NodeHost
 
-WAITING_FOR_ROOM = "waiting for room on the disk, which is full"
-"""What a node is busy with while its disk is full."""
+WAITING_FOR_DISK, WAITING_FOR_ROOM = "waiting for the disk", "waiting for room on the disk, which is full"
+"""What a node is busy with while its disk is slow, and while it is full. Members of all releases report these texts."""
 _SHOWN_BYTES = 48
 _COUNTERS = ("bursts", *(f"{unit}_{what}" for unit in ("datagrams", "messages") for what in ("received", "sent", "dropped")))
 
@@ -34,7 +34,7 @@ def occupation(host: NodeHost) -> dict[str, Any]:
     """
     if host.bursts.syncs:
         waits = host.disk is not None and host.disk.ballast.waits
-        return {"with": WAITING_FOR_ROOM if waits else "waiting for the disk"}
+        return {"with": WAITING_FOR_ROOM if waits else WAITING_FOR_DISK}
     if isinstance(host.node, SkippingReplica) and (operations := host.node.answering):
         return {"with": "a query", **_described(operations)}
     state = getattr(host.node, "state", None)

@@ -15,6 +15,7 @@ from typing import Any, Literal, NamedTuple
 from stretto.core.beginning import advice
 from stretto.core.config import OBSERVER, ClusterConfig
 from stretto.core.leases import STEERING
+from stretto.runtime.inspection import WAITING_FOR_DISK, WAITING_FOR_ROOM
 from stretto.runtime.metrics import is_normal, spoken_name
 from stretto.runtime.status import DOING, clocks_ms, role_of
 
@@ -361,7 +362,7 @@ def _held_up(seen: Seen, *, by_disk: bool) -> Iterator[str]:
     """A line if the leader or a majority has been busy for long, and one of them with its disk, or with anything else."""
     busy = {address: metrics["busy"] for address, metrics in seen.replicas.items() if _busy_for(metrics) >= _STANDSTILL_SECONDS}
     needed = list(busy) if len(busy) > seen.config.n - seen.replicas_needed else [address for address in busy if address == seen.leader]
-    if found := [address for address in needed if busy[address]["with"].startswith("waiting for") == by_disk]:
+    if found := [address for address in needed if (busy[address]["with"] in (WAITING_FOR_DISK, WAITING_FOR_ROOM)) == by_disk]:
         address = seen.leader if seen.leader in found else min(found)
         yield f"no call completes: {seen.name(address)} has been busy for {busy[address]['for_s']:.1f} s with {_occupation(busy[address])}"
 
