@@ -24,7 +24,7 @@ CODEC = ServiceCodec(Endless)
 @pytest.fixture
 def machine() -> Iterator[ServiceMachine]:
     """A machine that is interrupted every few milliseconds."""
-    gc.collect()  # or what other tests have left would be collected, and complain, within an operation
+    gc.disable()  # an interruption within a finalizer or a callback of the collector is lost, and pytest fails the test for that
     machine = ServiceMachine(Endless)
     machine.execute(CODEC.encode("add", [1]), 0, 0)
 
@@ -40,6 +40,7 @@ def machine() -> Iterator[ServiceMachine]:
         signal.signal(signal.SIGALRM, signal.SIG_IGN)
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, former)
+        gc.enable()
 
 
 @pytest.mark.parametrize("method", ["compute", "wait", "match", "store", "persist", "persist_otherwise"])
