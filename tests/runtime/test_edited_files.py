@@ -107,6 +107,21 @@ def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
                     assert "older" in sealing.problems[0]
 
 
+def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkeypatch):
+    """The side of an observer that answers reads and questions is such a member."""
+    monkeypatch.setattr("stretto.runtime.upkeep._AGAIN_NS", 10**7)
+    monkeypatch.setattr("stretto.runtime.upkeep._LOOKUPS_NS", 10**7)
+    write_keys(file := tmp_path / "ring", ring := new_ring())
+
+    async def scenario(hosting):
+        hosting.replica(0)
+        for newer in (added := rotated(ring)[0], rotated(added)[0]):
+            write_keys(file, newer)
+            await hosting.until(lambda newer=newer: hosting.hosts[0].sealing.keys == newer, 20)
+
+    play(replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file)), scenario)
+
+
 @pytest.mark.thorough
 def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp_path, clusters):
     write_keys(keys := tmp_path / "ring", new_ring())

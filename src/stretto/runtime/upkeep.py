@@ -10,7 +10,7 @@
 - The members have changed, so the former ones no longer answer.
 
 Upkeep has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an idle
-client does nothing. Upkeep never waits.
+client does nothing. A member's upkeep runs at least once a second, since its node may have no timers. Upkeep never waits.
 """
 
 from __future__ import annotations
@@ -74,6 +74,12 @@ class Upkeep:
         self._inquiry = Inquiry(host.loop, config, host.succeed, place)
         self._to_ask: dict[int, None] = {}
         self._inquired_ns = 0
+        self._latest: asyncio.TimerHandle | None = None  # a member's next check, if no timer of its node fires before
+        self._set_latest()
+
+    def _set_latest(self) -> None:
+        if self._member is not None:
+            self._latest = self._host.loop.call_later(_AGAIN_NS / 1e9, self.wake)
 
     def wake(self) -> None:
         """Schedule the next check of the network, because the node is active."""
@@ -82,7 +88,9 @@ class Upkeep:
 
     def look(self) -> None:
         """Check the network. A failure is only counted; the next check tries again."""
+        self.close()
         self._timer = None
+        self._set_latest()
         try:
             self.run()
         except Exception as error:
@@ -90,8 +98,9 @@ class Upkeep:
 
     def close(self) -> None:
         """Cancel the next check."""
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in (self._timer, self._latest):
+            if timer is not None:
+                timer.cancel()
 
     def run(self) -> None:
         """Look whether something is wrong, and do what is due."""
