@@ -19,6 +19,7 @@ from hosting import Note, Processes, local_config
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries.queues import Job, Queues
+from stretto.cli.main import run
 from stretto.cli.member import _held_up
 from stretto.core.config import Limits
 from stretto.core.errors import StrettoError
@@ -353,7 +354,7 @@ def test_one_small_disk_does_not_stop_the_others(tmp_path, small_disks, protocol
 
 
 @pytest.mark.thorough
-def test_an_observer_that_waits_for_room_says_so(tmp_path, small_disks):
+def test_an_observer_that_waits_for_room_says_so(tmp_path, small_disks, capsys):
     disk = small_disks("observer.data", 1)
     config = local_config(1, protocol="adaptive", durability="disk")
     cluster = Processes(config, tmp_path)
@@ -367,6 +368,13 @@ def test_an_observer_that_waits_for_room_says_so(tmp_path, small_disks):
             for number in range(60):
                 client.call(KeyValueStore.put, b"%d" % number, os.urandom(30_000))
         wait_for(lambda: "is waiting for room on the disk" in _held_up(config, [*config.places, place]), "it says what it waits for")
+        (file := tmp_path / "status.toml").write_text(config.to_toml())
+
+        def shown():
+            run(["status", "--config", str(file)])
+            return capsys.readouterr().out
+
+        wait_for(lambda: "the disk of observer 0 is full" in shown(), "status says it too")
         resize(disk, 100)
         wait_for(lambda: (metrics_or_none(config.observed_at(place), 0) or {}).get("busy", True) is None, "it goes on")
     finally:

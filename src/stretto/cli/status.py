@@ -96,6 +96,7 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
     from rich.table import Table
     from rich.text import Text
 
+    from stretto.core.http import host_and_port
     from stretto.runtime.metrics import spoken_name
     from stretto.runtime.status import ask_observers, described
     from stretto.runtime.warnings import warned
@@ -106,12 +107,16 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
     for title in ("view", "committed", "lag", "clock ms", "error ms", "data", "version"):
         table.add_column(title, justify="right", no_wrap=True)
     named = [(spoken_name(config, address), member) for address, member in enumerate(described(config, members))]
-    named += [(f"observer {observer['index']}", observer) for observer in ask_observers(config, members)]
+    lines = [Text(text, "bold red" if kind.severity == "critical" else "") for kind, text in warned(config, members)]
+    for observer in ask_observers(config, members):
+        named.append((name := f"observer {observer['index']}", observer))
+        own = config.observed_at(host_and_port(observer["address"], "observer"))
+        lines += [Text(text.replace(spoken_name(own, 0), name, 1)) for _, text in warned(own, [observer])]
     for name, member in named:
         role = member["role"] or member["state"]
         figures = (member[key] for key in ("view", "committed", "lag", "clock_ms", "clock_error_ms", "durability", "version"))
         table.add_row(name, *map(_text, (member.get(where), role, *figures)))
-    return Group(table, *(Text(text, "bold red" if kind.severity == "critical" else "") for kind, text in warned(config, members)))
+    return Group(table, *lines)
 
 
 def _text(value: Any) -> str:

@@ -66,8 +66,7 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
     metrics = host.node.metrics()
     ignored = Counter(metrics.get("ignored_messages", {})) + host.refused
     metrics.update({name: getattr(host.wire, name) for name in _COUNTERS})
-    if host.disk is not None:
-        metrics.update(host.disk.metrics())
+    metrics.update(host.disk_metrics())
     metrics.update(host.upkeep.metrics())
     metrics["failures"] = dict(sorted(host.failures.counts.items()))
     metrics["turn_s"] = Histogram(host.wire.turn_counts, host.wire.turns_ns).metrics()

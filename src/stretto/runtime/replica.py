@@ -291,6 +291,7 @@ async def _observe(
         opened.callback(host.close)
         answering = new_host(own, observer.message_types, open_member_sockets(own, 0), member=0)
         opened.callback(answering.close)
+        answering.disk_metrics = host.disk_metrics
         client = ClientHost(definition, config, loop, failed=failed)
         opened.callback(client.close)
         failures.take_from(loop)
@@ -319,7 +320,12 @@ def _check_member(config: ClusterConfig, place: Place) -> None:
     if config.keys:
         read_ring(Path(config.keys))
     own = msgspec.structs.replace(config, replicas=(Member(*place),), sequencers=())
-    open_member_sockets(own, 0).close()
+    try:
+        open_member_sockets(own, 0).close()
+    except ConfigurationError as error:
+        if place in config.places or not (error.key or "").startswith("replicas"):
+            raise
+        raise type(error)(error.reason, key="--at") from None
 
 
 def _await_network(config: ClusterConfig, role: _Role) -> None:
