@@ -74,6 +74,13 @@ def test_an_observer_that_does_not_answer_is_no_replica() -> None:
             ["replica 0 is not in service: it fetches the state from the others"],
         ),
         ([{}, {"code_versions": {"0": 2, "1": 2, "2": 1}}, {}], ["version 2 of the service waits for newer code at replica 2"]),
+        (
+            [{"disk_full": {"left_bytes": 10**7, "largest_request_bytes": None, "has_room": has_room}} for has_room in (False, True)],
+            [
+                "the disk of replica 0 is full: delete something, or make room; 10 MB are left",
+                "the disk of replica 1 was full, and has room again; this warning ends within a minute",
+            ],
+        ),
         ([{}, {"attempted_version": 2}, {}], ["the upgrade of the service to version 2 has failed; the replicas' logs say why"]),
         (
             [{"busy": {"for_s": 3.0, "with": "waiting for the disk"}}, {}, {}],

@@ -233,10 +233,13 @@ class Ballast:
         self._ends = True
 
     def metrics(self) -> dict[str, Any] | None:
-        """While the disk is full: the remaining reserve, the limit on requests, and whether inodes are lacking. Otherwise None."""
+        """While the disk is full: the remaining reserve, the limit on requests, whether inodes are lacking, and whether the last
+        check has found room again. Otherwise None.
+        """
         if not self.is_full:
             return None
-        return {"left_bytes": max(0, self._left), "largest_request_bytes": self.room_bytes, "lacks_inodes": self._lacks_inodes()}
+        limits = {"left_bytes": max(0, self._left), "largest_request_bytes": self.room_bytes}
+        return {**limits, "lacks_inodes": self._lacks_inodes(), "has_room": self._looks > 0}
 
     def _lacks_inodes(self) -> bool:
         """Whether the file system has a limit on its files, and has reached it."""

@@ -268,10 +268,11 @@ def several_lives(seen: Seen) -> Iterator[str]:
 @_kind("warning", "15s", "the disk of a replica is full; delete something, or make room.")
 def disk_full(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
-        if full := metrics.get("disk_full"):
+        if (full := metrics.get("disk_full")) and full.get("has_room"):
+            yield f"the disk of {seen.name(address)} was full, and has room again; this warning ends within a minute"
+        elif full:
             largest = full["largest_request_bytes"]
-            takes = f", and it takes only requests of less than {largest} bytes" if largest else "; no requests"
-            takes = "; this warning ends a minute after there is room" if largest is None else takes
+            takes = {None: "", 0: "; no requests"}.get(largest, f", and it takes only requests of less than {largest} bytes")
             advice = "make room" if largest == 0 else "delete something, or make room"
             left = f"{full['left_bytes'] / 1e6:.3g} MB are left"
             if full.get("lacks_inodes"):
