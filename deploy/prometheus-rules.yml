@@ -123,6 +123,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: something is wrong with the network, its addresses or its keys; stretto status says what."
+      - alert: StrettoDifferentKeys
+        expr: max by (job) (stretto_warning{kind="different_keys"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the members have different key files; copy one ring to all of them."
       - alert: StrettoClockOff
         expr: max by (job) (stretto_warning{kind="clock_off"}) > 0
         for: 5m

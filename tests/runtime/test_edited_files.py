@@ -107,6 +107,14 @@ def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
                     assert "older" in sealing.problems[0]
 
 
+def test_rings_that_differ_in_anything_that_members_use_have_other_fingerprints():
+    ring = new_ring()
+    added, added_elsewhere = rotated(ring)[0], rotated(ring)[0]
+    rings = [ring, added, added_elsewhere, used := rotated(added)[0], rotated(used)[0], revoked(ring, "shop")]
+    assert len({each.fingerprint for each in rings}) == len(rings)
+    assert replace(ring, made=("shop",)).fingerprint == ring.fingerprint
+
+
 def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkeypatch):
     """The side of an observer that answers reads and questions is such a member."""
     monkeypatch.setattr("stretto.runtime.upkeep._AGAIN_NS", 10**7)
@@ -117,7 +125,7 @@ def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkey
         hosting.replica(0)
         for newer in (added := rotated(ring)[0], rotated(added)[0]):
             write_keys(file, newer)
-            await hosting.until(lambda newer=newer: hosting.hosts[0].sealing.keys == newer, 20)
+            await hosting.until(lambda newer=newer: hosting.hosts[0].metrics()["ring"] == newer.fingerprint, 20)
 
     play(replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file)), scenario)
 

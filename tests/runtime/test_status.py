@@ -81,6 +81,14 @@ def test_an_observer_that_does_not_answer_is_no_replica() -> None:
                 "the disk of replica 1 was full, and has room again; this warning ends within a minute",
             ],
         ),
+        ([{"ring": "a"}, {"ring": "a"}, {}], []),
+        (
+            [{"ring": "a"}, {"ring": "b"}, {"ring": "a"}],
+            [
+                "the members have different keys (replica 0, replica 2; replica 1): copy the newest ring to all, and rotate no further"
+                " while this is shown"
+            ],
+        ),
         ([{}, {"attempted_version": 2}, {}], ["the upgrade of the service to version 2 has failed; the replicas' logs say why"]),
         (
             [{"busy": {"for_s": 3.0, "with": "waiting for the disk"}}, {}, {}],

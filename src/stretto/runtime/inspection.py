@@ -17,6 +17,7 @@ from stretto.runtime.addresses import text_of
 from stretto.runtime.batching import BATCHED
 from stretto.runtime.histogram import Histogram
 from stretto.runtime.kernel_clock import clock_error_ms
+from stretto.security.keys import Ring
 
 if TYPE_CHECKING:
     from stretto.runtime.host import NodeHost
@@ -71,6 +72,8 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
     metrics["failures"] = dict(sorted(host.failures.counts.items()))
     metrics["turn_s"] = Histogram(host.wire.turn_counts, host.wire.turns_ns).metrics()
     metrics["sealed"] = host.sealing is not None
+    if host.sealing is not None and isinstance(host.sealing.keys, Ring):
+        metrics["ring"] = host.sealing.keys.fingerprint
     metrics.update({f"stream_frames_{name}": host.streams.counters[name] for name in ("received", "sent", "dropped", "repeated")})
     metrics["stream_bytes_queued"] = host.streams.queued_bytes
     metrics.update(

@@ -311,6 +311,17 @@ def network(seen: Seen) -> Iterator[str]:
             yield f"{seen.name(address)}: {text}"
 
 
+@_kind("warning", "5m", "the members have different key files; copy one ring to all of them.")
+def different_keys(seen: Seen) -> Iterator[str]:
+    rings: dict[str, list[str]] = {}
+    for address, metrics in seen.answers.items():
+        if "ring" in metrics:
+            rings.setdefault(metrics["ring"], []).append(seen.name(address))
+    if len(rings) > 1:
+        groups = "; ".join(", ".join(names) for names in rings.values())
+        yield f"the members have different keys ({groups}): copy the newest ring to all, and rotate no further while this is shown"
+
+
 @_kind("warning", "5m", "a replica's clock differs from the others'; let NTP set it.")
 def clock_off(seen: Seen) -> Iterator[str]:
     for index, offset_ms in clocks_ms(seen.members[: seen.config.n]).items():

@@ -74,6 +74,11 @@ class Ring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forbid_
         """The generation with which this file's owner seals."""
         return self.used
 
+    @property
+    def fingerprint(self) -> str:
+        """A short text that differs for rings with other secrets, in another step of a rotation, or with other revocations."""
+        return derive(self.secrets[self.used], "fingerprint", sorted(self.secrets.items()), self.used, sorted(self.revoked))[:4].hex()
+
     def members_secret(self, generation: int) -> bytes | None:
         """The secret of frames between members; None if the ring has no such generation."""
         secret = self.secrets.get(generation)
