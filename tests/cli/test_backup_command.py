@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import stretto
@@ -17,12 +18,14 @@ from forks import forked
 from hosting import patient
 from large_services import Large
 from stretto.apps.kv import KeyValueStore
-from stretto.cli.backup import _wait_until_committed
+from stretto.cli.backup import _wait_until_committed, backup_for
 from stretto.cli.main import run
 from stretto.core.config import Durability
+from stretto.replication.messages import Request
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.ports import free_ports
-from stretto.storage.backup import BackupWriter
+from stretto.services.service import ServiceCodec
+from stretto.storage.backup import BackupWriter, Header, write
 
 SERVICE = "stretto.apps.kv:KeyValueStore"
 
@@ -214,3 +217,13 @@ def test_a_backup_does_not_wait_for_a_leader_that_is_cut_off(monkeypatch):
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: answers[index])
     monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 5.0)
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
+
+
+@pytest.mark.parametrize("removed", [False, True])
+def test_a_restore_names_the_calls_that_the_code_cannot_execute(tmp_path, removed):
+    """A later release of a service may have deleted the methods that an old backup still calls."""
+    calls = (ServiceCodec(KeyValueStore).encode("put", (b"key", b"value")), b"", *[msgspec.msgpack.encode(["removed", 1])] * removed)
+    write(tmp_path / "old", Header("shop", SERVICE, "adaptive", "00", 1, 0), [Request(9, 1, 1, 0, 0, calls)])
+    description = backup_for(loopback_config(1, "adaptive", SERVICE), tmp_path / "old").description
+    assert description.endswith("UTC") != removed
+    assert ("without its calls of removed, which this code cannot execute" in description) == removed

@@ -18,7 +18,7 @@ from stretto.cli.output import print_json, progress_line
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from stretto.core.config import ClusterConfig
     from stretto.core.membership import Place
@@ -301,4 +301,29 @@ def backup_for(config: ClusterConfig, file: Path) -> Backup:
     name = blake2b(msgspec.json.encode(header), digest_size=16).digest()
     written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.written_s))
     description = f"the backup of {header.cluster!r} at position {header.position:,}, written {written}"
+    if lacking := _lacking_methods(config.service, read_records(file, types)):
+        description += (
+            f", but without its calls of {', '.join(lacking)}, which this code cannot execute: restore with the code that made it"
+        )
     return Backup(name, bytes.fromhex(header.life), read_records(file, types), description)
+
+
+def _lacking_methods(service: str, records: Iterable[Message]) -> list[str]:
+    """The methods whose calls in these records the service's code cannot decode. They may have failed at first too, so this is no error."""
+    import msgspec
+
+    from stretto.catalog import service_class
+    from stretto.core.state_machine import name_in
+    from stretto.replication.messages import Request
+    from stretto.services.service import Service, ServiceCodec
+
+    if not issubclass(found := service_class(service), Service):
+        return []
+    codec, lacking = ServiceCodec(found), set[str]()
+    for record in records:
+        for operation in record.operations if isinstance(record, Request) else ():
+            try:
+                codec.call(operation)
+            except msgspec.DecodeError:
+                lacking.add(name_in(operation))
+    return sorted(lacking - {""})
