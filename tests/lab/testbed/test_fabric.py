@@ -138,8 +138,7 @@ def test_packets_of_high_priority_pass_a_full_queue(testbed: Fabric) -> None:
                 for _ in range(frames):
                     sender.sendto(bytes(1_400), (testbed.plan.address("leaf1h0"), OTHER_PORT))
 
-        with endpoint(testbed, "leaf1h1") as sender:
-            until_rules_work(sender, receiver)
+        def overflows(sender) -> bool:
             threads = [threading.Thread(target=congest, args=(host,)) for host in ("leaf0h0", "leaf0h1")]
             for thread in threads:
                 thread.start()
@@ -148,8 +147,12 @@ def test_packets_of_high_priority_pass_a_full_queue(testbed: Fabric) -> None:
                 time.sleep(0.002)
             for thread in threads:
                 thread.join()
-        assert [message for message in drain(receiver, messages) if message] == [b"%d" % number for number in range(messages)]
-        assert frames // 2 < len(drain(other_receiver)) < 2 * frames
+            assert [message for message in drain(receiver, messages) if message] == [b"%d" % number for number in range(messages)]
+            return frames // 2 < len(drain(other_receiver)) < 2 * frames
+
+        with endpoint(testbed, "leaf1h1") as sender:
+            until_rules_work(sender, receiver)
+            assert eventually(partial(overflows, sender))  # on a busy machine, the two hosts may not send at the same time
 
 
 @pytest.mark.parametrize("part", ["spine0", "leaf1", "spine1-leaf0", "leaf1-leaf1h0"])
