@@ -161,6 +161,9 @@ def pytest_collection():
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item.path.name != "test_whole_life.py")  # the longest test first, or all would wait for it at the end
+    for item in items:
+        if "testbed" in item.fixturenames:  # real switches take seconds to start
+            item.add_marker(pytest.mark.thorough)
     if not config.getoption("--thorough"):
         left = [item for item in items if item.get_closest_marker("thorough") is not None]
         items[:] = [item for item in items if item.get_closest_marker("thorough") is None]

@@ -14,6 +14,8 @@ import pytest
 
 from stretto.catalog import protocol, protocol_names
 
+pytestmark = pytest.mark.xdist_group("architecture")  # they share the parsed source
+
 ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / "src"
 DOCUMENT = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")

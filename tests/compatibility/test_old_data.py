@@ -41,7 +41,7 @@ def test_a_replica_that_was_behind_when_its_data_was_converted_copies_that_of_th
 @pytest.mark.parametrize(
     ("commit", "protocol"),
     [
-        pytest.param(commit, protocol, marks=[pytest.mark.thorough] if commit == "a670420" and protocol != "adaptive" else [])
+        pytest.param(commit, protocol, marks=[pytest.mark.thorough] if protocol != "adaptive" else [])
         for commit in COMMITS
         for protocol in PROTOCOLS
     ],

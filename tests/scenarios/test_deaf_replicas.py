@@ -8,6 +8,7 @@ from typing import cast
 import pytest
 from acting import MS, open_sessions, operations
 
+from kinds import all_if_thorough
 from stretto.catalog import protocol
 from stretto.core.framing import Framing
 from stretto.core.node import Client
@@ -42,7 +43,7 @@ def hears_only_replicas(stage: Stage, deaf: int, *, mute: bool) -> Callable[[InF
 CASES = [(name, n, mute) for name in PROTOCOLS for n in (3, 5) for mute in (False, True) if not (mute and name.startswith("multipaxos"))]
 
 
-@pytest.mark.parametrize(("name", "n", "mute"), CASES)
+@pytest.mark.parametrize(("name", "n", "mute"), all_if_thorough(CASES, *(case for case in CASES if case[1] == 3)))
 def test_service_goes_on_when_the_leader_hears_no_client(name: str, n: int, mute: bool) -> None:
     stage, replicas = stage_of(name, n)
     (client,) = open_sessions(stage, 1)

@@ -19,7 +19,7 @@ FAILURES = load(Path(__file__).parent)
 
 @pytest.mark.parametrize(
     "failure",
-    all_if_thorough(FAILURES, *(failure for failure in FAILURES if failure.spec.replicas < 7)),
+    all_if_thorough(FAILURES, *(failure for failure in FAILURES if failure.spec.replicas < 7 and failure.spec.operations < 100)),
     ids=lambda failure: failure.comment,
 )
 def test_it_does_not_fail_again(failure: Entry) -> None:

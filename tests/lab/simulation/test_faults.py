@@ -181,6 +181,7 @@ def test_without_faults_all_is_well() -> None:
     assert run.of(FaultBegun) == []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", [name for name in FAULTS if name not in ("deaf", *ELSEWHERE)])
 def test_every_fault_strikes_and_is_healed(name: str) -> None:
     run = Stricter(name)
