@@ -24,6 +24,8 @@ _FILES = {
 
 def serving_dashboard(place: tuple[str, int], history: History) -> WebServer:
     """The server of the page at (host, port). Raises ConfigurationError if it cannot listen there."""
+    folder = files("stretto.dashboard")
+    pages = {page: Page(folder.joinpath(name).read_bytes(), kind) for page, (name, kind) in _FILES.items()}
 
     def answer(path: str) -> Page:
         page, _, query = path.partition("?")
@@ -31,10 +33,7 @@ def serving_dashboard(place: tuple[str, int], history: History) -> WebServer:
             return Page(data(history, _number(query.removeprefix("after="))), JSON)
         if page == "/metrics":
             return Page(_exposed(history), CONTENT_TYPE)
-        if page not in _FILES:
-            return NOT_FOUND
-        name, kind = _FILES[page]
-        return Page(files("stretto.dashboard").joinpath(name).read_bytes(), kind)
+        return pages.get(page, NOT_FOUND)
 
     return WebServer(place, answer, logging.getLogger("stretto.dashboard"), key="--listen")
 

@@ -19,10 +19,8 @@ if TYPE_CHECKING:
 REDIS_VERSION: Final = "7.2.0"
 """The Redis whose commands these are."""
 
-
-def stretto_version() -> str:
-    """The version of this package."""
-    return version("stretto")
+STRETTO_VERSION: Final = version("stretto")
+"""The release that this process runs. The installed one may change meanwhile."""
 
 
 def unix_time() -> int:
@@ -39,7 +37,7 @@ def text(gateway: Gateway, sizes: Sequence[tuple[int, int]], wanted: Sequence[st
         "Server": {
             "redis_version": REDIS_VERSION,
             "redis_mode": "standalone",
-            "stretto_version": stretto_version(),
+            "stretto_version": STRETTO_VERSION,
             "os": f"{platform.system()} {platform.release()} {platform.machine()}",
             "arch_bits": 64,
             "process_id": os.getpid(),

@@ -349,4 +349,4 @@ def slowlog(client: Client, subcommand: bytes, argument: bytes = b"") -> Reply:
 @own("LOLWUT [VERSION version]", "server", "readonly", "fast", keys=None)
 def lolwut(client: Client, *_: bytes) -> Reply:
     """Says which program answers."""
-    return Text(f"Stretto {information.stretto_version()}, which answers as Redis ver. {information.REDIS_VERSION}\n".encode())
+    return Text(f"Stretto {information.STRETTO_VERSION}, which answers as Redis ver. {information.REDIS_VERSION}\n".encode())

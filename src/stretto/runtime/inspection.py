@@ -99,7 +99,7 @@ def _described(operations: Sequence[bytes]) -> dict[str, Any]:
 def resident_bytes() -> int:
     """The resident memory of this process, in bytes."""
     try:
-        with open("/proc/self/statm", encoding="ascii") as file:
+        with open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[1]) * resource.getpagesize()
     except OSError:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024

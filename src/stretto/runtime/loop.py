@@ -7,6 +7,7 @@ datagrams itself. It returns to the loop only for other work: a stream, a signal
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures.thread  # noqa: F401, asyncio would load it for the first compaction, when there may be no file to spare
 import select
 import selectors
 from collections.abc import Callable

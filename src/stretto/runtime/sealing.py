@@ -16,8 +16,9 @@ from stretto.core.node import Address
 from stretto.runtime.addresses import text_of
 from stretto.runtime.questions import SealedQuestions
 from stretto.security.frames import OVERHEAD_BYTES
-from stretto.security.keys import Keys, Ring, apart, read_keys
+from stretto.security.keys import SECRET_BYTES, Keys, Ring, apart, read_keys
 from stretto.security.layout import WAYS, start_of
+from stretto.security.once import seal_once
 from stretto.security.places import Places
 
 if TYPE_CHECKING:
@@ -105,6 +106,8 @@ class Sealing:
 
         if member is not None and not isinstance(keys, Ring):
             raise ConfigurationError(f"is the key of the client {keys.name!r}; a member needs the ring", key="keys", file=config.keys)
+        if member is not None:
+            seal_once(bytes(SECRET_BYTES), b"")  # loads the library for answers now; the release may be gone by the first question
         self.overhead_bytes = OVERHEAD_BYTES
         self.prefixes = tuple(start_of(way, keys.cluster, b"") for way in range(WAYS))
         self.endpoints = host.endpoints

@@ -183,12 +183,14 @@ def _refuse(*_: Any) -> NoReturn:
 
 _NOWHERE: Final = Host(_refuse, _refuse, lambda: None)
 
+_SANDBOX: Final = Path(__file__).with_name("sandbox.lua").read_bytes()
+"""The source of the sandbox. It is read now: within an operation, a failure would give this replica another result than the others."""
+
 
 @cache
 def _sandbox() -> bytes:
     """The program of the sandbox, compiled, since reading it takes longer than most scripts do."""
-    program = Path(__file__).with_name("sandbox.lua").read_bytes()
-    compiled: bytes = lua51.LuaRuntime(encoding=None).execute(b"return string.dump(assert(loadstring(..., '=sandbox')))", program)
+    compiled: bytes = lua51.LuaRuntime(encoding=None).execute(b"return string.dump(assert(loadstring(..., '=sandbox')))", _SANDBOX)
     return compiled
 
 
