@@ -8,7 +8,7 @@ import os
 import subprocess
 import threading
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from types import SimpleNamespace
 
 import msgspec
@@ -119,6 +119,20 @@ def test_a_write_that_was_done_in_part_is_completed_when_there_is_room(tmp_path,
     disk.close()
     loop.close()
     assert records_in(tmp_path) == [0, 1, 2]
+
+
+def test_a_limit_of_files_is_no_full_disk(tmp_path, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    with closing(opened(tmp_path)) as disk:
+        size = (tmp_path / BALLAST).stat().st_size
+        with monkeypatch.context() as limited:
+            limited.setattr(disk.ballast, "_open", refuse)
+            disk.ballast.grow(20 << 20)
+        assert disk.metrics()["disk_full"] is None
+        disk.ballast.grow(1)
+        assert (tmp_path / BALLAST).stat().st_size > size
 
 
 @pytest.mark.thorough

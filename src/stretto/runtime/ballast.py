@@ -128,9 +128,12 @@ class Ballast:
     def _refill(self) -> None:
         """Take as much of the missing room as the disk has, and a piece more."""
         step = self._reserve + self._reserve // _PIECE + _BLOCK_BYTES - self._left
-        while self._reserve and self._left < self._reserve and step >= _BLOCK_BYTES:
-            if not self._take(step - step % _BLOCK_BYTES):
-                step //= 2
+        try:
+            while self._reserve and self._left < self._reserve and step >= _BLOCK_BYTES:
+                if not self._take(step - step % _BLOCK_BYTES):
+                    step //= 2
+        except OSError:  # that says nothing of the disk; the next write or check tries again
+            return
         self._is_short = self._left < self._reserve
         with suppress(OSError):
             self.is_tight = self._reserve > 0 and self._grown * _GROWTH > self._reserve + self.free_bytes()
@@ -162,10 +165,15 @@ class Ballast:
         return disk.f_bavail * disk.f_frsize
 
     def _take(self, more: int) -> bool:
-        """Let the file grow by `more` bytes, in blocks of its own. Returns whether there was room for that."""
+        """Let the file grow by `more` bytes, in blocks of its own. Returns whether there was room for that.
+
+        Raises OSError if the process is at its limit of open files.
+        """
         try:
             descriptor = self._open(BALLAST, os.O_WRONLY | os.O_CREAT)
-        except OSError:
+        except OSError as error:
+            if error.errno in (errno.EMFILE, errno.ENFILE):
+                raise
             return False
         try:
             self._size = os.fstat(descriptor).st_size  # the file may have been removed
