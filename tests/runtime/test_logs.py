@@ -142,3 +142,15 @@ def test_a_replica_without_memory_says_so_and_needs_no_traceback(caplog):
     replica._fail(ended, MemoryError())
     assert "ran out of memory" in str(ended.exception())
     assert [(record.message, record.exc_info) for record in caplog.records] == [("out of memory", None)]
+
+
+def test_a_named_pipe_without_a_reader_holds_up_no_start(tmp_path, capfd):
+    os.mkfifo(pipe := tmp_path / "pipe")
+    log, failures = logging.getLogger("stretto.test"), Failures(logging.getLogger("stretto.test"))
+    with logging_to(pipe, failures=failures):
+        log.error("early")
+        wait_for(lambda: failures.counts["a line of the log"], "the line has found no reader")
+        reader = os.open(pipe, os.O_RDWR)
+        log.error("late")
+    with open(reader) as lines:
+        assert [lines.readline(), lines.readline()] == ["lines of the log were lost\n", "late\n"]

@@ -5,6 +5,7 @@ If the file is moved away, as logrotate does, the next line makes a new one. Sta
 
 from __future__ import annotations
 
+import errno
 import json
 import logging
 import os
@@ -46,7 +47,9 @@ class LogThread(logging.Handler):
             try:
                 self._descriptor = _opened(self._file)
             except OSError as error:
-                raise ConfigurationError(f"the log cannot be written: {error.strerror}", file=file) from None
+                if error.errno != errno.ENXIO or not self._file.is_fifo():
+                    raise ConfigurationError(f"the log cannot be written: {error.strerror}", file=file) from None
+                self._descriptor = os.memfd_create("no log")  # the pipe has no reader yet; each line tries to open it
         self._thread = threading.Thread(target=self._run, name="stretto log", daemon=True)
         self._thread.start()
 
@@ -124,7 +127,8 @@ class LogThread(logging.Handler):
 
 
 def _opened(file: Path) -> int:
-    return os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
+    """Open the file. Raises OSError, also for a named pipe that nobody reads, instead of waiting."""
+    return os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK, 0o666)
 
 
 def _place(status: os.stat_result) -> tuple[int, int]:
