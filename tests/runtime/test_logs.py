@@ -154,3 +154,13 @@ def test_a_named_pipe_without_a_reader_holds_up_no_start(tmp_path, capfd):
         log.error("late")
     with open(reader) as lines:
         assert [lines.readline(), lines.readline()] == ["lines of the log were lost\n", "late\n"]
+
+
+@pytest.mark.parametrize("command", ["replica --index 0", "sequencer --index 0", "dashboard", "redis"])
+def test_a_hangup_ends_no_server_that_is_still_starting(tmp_path, command, start_stretto):
+    os.mkfifo(file := tmp_path / "cluster.toml")
+    process = start_stretto(*command.split(), "--config", str(file))
+    with file.open("w") as configuration:  # the process waits for it
+        process.send_signal(signal.SIGHUP)
+        configuration.write("no configuration")
+    assert process.wait(60) == 2

@@ -15,6 +15,7 @@ import click
 from stretto.cli.asking import await_client_network, load_present
 from stretto.cli.options import config_option
 from stretto.core.errors import ConfigurationError
+from stretto.runtime.hangup import surviving_hangups
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 @click.option(
     "--calls/--no-calls", default=True, help="Make 20 calls a second that change nothing, to measure how long they take.  [default: calls]"
 )
+@surviving_hangups()
 def command(config_file: Path, listen: str, insecure: bool, calls: bool) -> None:
     """Show a cluster live in a browser, until Ctrl-C: members, throughput, latency, paths, view changes.
 
@@ -36,7 +38,6 @@ def command(config_file: Path, listen: str, insecure: bool, calls: bool) -> None
     from stretto.dashboard.server import serving_dashboard
     from stretto.dashboard.watching import Watcher
     from stretto.runtime.doors import only_this_machine
-    from stretto.runtime.hangup import surviving_hangups
     from stretto.runtime.logs import logging_to
     from stretto.runtime.sealing import holding_keys
 
@@ -50,7 +51,6 @@ def command(config_file: Path, listen: str, insecure: bool, calls: bool) -> None
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with (
         logging_to(None),
-        surviving_hangups(),
         holding_keys(),
         _calling(config, calls) as call,
         Watcher(config, call, config_file) as watcher,

@@ -21,6 +21,7 @@ from stretto.cli.redis_clusters import LISTEN, REDIS_STORE
 from stretto.core.config import ClusterConfig, load_config
 from stretto.core.errors import ConfigurationError
 from stretto.core.http import host_and_port
+from stretto.runtime.hangup import surviving_hangups
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -61,6 +62,7 @@ class _Group(click.Group):
 @click.option("--key", type=click.Path(path_type=Path), help="The key of the certificate.  [default: in the same file]")
 @click.option("--insecure", is_flag=True, help="Let others than this machine connect without TLS, or without a password.")
 @click.pass_context
+@surviving_hangups()
 def command(
     context: click.Context,
     config_file: Path | None,
@@ -181,7 +183,6 @@ async def _copied(config: ClusterConfig, url: str, replace: bool, is_export: boo
 
 def run(serving: Coroutine[Any, Any, None]) -> None:
     """Run this until it ends, or until SIGTERM or SIGINT."""
-    from stretto.runtime.hangup import surviving_hangups
     from stretto.runtime.logs import logging_to
     from stretto.runtime.loop import DatagramLoop
     from stretto.runtime.sealing import holding_keys

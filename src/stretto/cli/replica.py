@@ -10,6 +10,7 @@ import click
 from stretto.cli.options import MemberPlace, config_option
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.membership import Place
+from stretto.runtime.hangup import surviving_hangups
 
 
 @click.command()
@@ -21,6 +22,7 @@ from stretto.core.membership import Place
 @click.option("--repair", is_flag=True, help="If its data is damaged, move it aside, and recover from the other replicas.")
 @click.option("--restore", type=click.Path(path_type=Path), help="The backup with which a new cluster begins; the same for all replicas.")
 @click.option("--log", "log", type=click.Path(path_type=Path), help="Append the log to this file.  [default: standard error]")
+@surviving_hangups()
 def command(
     config_file: Path,
     index: int | None,

@@ -8,12 +8,14 @@ import click
 
 from stretto.cli.options import config_option
 from stretto.core.errors import ConfigurationError
+from stretto.runtime.hangup import surviving_hangups
 
 
 @click.command()
 @config_option
 @click.option("--index", type=int, required=True, help="Which of the configuration's sequencers this is, from 0.")
 @click.option("--log", "log", type=click.Path(path_type=Path), help="Append the log to this file.  [default: standard error]")
+@surviving_hangups()
 def command(config_file: Path, index: int, log: Path | None) -> None:
     """Run one sequencer of a cluster, until SIGTERM or Ctrl-C.
 

@@ -1,6 +1,7 @@
 """SIGHUP: logrotate and administrators send it to a process that is to open its files again.
 
-It never ends a server, even if the server's terminal has gone: a process that stays does less harm than a cluster that ends.
+It never ends a server, even while that loads its code, or if its terminal has gone: a process that stays does less harm than a
+cluster that ends.
 """
 
 from __future__ import annotations
