@@ -167,3 +167,36 @@ def test_a_script_has_its_answer_however_full_the_kept_state_is(monkeypatch, scr
             monkeypatch.setattr(runtime, "_kept", [])
         numbers = b",".join(b"%d" % number for number in range(count))
         assert store.call([b"EVAL", script % numbers, b"0"], 2) == (":", b"%d" % count)
+
+
+WEAK = "local t = setmetatable({}, {__mode = 'v'}) for i = 1, 20000 do t[i] = {} end return #t"
+MIXED = "local t = {a = 1} for i = 1, 5 do t[{}] = i end "
+UNORDERED = b"-ERR user_script:1: the keys of a table that is looped over"
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        (WEAK, b":20000\r\n"),
+        (f"return loadstring([[{WEAK}]])()".replace("__mode", "__]] .. [[mode"), b":20000\r\n"),
+        (MIXED + "local key = next(t)", UNORDERED),
+        (MIXED + "local key = next(t, {})", UNORDERED),
+        ("math.randomseed({}) return math.random(1000)", b"-ERR user_script:1: bad argument #1 to 'randomseed'"),
+        (
+            "return loadstring('local function f(n) if n == 0 then error({err = [[E]], source = {}, line = {}}) end f(n - 1) end f(60)')()",
+            b"-E\r",
+        ),
+        ("error(setmetatable({}, {__index = function() return 'read by the host' end}))", b"-ERR unknown error"),
+        ("return {map = {[true] = 1}}", b"*0\r\n"),
+    ],
+)
+def test_no_answer_depends_on_addresses_or_on_the_collector(script, expected):
+    assert run(Store().machine, b"EVAL", script.encode(), b"0")[0].startswith(expected)
+
+
+def test_garbage_is_collected_again_after_a_script_with_weak_tables():
+    machine = Store().machine
+    run(machine, b"EVAL", WEAK.encode(), b"0")
+    (state,) = runtime._kept
+    run(machine, b"EVAL", b"for i = 1, 100 do local text = string.rep('x', 1e6) .. i end", b"0")
+    assert runtime._kept == [state]

@@ -268,7 +268,7 @@ def _from_lua(value: Any, count: list[int], depth: int = 0) -> Reply:
     if isinstance(number := value[b"double"], int | float):
         return float(number)
     if _is_table(pairs := value[b"map"]):
-        found_pairs = [(key, _from_lua(item, count, depth + 1)) for key, item in pairs.items() if isinstance(key, bytes | int)]
+        found_pairs = [(key, _from_lua(item, count, depth + 1)) for key, item in pairs.items() if type(key) in (bytes, int)]
         return dict(sorted(found_pairs, key=repr))
     if _is_table(members := value[b"set"]):
         return Distinct(sorted((_from_lua(member, count, depth + 1) for member in members), key=repr))

@@ -46,10 +46,12 @@ local function before(a, b)
   return a < b
 end
 
+local unordered = "the keys of a table that is looped over must be numbers, strings or booleans"
+
 local function sorted_keys(t)
   local keys = {}
   for key in next, t do
-    if not order[type(key)] then error("the keys of a table that is looped over must be numbers, strings or booleans", 3) end
+    if not order[type(key)] then error(unordered, 3) end
     keys[#keys + 1] = key
   end
   table.sort(keys, before)
@@ -82,8 +84,10 @@ local function sorted_pairs(t)
 end
 
 local function sorted_next(t, last)
+  if last ~= nil and not order[type(last)] then error(unordered, 2) end
   local found
   for key in next, t do
+    if not order[type(key)] then error(unordered, 2) end
     if (last == nil or before(last, key)) and (found == nil or before(key, found)) then found = key end
   end
   return found, found ~= nil and t[found] or nil
@@ -177,7 +181,10 @@ local function computed(name, a, b)
   return host_math(name, a, b)
 end
 
-libraries.math.randomseed = function(seed) host_seed(seed) end
+libraries.math.randomseed = function(seed)
+  if not tonumber(seed or false) then error("bad argument #1 to 'randomseed' (number expected, got " .. type(seed) .. ")", 2) end
+  host_seed(seed)
+end
 for _, name in ipairs({ "acos", "asin", "atan", "atan2", "cos", "cosh", "exp", "log", "log10", "pow", "sin", "sinh", "tan", "tanh" }) do
   libraries.math[name] = function(a, b)
     a, b = tonumber(a), tonumber(b)
@@ -222,6 +229,15 @@ local function end_of_token(code, place)
   local level = code:match("^%[(=*)%[", is_comment and place + 2 or place)
   if level then return (select(2, code:find("]" .. level .. "]", place, true))) end
   return is_comment and (code:find("[\r\n]", place) or #code) or place
+end
+
+-- When the collector empties a weak table differs between replicas. So it stands still for the rest of a run whose code may make one.
+local function may_be_weak(code) return code:find("__mode", 1, true) ~= nil end
+
+local is_collector_stopped = false
+local function stop_collector()
+  is_collector_stopped = true
+  collectgarbage("stop")
 end
 
 local function load_portably(code, name)
@@ -296,6 +312,7 @@ local function new_globals(of_redis)
   globals._G = globals
   globals.loadstring = function(code, name)
     if type(code) ~= "string" or code:byte() == 27 then return nil, "only text can be loaded" end
+    if may_be_weak(code) then stop_collector() end
     local loaded, problem = load_portably(code, name)
     if problem == exhausted then error(exhausted, 0) end
     return loaded and setfenv(loaded, globals), problem
@@ -309,6 +326,8 @@ end
 local function located(problem)
   if problem == exhausted then return problem end
   if type(problem) ~= "table" then problem = { err = "ERR " .. text(problem) } end
+  debug.setmetatable(problem, nil) -- the host reads it, when no limit holds any more
+  problem.source, problem.line = nil, nil
   for level = 2, 50 do
     local info = debug.getinfo(level, "Sl")
     if not info then break end
@@ -330,7 +349,8 @@ local function bare(value, seen)
   return value
 end
 
-local function confined(run)
+local function confined(box, run)
+  if box.is_weak then stop_collector() end
   budget = most
   debug.sethook(hook, "", step)
   local ok, result = xpcall(function()
@@ -339,6 +359,10 @@ local function confined(run)
   end, located)
   debug.sethook()
   unlimit()
+  if is_collector_stopped then
+    is_collector_stopped = false
+    collectgarbage("restart")
+  end
   if result == exhausted then return "memory" end
   return ok and "ok" or "error", result
 end
@@ -346,7 +370,7 @@ end
 -- A script is compiled once, into the box that holds its code, and its functions begin anew with each run.
 local function compile(box, name)
   local problem
-  if not box.compiled then box.compiled, problem = load_portably(box[1], name) end
+  if not box.compiled then box.is_weak, box.compiled, problem = may_be_weak(box[1]), load_portably(box[1], name) end
   return box.compiled, problem
 end
 
@@ -359,7 +383,7 @@ local function run_script(box, keys, arguments)
   local globals = new_globals(of_scripts)
   globals.KEYS, globals.ARGV = keys, arguments
   setfenv(script, setmetatable(globals, of_globals))
-  local status, result = confined(script)
+  local status, result = confined(box, script)
   setfenv(script, nothing)
   return status, result
 end
@@ -413,7 +437,7 @@ local function run_library(box, wanted, keys, arguments)
   local functions, globals = {}, new_globals(of_loading)
   rawset(globals.redis, "register_function", function(...) functions[#functions + 1] = registered(...) end)
   setfenv(library, setmetatable(globals, of_globals))
-  local status, result = confined(function()
+  local status, result = confined(box, function()
     library()
     rawset(globals.redis, "register_function", nil)
     debug.setmetatable(globals.redis, of_functions)
