@@ -6,7 +6,7 @@ import gc
 import socket
 import weakref
 from asyncio import Runner, sleep
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
@@ -22,9 +22,8 @@ class Link:
 
 
 @pytest.fixture(autouse=True)
-def thaw() -> Iterator[None]:
-    """What was there before the test is looked through again after it."""
-    yield
+def thaw() -> None:
+    """Begin as a new process does, with nothing frozen."""
     gc.unfreeze()
 
 
