@@ -11,7 +11,7 @@ from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.protocol import Start
 from stretto.replication import reconfiguration
-from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Follow, Join, NewEpoch, Reconfigure, ReconfigureReply
+from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Follow, Join, NewEpoch, Published, Reconfigure, ReconfigureReply, Subscribe
 from stretto.replication.observing import Observer
 from stretto.replication.records import EpochBegan
 from stretto.services.service import ServiceCodec, newest
@@ -248,3 +248,17 @@ def test_an_epoch_ends_once():
     member.tell(member.state.take_news())
     stage.run(MS)
     assert [event for source, event, _ in stage.reports if source == 0].count("epoch over") == 1
+
+
+def test_a_new_member_does_not_claim_the_events_from_before_it_was_one():
+    """A subscriber would skip them without an error, instead of asking another member."""
+    cluster = Growing(1)
+    for place in places(1, 2):
+        cluster.observe(place)
+    cluster.last.run(500 * MS)
+    assert cluster.ask(0, 1, 2).reason == ""
+    cluster.become_members()
+    for place in places(0, 1, 2):
+        cluster.replica(place).on_message(OPERATOR, Subscribe(1, 0, ()))
+        cluster.last._end_burst(cluster.replica(place).group.index)
+    assert [flight.message.last is None for flight in cluster.last.waiting(Published)] == [False, True, True]

@@ -43,7 +43,7 @@ class Events(Part):
 
     def __init__(self, shared: Shared, hasten: Callable[[], None]) -> None:
         super().__init__(shared)
-        self.start = 0
+        self.start = self.state.committed  # a new member brings the state that it had as an observer, but no events
         self.history: list[tuple[int, MadeEvents]] = []
         self.subscribers: dict[Address, Subscribe] = {}
         self._bytes = 0
