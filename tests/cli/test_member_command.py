@@ -26,6 +26,7 @@ from stretto.cli import member as member_command
 from stretto.cli.member import with_members
 from stretto.core.config import Epoch, Member, load_config, parse
 from stretto.core.errors import ConfigurationError
+from stretto.core.membership import Membership
 from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.ports import free_ports
 from waiting import wait_for
@@ -220,6 +221,58 @@ def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) 
         machines.run("backup", "rescue", third.replace(":", "-"), "rescued", "--config", "cluster.toml")
     places = [(member.host, member.port) for member in load_config(machines.folder / "cluster.toml").replicas]
     assert [f"{host}:{port}" for host, port in places] == [fourth, fifth, third]
+
+
+def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reordered():
+    first = parse(tomllib.loads(TABLES))
+    membership = Membership(1, first.cluster_digest(), b"life", first.places, (1, 2, 3), 0, 0, b"")
+    a, b, c = (written := first.with_members(membership)).replicas
+    moved, swapped = (msgspec.structs.replace(written, replicas=replicas) for replicas in ((a, Member("d", 4), c), (b, a, c)))
+    assert [config.with_members(membership) for config in (moved, swapped)] == [moved, written]
+    assert moved.with_members(msgspec.structs.replace(membership, epoch=2)).places == first.places
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("disk", False), ("disk", True)], ids=["open", "sealed"], indirect=True)
+def test_all_addresses_are_edited_after_the_members_have_changed(machines):
+    former, file = machines.places[:3], machines.folder / "cluster.toml"
+    machines.start(former[0], "--bootstrap")
+    for place in former[1:]:
+        machines.start(place)
+    wait_for(machines.serving, "the first replica does not serve")
+    wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
+    machines.member("add", *former[1:])
+    machines.run("call", "add_to_counter", "calls", "7")
+
+    def end(place):
+        machines.processes[place].kill()
+        machines.processes[place].wait()
+
+    def data(place):
+        return machines.folder / place.replace(":", "-")
+
+    file.write_text(file.read_text().replace("127.0.0.1", "127.0.0.2"))
+    new = [place.replace("127.0.0.1", "127.0.0.2") for place in former]
+    for old, place in zip(former, new, strict=True):
+        end(old)
+        data(old).rename(data(place))
+    shutil.copy(file, machines.folder / "first.toml")
+    status, _, errors = outcome(("replica", "--at", new[0], "--data", str(data(new[1]))), machines.folder)
+    assert (status, f"has the data of replica 1, at {new[1]}, and this is replica 0" in errors) == (2, True)
+    for place in new:
+        machines.start(place)
+    wait_for(machines.serving, "a member does not serve at its new address")
+    for loses_its_disk in (False, True, False):
+        end(new[2])
+        if loses_its_disk:
+            shutil.rmtree(data(new[2]))
+        machines.start(new[2])
+        wait_for(machines.serving, "a member does not come back")
+    machines.start(spare := machines.places[3])
+    wait_for(machines.joining, "a process does not wait to become a member")
+    machines.member("replace", new[0], spare)
+    wait_for(machines.serving, "a member does not serve")
+    assert machines.run("call", "read_counter", "calls") == "7\n"
 
 
 @pytest.mark.thorough

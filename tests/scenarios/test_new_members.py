@@ -11,7 +11,18 @@ from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.protocol import Start
 from stretto.replication import reconfiguration
-from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Follow, Join, NewEpoch, Published, Reconfigure, ReconfigureReply, Subscribe
+from stretto.replication.messages import (
+    SEVERAL,
+    CheckpointChunk,
+    Entries,
+    Follow,
+    Join,
+    NewEpoch,
+    Published,
+    Reconfigure,
+    ReconfigureReply,
+    Subscribe,
+)
 from stretto.replication.observing import Observer
 from stretto.replication.records import EpochBegan
 from stretto.services.service import ServiceCodec, newest

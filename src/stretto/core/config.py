@@ -278,9 +278,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return _digest(self.common()) if self.epoch is None else bytes.fromhex(self.epoch.cluster)
 
     def with_members(self, membership: Membership) -> ClusterConfig:
-        """This configuration in a later epoch."""
-        replicas = tuple(Member(host, port) for host, port in membership.replicas)
-        return msgspec.structs.replace(self, replicas=replicas, epoch=Epoch(membership.epoch, membership.cluster.hex()))
+        """This configuration in the members' epoch. If it is of that epoch already, it keeps addresses that are not reordered."""
+        epoch, named = Epoch(membership.epoch, membership.cluster.hex()), membership.replicas
+        is_of_epoch = self.epoch == epoch and self.n == len(named)
+        if is_of_epoch and all(own == former or own not in named for own, former in zip(self.places, named, strict=True)):
+            return self
+        return msgspec.structs.replace(self, replicas=tuple(Member(host, port) for host, port in named), epoch=epoch)
 
     def observed_at(self, place: Place) -> ClusterConfig:
         """Return the configuration that reaches the observer at `place`: a separate cluster with that observer as its only member."""

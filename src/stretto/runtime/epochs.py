@@ -17,8 +17,8 @@ EPOCH = "epoch"
 class LastEpoch(msgspec.Struct, frozen=True):
     """What the file says: the members, and the incarnation in which the replica left the epoch before.
 
-    `owner`: the cluster digest and replica index with which the directory's data was first marked; None without data. `place`: where the
-    replica itself is.
+    `owner`: the cluster digest and replica index with which the directory's data was first marked; None without data. `place`: the
+    replica's own address, as `membership` has it.
     """
 
     membership: Membership

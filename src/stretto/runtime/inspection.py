@@ -79,6 +79,7 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
     metrics.update(
         ignored_messages=dict(sorted(ignored.items())),
         endpoint=text_of(host.sockets.endpoint),
+        endpoints={str(member): text_of(host.endpoints[member]) for member in host.other_replicas},
         pid=os.getpid(),
         clock_error_ms=clock_error_ms(),
         uptime_s=(monotonic_ns() - host.started_ns) / 1e9,

@@ -110,7 +110,8 @@ def _file_names(directory: Path, config: ClusterConfig) -> list[str]:
     for data in directory.glob("replica-*.data") if config.epoch is not None else ():
         with suppress(ConfigurationError):  # it is damaged: the replica says so
             if (epoch := read_epoch(data)) is not None:
-                kept[epoch.place] = data.stem
+                present = dict(zip(epoch.membership.replicas, config.with_members(epoch.membership).places, strict=True))
+                kept[present.get(epoch.place, epoch.place) if epoch.place else None] = data.stem
     others = (name for number in count() if (name := f"replica-{number}") not in kept.values())
     names = [kept.get(place) or next(others) for place in config.places]
     return names + [f"sequencer-{index}" for index in range(len(config.sequencers))]

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import faulthandler
 import logging
-import os
 import signal
-import socket
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
@@ -41,10 +39,12 @@ from stretto.runtime.inspection import work_of
 from stretto.runtime.leaving import Leaving
 from stretto.runtime.logs import JsonLine, logging_to
 from stretto.runtime.loop import DatagramLoop
+from stretto.runtime.renumbering import confirmed, present_config
 from stretto.runtime.sealing import holding_keys
 from stretto.runtime.sockets import NodeSockets, await_network, check_is_ours, open_client_sockets, open_member_sockets
 from stretto.runtime.status import ask_members
 from stretto.runtime.streams import MOST_CONNECTIONS
+from stretto.runtime.supervisor import tell_supervisor
 from stretto.runtime.threads import notice_failed_starts
 from stretto.runtime.tripwires import Tripwires
 from stretto.runtime.watchdog import Watchdog
@@ -96,7 +96,7 @@ def run_replica(
     if bootstrap and known is None:
         _check_first_start(config, place, backup is not None)
     if known is not None and (config.epoch is None or known.membership.epoch >= config.epoch.number):
-        config, start = config.with_members(known.membership), replace(start, membership=known.membership)
+        config, start = present_config(config, place, known, data), replace(start, membership=known.membership)
     with (
         _process(log) as (failures, runner),
         closing(_Member(definition, machine_factory, place, data, file, known, failures)) as member,
@@ -175,7 +175,7 @@ class _Member:
         """Run the replica for one epoch. Returns the configuration of the next one, and how the replica starts there; None if it ends."""
         index = config.places.index(self._place)
         if start.membership is not None:
-            self._keep(start.membership, start.incarnation)
+            self._keep(start.membership, start.incarnation, start.membership.replicas[index])
 
         def build(host: NodeHost) -> Node:
             try:
@@ -196,7 +196,7 @@ class _Member:
         assert isinstance(node, SucceedingReplica)
         config = config.with_members(membership)
         if self._place not in membership.replicas:
-            self._keep(membership, 0)
+            self._keep(membership, 0, self._place)
             _report("left", {"epoch": membership.epoch, "members": len(config.places)})
             return config, None
         incarnation = node.remembered
@@ -241,9 +241,9 @@ class _Member:
         self._disk.begin_observing()
         return self._disk
 
-    def _keep(self, membership: Membership, incarnation: int) -> None:
+    def _keep(self, membership: Membership, incarnation: int, place: Place) -> None:
         if self._opened is not None:
-            epoch = LastEpoch(membership, incarnation, self._owner, self._place)
+            epoch = LastEpoch(membership, incarnation, self._owner, place)
             write_epoch(self._opened if isinstance(self._opened, DirectoryFiles) else self._opened.files, epoch)
         if self._disk is not None:
             self._disk.end_observing()
@@ -272,11 +272,12 @@ async def _observe(
     """
     loop = asyncio.get_running_loop()
     assert isinstance(loop, DatagramLoop)
-    ended: asyncio.Future[tuple[Membership, int] | None] = loop.create_future()
+    ended: asyncio.Future[tuple[Membership, int | None] | None] = loop.create_future()
     observer = definition.observer
     if observer is None:
         raise ConfigurationError(f"the members of a cluster with the protocol {config.protocol} cannot change", key="protocol")
-    if config.epoch is not None:  # the file may have been edited by hand: ask a member about this epoch
+    written = config
+    if config.epoch is not None and place in config.places:  # the file may have been edited by hand: ask a member about this epoch
         config = msgspec.structs.replace(config, epoch=Epoch(config.epoch.number - 1, config.epoch.cluster))
     own, stopped, failed = config.observed_at(place), partial(_stop, ended), partial(_fail, ended)
 
@@ -284,6 +285,9 @@ async def _observe(
         if disk is not None:
             disk.ballast.end()
         loop.call_soon_threadsafe(_resolve, ended, None)
+
+    async def recover_if_moved(endpoint: str) -> None:
+        _resolve(ended, (await confirmed(written, place, endpoint), None))
 
     with ExitStack() as opened, _ended_by_signals(end):
         new_host = partial(NodeHost, loop, report=_report, stopped=stopped, failed=failed, failures=failures)
@@ -301,18 +305,20 @@ async def _observe(
         answering.start(answers)
         host.start(node)
         tripwires.follow(host)
+        if place in written.places:
+            opened.callback(loop.create_task(recover_if_moved(text_of(answering.sockets.endpoint))).cancel)
         opened.enter_context(_pages(answering, own))
         if disk is not None:
             opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
         opened.enter_context(collected_between_turns(loop))
         _report("waits to become a member", {"place": f"{place[0]}:{place[1]}"})
-        _tell_supervisor()
+        tell_supervisor()
         joined = await ended
     if joined is None:
         return None
     membership, incarnation = joined
     is_named = incarnation in membership.incarnations and node.state.committed > 0  # else it recovers, or has nothing to keep
-    return Start(membership=membership, incarnation=incarnation, observed=node.state if is_named else None)
+    return Start(membership=membership, incarnation=incarnation or 0, observed=node.state if is_named else None)
 
 
 def _check_member(config: ClusterConfig, place: Place) -> None:
@@ -417,7 +423,7 @@ async def _serve(
         with collected_between_turns(loop, partial(work_of, host)), ExitStack() as threads:
             if role.kind == "replica":
                 patiently(partial(threads.enter_context, Watchdog(host, config, _report)))
-            _tell_supervisor()
+            tell_supervisor()
             reason = await ended
         if disk is not None:
             with suppress(NoRoom):  # nothing was promised that is not on the disk
@@ -502,14 +508,6 @@ def _pages(host: NodeHost, config: ClusterConfig) -> AbstractContextManager[obje
     from stretto.runtime.pages import serving_pages  # most processes do without it, and without what it imports
 
     return serving_pages(host, config)
-
-
-def _tell_supervisor() -> None:
-    """Say that the process is ready, if a unit of systemd with `Type=notify` waits for that."""
-    place = os.environ.get("NOTIFY_SOCKET")
-    if place:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor, suppress(OSError):
-            supervisor.sendto(b"READY=1", place.replace("@", "\0", 1) if place.startswith("@") else place)
 
 
 @contextmanager

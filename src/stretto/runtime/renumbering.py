@@ -1,0 +1,52 @@
+"""Addresses that an operator has edited since the members last changed.
+
+The log names the members of an epoch by the addresses that they had when it began. A configuration file of that epoch may have newer ones,
+as in the first epoch; `ClusterConfig.with_members` keeps them. A member's index never changes within an epoch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ConfigurationError
+from stretto.core.membership import Membership, Place
+from stretto.runtime.epochs import LastEpoch
+from stretto.runtime.inquiry import members_in
+from stretto.runtime.status import ask_members
+
+_AGAIN_S = 1.0
+"""The time between two questions whether the members know this process's address, in seconds."""
+
+
+def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: Path | None) -> ClusterConfig:
+    """The configuration of the replica at `place` in the epoch that its directory knows. Edited addresses count if they include `place`.
+
+    Raises ConfigurationError if the directory is that of another member.
+    """
+    named = known.membership.replicas
+    config = (config if place in config.places else msgspec.structs.replace(config, epoch=None)).with_members(known.membership)
+    if place in config.places and known.place in named and (index := config.places.index(place)) != (owner := named.index(known.place)):
+        host, port = config.places[owner]
+        raise ConfigurationError(f"has the data of replica {owner}, at {host}:{port}, and this is replica {index}", file=data)
+    return config
+
+
+async def confirmed(config: ClusterConfig, place: Place, endpoint: str) -> Membership:
+    """Wait until a majority of the members has `endpoint` as the new address of the member that `config` has at `place`.
+
+    A process without data learns only so that it is that member, and no stranger whom somebody has written into one file.
+    """
+    index = str(config.places.index(place))
+    while True:
+        with suppress(RuntimeError, OSError):  # there is no thread or file now
+            answers = [member["metrics"] or {} for member in await asyncio.to_thread(ask_members, config)]
+            known = [members_in(metrics) for metrics in answers if metrics.get("endpoints", {}).get(index) == endpoint]
+            moved = [each for each in known if each is not None and place not in each.replicas and config.with_members(each) == config]
+            if len(moved) > config.n // 2:
+                return moved[0]
+        await asyncio.sleep(_AGAIN_S)
