@@ -24,6 +24,7 @@ def load_present(config_file: Path, *, must_answer: bool = True) -> ClusterConfi
     """
     from stretto.core.config import load_config
     from stretto.runtime.inquiry import present_members
+    from stretto.runtime.status import ask_members
 
     config = load_config(config_file)
     try:
@@ -32,7 +33,7 @@ def load_present(config_file: Path, *, must_answer: bool = True) -> ClusterConfi
         if not must_answer:
             return config
         reason = f"no member that {config_file} names answers: start them, or use a newer file, if the members have changed since"
-        raise ClusterUnavailable(reason) from None
+        raise ClusterUnavailable(f"{reason} ({ask_members(config)[0].get('problem', 'one answers now')})") from None
     if present.epoch != config.epoch:
         click.echo(f"the members have changed since {config_file} was written; let it have them: stretto member list --write", err=True)
     return present

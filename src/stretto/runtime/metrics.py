@@ -68,7 +68,7 @@ def ask(
         what = "is no observer of this cluster" if config.protocol == OBSERVER else "runs with another configuration"
         reason = f"it {what}, or has other keys"
         if config.epoch is not None:
-            reason = f"if the cluster was restored or begins anew, remove [epoch] from all its files; otherwise {reason}"
+            reason = f"{reason}; only if the cluster was restored or begins anew, remove [epoch] from all its files"
         raise ClusterUnavailable(f"{who} refused the question: {reason}") from None
     return with_former_keys(metrics)
 
