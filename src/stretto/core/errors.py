@@ -94,7 +94,11 @@ class ConfigurationError(StrettoError):
 
     def in_file(self, file: str | Path) -> ConfigurationError:
         """The same error with the name of the file in it."""
-        return ConfigurationError(self.reason, key=self.key, file=file)
+        return type(self)(self.reason, key=self.key, file=file)
+
+
+class InUse(ConfigurationError):
+    """Another process has a port or a data directory. That may be a mistake, or it may end soon."""
 
 
 class RequestTooLarge(StrettoError):
