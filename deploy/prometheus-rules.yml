@@ -87,6 +87,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: a replica is in one operation for long, or waits for its disk; stretto status says which."
+      - alert: StrettoSlowSync
+        expr: max by (job) (stretto_warning{kind="slow_sync"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the disk of a replica takes seconds for a sync, and calls may wait as long."
+      - alert: StrettoObserverBehind
+        expr: max by (job) (stretto_warning{kind="observer_behind"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: an observer has heard nothing new from the members; its state is old."
       - alert: StrettoSeveralLives
         expr: max by (job) (stretto_warning{kind="several_lives"}) > 0
         for: 15s

@@ -15,6 +15,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 from urllib.error import HTTPError, URLError
 from urllib.parse import quote
 from urllib.request import Request, urlopen
@@ -35,7 +36,9 @@ from stretto.runtime.exposition import METRICS, Exposition
 from stretto.runtime.histogram import Histogram
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.pages import _Pages
 from stretto.runtime.ports import free_ports
+from stretto.runtime.warnings import warned
 from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("http")
@@ -277,6 +280,14 @@ def test_many_who_ask_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
             if views() == before:
                 return
     pytest.fail("the view changes whenever they ask")
+
+
+@pytest.mark.parametrize(("age_s", "status"), [(1.5, 200), (40.0, 503)])
+def test_an_observer_with_an_old_state_is_not_ready(age_s, status):
+    own = loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore").observed_at(("127.0.0.1", 7000))
+    metrics = {"status": "observer", "in_service": True, "age_s": age_s}
+    page = _Pages(Mock(address=0), own)._ready(metrics, warned(own, [{"state": "running", "metrics": metrics}]))
+    assert (page.status, b"may be 40 s old" in page.content) == (status, status == 503)
 
 
 def test_counters_never_fall() -> None:

@@ -81,6 +81,7 @@ def test_an_observer_that_does_not_answer_is_no_replica() -> None:
                 "the disk of replica 1 was full, and has room again; this warning ends within a minute",
             ],
         ),
+        ([{"last_fsync_s": 0.9}, {"last_fsync_s": 2.9}, {}], ["the disk of replica 1 is slow: its last sync took 2.9 s"]),
         ([{"ring": "a"}, {"ring": "a"}, {}], []),
         (
             [{"ring": "a"}, {"ring": "b"}, {"ring": "a"}],

@@ -121,6 +121,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         self.fsyncs = self.bytes_written = 0
         self.last_sync_ns = 0
         """How long the last `sync` took."""
+        self._synced_ns = 0  # when that began
         self._counting = Lock()
         self._sync_ns: deque[int] = deque(maxlen=_REMEMBERED_SYNCS)
         self._sync_times = Histogram()
@@ -199,7 +200,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         began_ns = monotonic_ns()
         with self._failing("cannot be synced", name):
             os.fdatasync(self._open(name))
-        self.last_sync_ns = monotonic_ns() - began_ns
+        self.last_sync_ns, self._synced_ns = monotonic_ns() - began_ns, began_ns
         self._sync_ns.append(self.last_sync_ns)
         self._sync_times.add(self.last_sync_ns)
         self._count(fsyncs=1)
@@ -241,10 +242,15 @@ class DirectoryFiles(ReadOnlyDirectory):
         self._fsync(self._descriptor, self.place)
 
     def metrics(self) -> dict[str, Any]:
-        """How much was written and synced, the median and p99 of the last thousand burst syncs, in microseconds, and a histogram of all."""
+        """How much was written and synced, the median and p99 of the last thousand burst syncs, in microseconds, and a histogram of all.
+
+        `last_fsync_s`: how long the last sync took; 0 once the disk has been idle for as long again.
+        """
+        is_recent = monotonic_ns() - self._synced_ns < 2 * self.last_sync_ns
         times = sorted(self._sync_ns)
         each = {name: times[int(fraction * (len(times) - 1))] / 1e3 if times else None for name, fraction in (("p50", 0.5), ("p99", 0.99))}
-        return {"fsyncs": self.fsyncs, "bytes_persisted": self.bytes_written, "fsync_us": each, "fsync_s": self._sync_times.metrics()}
+        lasted = {"fsync_us": each, "fsync_s": self._sync_times.metrics(), "last_fsync_s": self.last_sync_ns / 1e9 if is_recent else 0.0}
+        return {"fsyncs": self.fsyncs, "bytes_persisted": self.bytes_written, **lasted}
 
     def is_deleted(self) -> bool:
         """Whether the newest file that is appended to has been deleted or moved. Writes still succeed, but no start would find them."""

@@ -184,7 +184,7 @@ class _Pages:
         elif role not in ("leader", "follower", "sequencer") and not (role == "observer" and metrics["in_service"]):
             first, is_ready = f"{self._name} is not ready: {DOING.get(metrics['status'], metrics['status'])}", False
         else:
-            is_ready = completes_calls(found)
+            is_ready = completes_calls(found) and all(kind.name != "observer_behind" for kind, _ in found)
             first = "ready" if is_ready else "not ready"
         status = HTTPStatus.OK if is_ready else HTTPStatus.SERVICE_UNAVAILABLE
         return Page("".join(f"{line}\n" for line in (first, *texts)).encode(), status=status)

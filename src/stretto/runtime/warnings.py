@@ -25,6 +25,9 @@ _NOTICED_SECONDS = 1.0
 _STANDSTILL_SECONDS = 3.0
 """The shortest standstill that is reported, in seconds. A shorter one may be a change of leader."""
 
+_OLD_SECONDS = 10.0
+"""The lowest age of an observer's state that is reported, in seconds. An observer renews that age each second."""
+
 _DAY_SECONDS = 86_400
 """The time, in seconds, for which a warning says that `--bootstrap` has begun an empty cluster."""
 
@@ -250,6 +253,20 @@ def busy(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
         if _busy_for(metrics) >= _NOTICED_SECONDS:
             yield f"{seen.name(address)} has been busy for {metrics['busy']['for_s']:.1f} s: {_occupation(metrics['busy'])}"
+
+
+@_kind("warning", "1m", "the disk of a replica takes seconds for a sync, and calls may wait as long.")
+def slow_sync(seen: Seen) -> Iterator[str]:
+    for address, metrics in seen.answers.items():
+        if (lasted_s := metrics.get("last_fsync_s", 0.0)) >= _NOTICED_SECONDS:
+            yield f"the disk of {seen.name(address)} is slow: its last sync took {lasted_s:.1f} s"
+
+
+@_kind("warning", "1m", "an observer has heard nothing new from the members; its state is old.")
+def observer_behind(seen: Seen) -> Iterator[str]:
+    for address, metrics in seen.answers.items():
+        if (age_s := metrics.get("age_s") or 0.0) >= _OLD_SECONDS:
+            yield f"the state of {seen.name(address)} may be {_duration(age_s)} old: none of its calls to the members has completed since"
 
 
 @_kind("warning", "15s", "the members serve different data, because one has begun anew by itself.")
