@@ -116,7 +116,7 @@ def down(directory: Path) -> None:
     cluster = LocalCluster(directory)
     ended = cluster.stop()
     others = [member["problem"] for member in cluster.status() if "problem" in member]
-    click.echo(f"{_count(ended)} ended" if ended or others else "no replica was running")
+    click.echo(f"{_count(ended)} ended" if ended else "no replica was ended" if others else "no replica was running")
     for line in others:
         click.echo(line, err=True)
 
