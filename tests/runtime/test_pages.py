@@ -11,7 +11,7 @@ import ssl
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -36,7 +36,7 @@ from stretto.runtime.exposition import METRICS, Exposition
 from stretto.runtime.histogram import Histogram
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.metrics import metrics_or_none
-from stretto.runtime.pages import _Pages
+from stretto.runtime.pages import Pages, _NodePages
 from stretto.runtime.ports import free_ports
 from stretto.runtime.warnings import warned
 from waiting import wait_for
@@ -247,6 +247,26 @@ def test_an_address_for_others_needs_a_token_and_is_encrypted(
     assert status() == 401
 
 
+def test_a_half_renewed_certificate_is_a_warning_and_ends_no_epoch(keys, renew):
+    config = loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore")
+    [port] = free_ports("127.0.0.1", 1)
+    config = msgspec.structs.replace(config, http=Http(f"127.0.0.1:{port}", certificate=keys[0], key=keys[1]))
+    first, second, trust, former_key = (
+        Mock(address=0),
+        Mock(address=0),
+        ssl.create_default_context(cafile=keys[0]),
+        Path(keys[1]).read_text(),
+    )
+    with closing(Pages(config, config.replicas[0].port)) as pages:
+        with pages.showing(first, config):
+            renew()
+            Path(keys[1]).write_text(former_key)
+        with pages.showing(second, config), urlopen(f"https://127.0.0.1:{port}/livez", context=trust, timeout=60) as answer:
+            assert answer.status == 200
+    (problem,) = second.upkeep.other_problems
+    assert "holds no certificate with its key" in problem
+
+
 @pytest.mark.parametrize(("lacks", "named"), [("token", "a password or token"), ("certificate", "a certificate")])
 def test_without_them_a_replica_does_not_start(
     tmp_path: Path, keys: tuple[str, str], lacks: str, named: str, capsys: pytest.CaptureFixture[str]
@@ -286,7 +306,7 @@ def test_many_who_ask_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
 def test_an_observer_with_an_old_state_is_not_ready(age_s, status):
     own = loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore").observed_at(("127.0.0.1", 7000))
     metrics = {"status": "observer", "in_service": True, "age_s": age_s}
-    page = _Pages(Mock(address=0), own)._ready(metrics, warned(own, [{"state": "running", "metrics": metrics}]))
+    page = _NodePages(Mock(address=0), own)._ready(metrics, warned(own, [{"state": "running", "metrics": metrics}]))
     assert (page.status, b"may be 40 s old" in page.content) == (status, status == 503)
 
 

@@ -20,12 +20,14 @@ def only_this_machine(host: str) -> bool:
     return host in ("localhost", "::1") or (is_ipv4(host) and is_loopback(endpoint_to_int((host, 0))))
 
 
-def tls_context(host: str, certificate: Path | None, key: Path | None, *, has_secret: bool, insecure: bool) -> ssl.SSLContext | None:
+def tls_context(
+    host: str, certificate: Path | None, key: Path | None, *, has_secret: bool, insecure: bool, problems: list[str] | None = None
+) -> ssl.SSLContext | None:
     """Return the TLS context of a server at `host`; None without a certificate. After the files are renewed, new connections use them.
 
     `certificate`, `key`: PEM files; the first may hold the key too. `has_secret`: clients have to give a password or a token. Raises
     ConfigurationError if a file cannot be used, or if other machines can reach a server that lacks a certificate or a secret, unless
-    `insecure` is set.
+    `insecure` is set. `problems`: see `Renewed`.
     """
     if not (only_this_machine(host) or insecure) and (certificate is None or not has_secret):
         given = {"a certificate": certificate is not None, "a password or token": has_secret}
@@ -34,7 +36,7 @@ def tls_context(host: str, certificate: Path | None, key: Path | None, *, has_se
     if certificate is None:
         return None
     files = [certificate] if key is None else [certificate, key]
-    renewed = Renewed(files, partial(_context, certificate, key), logging.getLogger("stretto.doors"))
+    renewed = Renewed(files, partial(_context, certificate, key), logging.getLogger("stretto.doors"), problems)
 
     def renew(connection: ssl.SSLObject | ssl.SSLSocket, name: str, context: ssl.SSLContext) -> None:
         """Give a new connection the latest certificate."""

@@ -9,7 +9,7 @@ No member knows the health of the whole cluster. So while these pages are being 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -42,28 +42,64 @@ _LOOK_SECONDS = 1.0
 _READ_SECONDS = 60.0
 """The time after the last request for a page at which polling stops, in seconds."""
 
-_ALIVE = Page(b"alive\n")
-"""The page `/livez`. It depends on nothing: a replica that is busy, or loads much data, must not be restarted for that."""
 
+class Pages:
+    """The HTTP server of the member with this port, from the start of its process to the end.
 
-def serving_pages(host: NodeHost, config: ClusterConfig) -> WebServer:
-    """The server of the member that `host` drives, where the configuration says. Raises ConfigurationError if it cannot listen there."""
-    return _server(config, config.members[host.address].port, _Pages(host, config).answer)
-
-
-@contextmanager
-def serving_first_pages(config: ClusterConfig, port: int) -> Iterator[None]:
-    """Serve the pages of the member with this port while it has no node yet: it reads its data, or waits for room or for the network.
-
-    If nothing can listen now, the start goes on without pages. `serving_pages` reports the reason later, if it still holds.
+    It serves while there is no node: the process reads its data, waits for room or for the network, or is between two epochs. So a
+    liveness probe restarts nothing, and a change of members needs neither the port nor the certificate again.
     """
-    log, last = logging.getLogger("stretto.replica"), _LastWarning(logging.WARNING)
-    with ExitStack() as opened:
-        log.addHandler(last)
-        opened.callback(log.removeHandler, last)
-        with suppress(ConfigurationError, RuntimeError):
-            opened.enter_context(_server(config, port, lambda path: _ALIVE if _page_of(path) == "/livez" else _starting(last.line)))
-        yield
+
+    def __init__(self, config: ClusterConfig, port: int) -> None:
+        self._config = config
+        self._port = port
+        self._shown: _NodePages | None = None
+        self._problems: list[str] = []  # why a renewed certificate cannot be used
+        self._is_listening = False
+        self._opened = ExitStack()
+        self._last = _LastWarning(logging.WARNING)
+        logging.getLogger("stretto.replica").addHandler(self._last)
+        self._opened.callback(logging.getLogger("stretto.replica").removeHandler, self._last)
+        with suppress(ConfigurationError, RuntimeError):  # `showing` reports the reason, if it still holds
+            self._listen()
+
+    @contextmanager
+    def showing(self, host: NodeHost, config: ClusterConfig) -> Iterator[None]:
+        """Show the node of `host` while the context lasts. Raises ConfigurationError if the server has not begun yet, and cannot."""
+        if not self._is_listening:
+            self._listen()
+        self._last.line = ""
+        self._shown, host.upkeep.other_problems = _NodePages(host, config), self._problems
+        try:
+            yield
+        finally:
+            self._shown, self._last.line = None, ""
+
+    def close(self) -> None:
+        """Stop serving."""
+        self._opened.close()
+
+    def _listen(self) -> None:
+        http = self._config.http
+        assert http is not None
+        place = http.place(self._port)
+        files = (Path(file) if file else None for file in (http.certificate, http.key))
+        try:
+            tls = tls_context(place[0], *files, has_secret=bool(http.token), insecure=http.insecure, problems=self._problems)
+        except ConfigurationError as error:
+            raise ConfigurationError(error.reason, key="http", file=error.file) from None
+        log = logging.getLogger("stretto.replica.http")
+        self._opened.enter_context(WebServer(place, self._answer, log, key="http.listen", token=http.token, tls=tls))
+        self._is_listening = True
+
+    def _answer(self, path: str) -> Page:
+        page, shown = path.partition("?")[0], self._shown
+        if page == "/livez":
+            return Page(b"alive\n")  # a replica that is busy, or loads much data, must not be restarted for that
+        if shown is not None and shown.has_node:
+            return shown.answer(page)
+        text = f"not ready: the process starts, and loads its data\n{self._last.line}"
+        return Page(text.encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
 
 
 class _LastWarning(logging.Handler):
@@ -73,27 +109,6 @@ class _LastWarning(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         self.line = f"the last warning in its log: {record.getMessage()}\n"
-
-
-def _starting(more: str = "") -> Page:
-    return Page(f"not ready: the process starts, and loads its data\n{more}".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
-
-
-def _page_of(path: str) -> str:
-    return path.partition("?")[0]
-
-
-def _server(config: ClusterConfig, port: int, answer: Callable[[str], Page]) -> WebServer:
-    http = config.http
-    assert http is not None
-    place = http.place(port)
-    files = (Path(file) if file else None for file in (http.certificate, http.key))
-    try:
-        tls = tls_context(place[0], *files, has_secret=bool(http.token), insecure=http.insecure)
-    except ConfigurationError as error:
-        raise ConfigurationError(error.reason, key="http", file=error.file) from None
-    log = logging.getLogger("stretto.replica.http")
-    return WebServer(place, answer, log, key="http.listen", token=http.token, tls=tls)
 
 
 class _Lookout:
@@ -145,7 +160,7 @@ class _Lookout:
         return msgspec.structs.replace(config, replicas=members[: config.n], sequencers=members[config.n :])
 
 
-class _Pages:
+class _NodePages:
     def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
         self._host = host
         self._config = config
@@ -156,16 +171,16 @@ class _Pages:
         self._metrics: dict[str, Any] = {}
         self._asked = -_FRESH_SECONDS
 
-    def answer(self, path: str) -> Page:
-        """The page of this path."""
-        page = _page_of(path)
-        if page == "/livez":
-            return _ALIVE
+    @property
+    def has_node(self) -> bool:
+        """Whether the node has loaded its state."""
+        return self._host.node is not None
+
+    def answer(self, page: str) -> Page:
+        """The page with this path."""
         make = {"/readyz": self._ready, "/metrics": self._exposed, "/status": self._status}.get(page)
         if make is None:
             return Page(b"there are /metrics, /livez, /readyz and /status\n", status=HTTPStatus.NOT_FOUND)
-        if self._host.node is None:
-            return _starting()
         with self._asking:
             try:
                 if monotonic() - self._asked >= _FRESH_SECONDS:

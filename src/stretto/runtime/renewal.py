@@ -16,12 +16,14 @@ T = TypeVar("T")
 class Renewed(Generic[T]):
     """The value that `read()` makes of `files`, read again whenever one of the files changes. Any thread may use it.
 
-    If the changed files cannot be used, the former value stays and the log says why. An error of the first `read` is raised.
+    If the changed files cannot be used, the former value stays and the log says why, as does the list `problems` meanwhile. An error of the
+    first `read` is raised.
     """
 
-    def __init__(self, files: Sequence[Path], read: Callable[[], T], log: logging.Logger) -> None:
+    def __init__(self, files: Sequence[Path], read: Callable[[], T], log: logging.Logger, problems: list[str] | None = None) -> None:
         self._files = files
         self._read = read
+        self._problems = [] if problems is None else problems
         self._failures = Failures(log)
         self._seen = self._marks()
         self._value = read()
@@ -34,8 +36,10 @@ class Renewed(Generic[T]):
             self._seen = seen
             try:
                 self._value = self._read()
+                self._problems.clear()
             except (ConfigurationError, OSError) as error:  # they may be half written; the next change retries
                 self._failures.warn("renewal", f"{error}; what was there before still counts")
+                self._problems[:] = [f"{error}; what was there before counts until this process ends"]
         return self._value
 
     def _marks(self) -> list[tuple[int, int, int]]:

@@ -55,6 +55,8 @@ from stretto.storage.files import NoRoom, StorageFailure
 logger = logging.getLogger("stretto.replica")
 
 _T = TypeVar("_T")
+_Show = Callable[[NodeHost, ClusterConfig], AbstractContextManager[None]]
+"""Shows a host's node over HTTP while the context lasts."""
 
 _PATIENCE_S = 30.0
 """The longest wait for files or threads when the members change, in seconds. Then the process ends, so that its supervisor restarts it."""
@@ -99,7 +101,8 @@ def run_replica(
         config, start = present_config(config, place, known, data), replace(start, membership=known.membership)
     with (
         _process(log) as (failures, runner),
-        closing(_Member(definition, machine_factory, place, data, file, known, failures)) as member,
+        _pages(config, place[1]) as show,
+        closing(_Member(definition, machine_factory, place, data, file, known, failures, show)) as member,
     ):
         start = _with_readable_backup(config, member.open(config, start, repair))
         if bootstrap:
@@ -143,7 +146,9 @@ class _Member:
         file: Path | None,
         known: LastEpoch | None,
         failures: Failures,
+        show: _Show,
     ) -> None:
+        self._show = show
         self._definition = definition
         self._machine_factory = machine_factory
         self._place = place
@@ -156,7 +161,6 @@ class _Member:
         self._sockets: NodeSockets | None = None  # between two epochs: a closed port would look like the end of the process
         self._disk: Disk | None = None
         self._opened: Disk | IdentityFile | DirectoryFiles | None = None
-        self._first_pages = ExitStack()  # served until the first node has pages of its own
 
     def join(self, runner: asyncio.Runner, config: ClusterConfig, start: Start) -> tuple[ClusterConfig, Start | None]:
         """If necessary, observe the cluster until this process is a member and knows how its epoch began. Returns as `run` does."""
@@ -164,8 +168,8 @@ class _Member:
             return config, start
         await_network(partial(_check_member, config, self._place), _tell_of_waiting)
         disk = self._disk_for_observer(start)
-        self._first_pages.close()
-        joined = runner.run(_observe(self._definition, config, self._place, self._machine_factory, self._failures, disk, self._tripwires))
+        observing = partial(_observe, self._definition, config, self._place, self._machine_factory)
+        joined = runner.run(observing(self._failures, disk, self._tripwires, self._show))
         if joined is None:
             return config, None
         assert joined.membership is not None
@@ -184,10 +188,9 @@ class _Member:
                 reason = f"holds a checkpoint that is not one of {config.service} as it is now ({error}); run the code that wrote it"
                 raise ConfigurationError(reason, file=None if self._disk is None else self._disk.place) from None
 
-        role = _Role("replica", index, index, self._file, self._tripwires, self._sockets)
+        role = _Role("replica", index, index, self._file, self._show, self._tripwires, self._sockets)
         if self._sockets is None:
             _await_network(config, role)
-        self._first_pages.close()
         identity = self._opened if isinstance(self._opened, IdentityFile) and start.membership is None else None
         ended = runner.run(_serve(self._definition, config, role, self._disk, identity, build, self._failures))
         if ended is None:
@@ -206,10 +209,6 @@ class _Member:
 
     def open(self, config: ClusterConfig, start: Start, repair: bool) -> Start:
         """Open what the replica has on disk, and return `start` with that added. Raises what `Disk` and `IdentityFile` do."""
-        if config.http is not None:
-            from stretto.runtime.pages import serving_first_pages
-
-            self._first_pages.enter_context(serving_first_pages(config, self._place[1]))
         data, is_member = self._data, self._place in config.places
         if data is None:
             return start
@@ -250,7 +249,6 @@ class _Member:
 
     def close(self) -> None:
         """Release the sockets and the directory."""
-        self._first_pages.close()
         if self._sockets is not None:
             self._sockets.close()
         if self._opened is not None:
@@ -265,6 +263,7 @@ async def _observe(
     failures: Failures,
     disk: Disk | None,
     tripwires: Tripwires,
+    show: _Show,
 ) -> Start | None:
     """Observe the cluster, until a process at this place is a member, and it is known how the epoch began.
 
@@ -307,7 +306,7 @@ async def _observe(
         tripwires.follow(host)
         if place in written.places:
             opened.callback(loop.create_task(recover_if_moved(text_of(answering.sockets.endpoint))).cancel)
-        opened.enter_context(_pages(answering, own))
+        opened.enter_context(show(answering, own))
         if disk is not None:
             opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
         opened.enter_context(collected_between_turns(loop))
@@ -356,14 +355,14 @@ def run_sequencer(
     """
     factory = definition.sequencer
     assert factory is not None
-    role = _Role("sequencer", index, config.n + index, file)
-    with _process(log) as (failures, runner):
+    with _process(log) as (failures, runner), _pages(config, config.sequencers[index].port) as show:
+        role = _Role("sequencer", index, config.n + index, file, show)
         _await_network(config, role)
         runner.run(_serve(definition, config, role, None, None, lambda host: factory(host, config, index), failures))
 
 
 class _Role(NamedTuple):
-    """The role of this process: kind (replica or sequencer), number within the kind, address, and the file that gave it.
+    """The role of this process: kind (replica or sequencer), number within the kind, address, the file that gave it, and its pages.
 
     A replica also has tripwires, and its sockets of the epoch before, if there was one.
     """
@@ -372,6 +371,7 @@ class _Role(NamedTuple):
     number: int
     address: Address
     file: Path | None
+    show: _Show
     tripwires: Tripwires | None = None
     sockets: NodeSockets | None = None
 
@@ -413,8 +413,7 @@ async def _serve(
         leaving = Leaving(host, partial(_resolve, ended))
         opened.enter_context(_ended_by_signals(partial(_begin_to_leave, loop, leaving, disk or identity)))
         failures.take_from(loop)
-        pages = patiently(partial(_pages, host, config))
-        patiently(partial(opened.enter_context, pages))  # before the node, which may take long to load its state
+        opened.enter_context(role.show(host, config))
         host.start(node := build(host))
         if role.tripwires is not None:
             role.tripwires.follow(host)
@@ -501,13 +500,16 @@ def _report_start(host: NodeHost, definition: ProtocolDefinition, role: _Role) -
         logger.warning(text)
 
 
-def _pages(host: NodeHost, config: ClusterConfig) -> AbstractContextManager[object]:
-    """Return the HTTP server for this member's pages, if the configuration has one."""
+@contextmanager
+def _pages(config: ClusterConfig, port: int) -> Iterator[_Show]:
+    """Run the HTTP server of the member with this port, if the configuration has one."""
     if config.http is None:
-        return nullcontext()
-    from stretto.runtime.pages import serving_pages  # most processes do without it, and without what it imports
+        yield lambda host, config: nullcontext()
+        return
+    from stretto.runtime.pages import Pages  # most processes do without it, and without what it imports
 
-    return serving_pages(host, config)
+    with closing(Pages(config, port)) as pages:
+        yield pages.showing
 
 
 @contextmanager

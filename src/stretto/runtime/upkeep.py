@@ -58,6 +58,8 @@ class Upkeep:
         self._due_ns = 0  # when `run` should be called next, by the monotonic clock
         self._timer: asyncio.TimerHandle | None = None
         self.probing = Probing(host, config, host.failures.warn, self.on_stranger)
+        self.other_problems: list[str] = []
+        """More lines for the metric `warnings`, which other parts of the process keep up to date."""
         self._host = host
         self._config = config
         self._member = host.address if host.address < len(config.members) else None
@@ -260,7 +262,7 @@ class Upkeep:
     def metrics(self) -> dict[str, Any]:
         """`warnings`: what is wrong with the network now, in words."""
         keys = [] if self._host.sealing is None else self._host.sealing.problems
-        warnings = self._unknown_members() + self._narrow_paths() + self.exposures() + keys
+        warnings = self._unknown_members() + self._narrow_paths() + self.exposures() + keys + self.other_problems
         silence_s = self.probing.group.silence_s  # see `GroupProbing`
         return {"multicast_silence_s": silence_s, "largest_datagram_bytes": self._host.largest_datagram, "warnings": warnings}
 
