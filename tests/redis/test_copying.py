@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import shutil
 import signal
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +21,7 @@ from oracle import running_server
 
 import redis
 from forks import forked
+from stretto.redis.copying import Copying, connect
 
 pytestmark = [
     pytest.mark.xdist_group("redis copying"),
@@ -160,6 +165,32 @@ def test_a_consumer_group_goes_on_where_it_was(cluster: Server, real: redis.Redi
     assert [(one["message_id"], one["consumer"], one["times_delivered"]) for one in pending] == [(one, b"ada", 1) for one in ids[50:1_100]]
     answer: Any = ours.xreadgroup("workers", "bob", {"jobs": ">"})
     assert [entry_id for entry_id, _ in answer[0][1]] == ids[1_100:]
+
+
+def test_a_stream_that_never_had_an_entry_is_copied_and_lost_pending_entries_are_named(cluster, real):
+    real.xgroup_create("empty", "workers", "$", mkstream=True)
+    real.xgroup_create("trimmed", "workers", "$", mkstream=True)
+    ids = [real.xadd("trimmed", {"number": number}) for number in range(2)]
+    real.xreadgroup("workers", "ada", {"trimmed": ">"})
+    real.xdel("trimmed", ids[0])
+    status, _, errors = stretto(cluster.cluster.folder, "import", url_of(real))
+    assert (status, errors) == (2, "copied, but without the pending entries whose messages are deleted: trimmed")
+    ours = cluster.client()
+    assert [group["name"] for group in ours.xinfo_groups("empty")] == [b"workers"]
+    assert ours.xadd("empty", {"first": 1}, "0-1") == b"0-1"
+
+
+def test_a_slow_copy_lets_no_key_live_longer(cluster, real, monkeypatch):
+    real.set("session", "x", ex=1_000)
+    monkeypatch.setattr("stretto.redis.copying.monotonic", partial(next, count(0, 600)))
+
+    async def copy():
+        (source, _), (target, _) = [await connect(url_of(end)) for end in (real, cluster.client())]
+        with closing(source), closing(target):
+            await Copying(source, target, False, lambda: None).copy(0)
+
+    asyncio.run(copy())
+    assert 0 < cluster.client().ttl("session") <= 400
 
 
 def test_a_value_that_is_refused_leaves_the_one_that_is_there(cluster: Server, real: redis.Redis) -> None:

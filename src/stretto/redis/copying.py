@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from time import monotonic
 from typing import Any, Final, TypeAlias
 from urllib.parse import unquote, urlsplit
 
@@ -163,6 +164,7 @@ class Copying:
 
     async def _copy(self, keys: list[bytes]) -> None:
         facts = await self._source.ask([(name, key) for key in keys for name in ("TYPE", "PTTL")])
+        asked_s = monotonic()
         kinds: dict[bytes, bytes] = {}
         lives: dict[bytes, int] = {}
         for key, kind, life_ms in zip(keys, facts[::2], facts[1::2], strict=True):
@@ -180,7 +182,10 @@ class Copying:
             if kinds[key] == b"stream":
                 await self._copy_groups(key)
                 await self._copy_counters(key)
-        await self._target.ask([("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIRE", _draft(key), lives[key]) for key in written])
+        passed_ms = round((monotonic() - asked_s) * 1_000)
+        await self._target.ask(
+            [("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIRE", _draft(key), lives[key] - passed_ms) for key in written]
+        )
         renaming = "RENAME" if self._replaces else "RENAMENX"
         answers = await self._target.attempt([(renaming, _draft(key), key) for key in written])
         await self._target.ask(dropping)  # what could not be renamed
@@ -205,12 +210,12 @@ class Copying:
                 [pending] = await self._source.attempt([("XPENDING", stream, name, place, "+", _PAGE)])
                 if isinstance(pending, ReplyError) or not pending:
                     break
-                await self._target.ask(
-                    [
-                        ("XCLAIM", draft, name, consumer, 0, entry_id, "IDLE", idle_ms, "RETRYCOUNT", times, "FORCE", "JUSTID")
-                        for entry_id, consumer, idle_ms, times in pending
-                    ]
-                )
+                claims = [
+                    ("XCLAIM", draft, name, consumer, 0, entry_id, "IDLE", idle_ms, "RETRYCOUNT", times, "FORCE", "JUSTID")
+                    for entry_id, consumer, idle_ms, times in pending
+                ]
+                if not all(await self._target.ask(claims)):
+                    self._leave_out("copied, but without the pending entries whose messages are deleted", stream)
                 place = _after(pending[-1][0])
             [consumers] = await self._source.attempt([("XINFO", "CONSUMERS", stream, name)])
             if not isinstance(consumers, ReplyError):  # an older Redis makes a consumer when it gets something
@@ -264,7 +269,7 @@ class Copying:
                     following[key] = next_place
             for command, answer in zip(commands, await self._target.attempt(commands), strict=True):
                 if isinstance(answer, ReplyError):
-                    failed[command[1].removeprefix(_DRAFT)] = answer
+                    failed[command[2 if command[0] == "XGROUP" else 1].removeprefix(_DRAFT)] = answer
             places = {key: place for key, place in following.items() if key not in failed}
         return failed
 
@@ -303,8 +308,8 @@ def _writing(kind: bytes, key: bytes, place: Any, page: Any) -> tuple[list[Comma
     if kind == b"list":
         return list(_filling("RPUSH", key, page, 1)), place + _PAGE if len(page) == _PAGE else None
     if kind == b"stream":
-        if not page:  # a stream may be empty, but is made by its first entry
-            return [] if place else [("XADD", key, "0-1", "", ""), ("XDEL", key, "0-1")], None
+        if not page:  # a stream may be empty; an entry that made it would raise its last ID
+            return [] if place else [("XGROUP", "CREATE", key, _DRAFT, "0", "MKSTREAM"), ("XGROUP", "DESTROY", key, _DRAFT)], None
         return [("XADD", key, entry_id, *fields) for entry_id, fields in page], _after(page[-1][0])
     cursor, items = page
     if kind == b"zset":
