@@ -223,6 +223,23 @@ def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) 
     assert [f"{host}:{port}" for host, port in places] == [fourth, fifth, third]
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("memory", False)], indirect=True)
+def test_members_in_memory_change_although_their_directories_were_removed(machines):
+    first, *new = machines.places[:3]
+    machines.start(first, "--bootstrap")
+    for place in new:
+        machines.start(place)
+    wait_for(machines.serving, "the first replica does not serve")
+    wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
+    machines.run("call", "add_to_counter", "calls", "7")
+    for place in (first, *new):
+        shutil.rmtree(machines.folder / place.replace(":", "-"))
+    machines.member("add", *new)
+    assert machines.run("call", "read_counter", "calls") == "7\n"
+    assert metrics_or_none(load_config(machines.folder / "cluster.toml"), 0)["failures"]["writing the epoch file"] == 1
+
+
 def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reordered():
     first = parse(tomllib.loads(TABLES))
     membership = Membership(1, first.cluster_digest(), b"life", first.places, (1, 2, 3), 0, 0, b"")

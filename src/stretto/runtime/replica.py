@@ -241,11 +241,18 @@ class _Member:
         return self._disk
 
     def _keep(self, membership: Membership, incarnation: int, place: Place) -> None:
-        if self._opened is not None:
-            epoch = LastEpoch(membership, incarnation, self._owner, place)
-            write_epoch(self._opened if isinstance(self._opened, DirectoryFiles) else self._opened.files, epoch)
+        """Write the epoch file. Without a disk, no promise depends on it, and a failure must not cost the state that is in memory."""
+        epoch = LastEpoch(membership, incarnation, self._owner, place)
         if self._disk is not None:
+            write_epoch(self._disk.files, epoch)
             self._disk.end_observing()
+        elif self._opened is not None:
+            files = self._opened if isinstance(self._opened, DirectoryFiles) else self._opened.files
+            files.ballast.end()  # do not wait for room
+            try:
+                write_epoch(files, epoch)
+            except StorageFailure as error:
+                self._failures.bear("writing the epoch file", error)
 
     def close(self) -> None:
         """Release the sockets and the directory."""
