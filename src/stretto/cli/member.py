@@ -213,7 +213,11 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
     question = partial(Reconfigure, epoch=_epoch(config), replicas=places)
     reason, shows_at = "see stretto status", time.monotonic()
     while patience.left_s > 0:
-        answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(patience.left_s, _FETCHING_PAUSE_SECONDS)))
+        try:
+            answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(patience.left_s, _FETCHING_PAUSE_SECONDS)))
+        except ClusterUnavailable as error:
+            advice = "keep all machines running, and run this again or see stretto member list"
+            raise ClusterUnavailable(f"{error}. The members may have changed: {advice}") from None
         reason = answer.reason
         if not reason:
             return
