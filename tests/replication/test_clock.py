@@ -73,6 +73,15 @@ def test_the_time_is_the_median_and_of_two_the_lower() -> None:
     assert samples.offset_ns == 300
 
 
+def test_two_clocks_of_five_that_are_ahead_never_count_even_if_only_three_have_answered():
+    samples = ClockSamples(3)
+    chosen = []
+    for replica, offset in enumerate((HOUR, HOUR + 1, 100, 300, 200)):
+        samples.add(replica, 0, offset, 0)
+        chosen.append(samples.offset_ns)
+    assert chosen[2:] == [100, 300, 300]
+
+
 def test_a_clock_that_was_set_is_noticed_by_the_next_answer() -> None:
     """Also if that is less exact: no error of it explains the difference."""
     samples = ClockSamples(1)

@@ -54,8 +54,8 @@ def median_and_p99_ms(times_ns: Sequence[int]) -> dict[str, float]:
 class ClockSamples:
     """The offset of each replica's wall clock from our boot clock, by the most exact sample since that wall clock was last set.
 
-    `offset_ns` is their median; of two in the middle, the lower. `message_ns`: a message's mean delay, which is half a round trip; 0 if
-    that is not known.
+    `offset_ns` is their median; of two in the middle, the lower. While some have not answered, it is no higher than `majority` of the
+    offsets, so a minority of clocks cannot end leases early. `message_ns`: a message's mean delay, half a round trip; 0 if unknown.
 
     Parameters: `majority`, how many replicas must have answered before the time is known.
     """
@@ -82,7 +82,7 @@ class ClockSamples:
         if error_ns <= former_error_ns or was_set:
             self._samples[replica] = (error_ns, offset_ns, now_ns)
             offsets = sorted(offset for _, offset, _ in self._samples.values())
-            self.offset_ns = offsets[(len(offsets) - 1) // 2]
+            self.offset_ns = offsets[min((len(offsets) - 1) // 2, max(0, len(offsets) - self._needed))]
 
     @property
     def known(self) -> bool:
