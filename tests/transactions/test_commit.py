@@ -178,3 +178,17 @@ def test_groups_whose_times_are_hours_apart_commit(hours):
     world.finish(world.begin(*WRITES, process=1))
     assert world.history[-1].outcome == "ok"
     assert world.anomaly() is None
+
+
+def test_a_move_outlasts_the_locks_of_many_dead_clients():
+    world = World()
+    for number in range(30):
+        client = world.begin(f"append a{number}", f"append m{number}", process=number)
+        while not any(ask.method.__name__ == "commit_transaction" for _, ask in client.calls):
+            client.act()
+    world.clients.clear()
+    assert sum(len(group.read_holdings().prepared) for group in world.groups.values()) == 30
+    for start, stop in (("a", "b"), ("m", "n")):
+        world.run(world.coordinator(99).move(start, stop, "third"))
+    assert world.now_s < 45
+    assert world.anomaly() is None

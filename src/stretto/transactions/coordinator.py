@@ -9,8 +9,10 @@ outcome, and aborts the transaction if it stays undecided.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import pairwise
 from operator import itemgetter
 from random import Random
@@ -185,12 +187,12 @@ class Coordinator:
     def _complete(self, move: Move) -> Steps[Piece | None]:
         """Finish a move, also one that another client began. Returns the piece that was moved, or None if others have done it."""
         piece: Piece | None = Piece(move.number, move.start, move.stop, items=())  # of a new store
-        waiting = Waiting(self._random)
+        waits = defaultdict[str, Waiting](partial(Waiting, self._random))  # for each holder anew: no further ones come
         while move.source:
             holder, piece = yield from call(move.source, Participant.give_range, move.number, move.start, move.stop)
             if holder is None:
                 break
-            yield from self._overcome(move.source, holder, waiting)
+            yield from self._overcome(move.source, holder, waits[holder.transaction])
         if piece is not None:
             yield from call(move.target, Participant.take_range, piece)
             yield from call(self._groups[0], Directory.end_move, move.number, piece.stop)
