@@ -209,20 +209,6 @@ def test_a_replica_at_its_limit_of_threads_is_ready(start_stretto, tmp_path, mon
     assert 'stretto_warning{kind="no_majority"} 0' in get(config, 0, "/metrics")[1]
 
 
-@pytest.mark.parametrize("taken", [0, 1], ids=["own port", "port of the pages"])
-@pytest.mark.parametrize("status", [1, 2], ids=["systemd", "by hand"])
-def test_systemd_tries_again_if_a_port_is_in_use(start_stretto, tmp_path, monkeypatch, taken, status):
-    config = loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore", http=True)
-    (tmp_path / "cluster.toml").write_text(config.to_toml())
-    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "systemd"))
-    if status == 2:
-        monkeypatch.delenv("NOTIFY_SOCKET")
-    with socket.create_server(("127.0.0.1", config.replicas[0].port + taken)):
-        process = start_stretto("replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0")
-        assert "in use" in process.communicate(timeout=60)[1]
-    assert process.returncode == status
-
-
 def test_an_address_for_others_needs_a_token_and_is_encrypted(
     start_stretto: Callable[..., Any], tmp_path: Path, keys: tuple[str, str]
 ) -> None:

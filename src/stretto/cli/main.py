@@ -15,7 +15,7 @@ from stretto.cli.extras import remedy
 from stretto.cli.lazy import LazyGroup
 from stretto.cli.output import INTERRUPTED
 from stretto.cli.suggestions import suggestion, unknown_command
-from stretto.core.errors import ConfigurationError, InUse, StrettoError
+from stretto.core.errors import ConfigurationError, StrettoError
 
 _COMMANDS = {
     "cluster": "Set up, start, watch and end a cluster on this machine.",
@@ -79,8 +79,7 @@ def run(arguments: list[str]) -> int:
     except click.Abort:
         return INTERRUPTED
     except ConfigurationError as error:
-        may_pass = isinstance(error, InUse) and "NOTIFY_SOCKET" in os.environ  # after status 2, systemd would not try again
-        return _fail(f"stretto: {error}", 1 if may_pass else 2)
+        return _fail(f"stretto: {error}", 2)
     except StrettoError as error:
         return _fail(f"stretto: {error}", 1)
     except ModuleNotFoundError as error:

@@ -94,11 +94,7 @@ class ConfigurationError(StrettoError):
 
     def in_file(self, file: str | Path) -> ConfigurationError:
         """The same error with the name of the file in it."""
-        return type(self)(self.reason, key=self.key, file=file)
-
-
-class InUse(ConfigurationError):
-    """Another process has a port or a data directory. That may be a mistake, or it may end soon."""
+        return ConfigurationError(self.reason, key=self.key, file=file)
 
 
 class RequestTooLarge(StrettoError):

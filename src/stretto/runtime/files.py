@@ -15,7 +15,7 @@ from threading import Lock
 from time import monotonic_ns, sleep
 from typing import Any, TypeVar
 
-from stretto.core.errors import ConfigurationError, InUse
+from stretto.core.errors import ConfigurationError
 from stretto.runtime.ballast import NO_ROOM, Ballast
 from stretto.runtime.histogram import Histogram
 from stretto.storage.contents import is_data_file
@@ -144,7 +144,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise InUse("is in use by another replica process", file=self._directory) from None
+            raise ConfigurationError("is in use by another replica process", file=self._directory) from None
         with self._failing("cannot be cleared of what was left unfinished"):
             for unfinished in self._directory.glob("*" + _UNFINISHED):
                 unfinished.unlink()

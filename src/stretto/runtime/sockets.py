@@ -11,7 +11,7 @@ from pathlib import Path
 from time import sleep
 
 from stretto.core.config import ClusterConfig, Multicast
-from stretto.core.errors import ConfigurationError, InUse
+from stretto.core.errors import ConfigurationError
 from stretto.runtime.addresses import check_address, endpoint_of, endpoint_to_int, is_loopback
 from stretto.runtime.names import Names
 
@@ -258,7 +258,7 @@ def _bind_member(sock: socket.socket, host: str, port: int, key: str) -> None:
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             reason = f"{kind} port {port} of {host} is in use; end the process that uses it, or configure another"
-            raise InUse(reason, key=f"{key}.port") from None
+            raise ConfigurationError(reason, key=f"{key}.port") from None
         if error.errno == errno.EADDRNOTAVAIL:
             reason = f"{host} is not an address of this machine; start it on the machine that has it"
             raise NetworkMissing(reason, key=f"{key}.host") from None

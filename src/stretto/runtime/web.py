@@ -6,7 +6,6 @@ carries one request, and when there are too many, the oldest is closed for the n
 
 from __future__ import annotations
 
-import errno
 import logging
 import socket
 import ssl
@@ -21,7 +20,7 @@ from threading import Thread
 from time import sleep
 from typing import Any, NamedTuple
 
-from stretto.core.errors import ConfigurationError, InUse
+from stretto.core.errors import ConfigurationError
 
 _MOST_CONNECTIONS = 16
 _PAUSE_SECONDS = 0.02
@@ -66,8 +65,7 @@ class WebServer:
         try:
             self._server = _Server(place, handler, tls, log)
         except OSError as error:
-            kind = InUse if error.errno == errno.EADDRINUSE else ConfigurationError
-            raise kind(f"nothing can listen at {place[0]}:{place[1]}: {error.strerror or error}", key=key) from None
+            raise ConfigurationError(f"nothing can listen at {place[0]}:{place[1]}: {error.strerror or error}", key=key) from None
         self.port: int = self._server.server_address[1]
 
     def _serve(self) -> None:
