@@ -164,3 +164,16 @@ def test_a_hangup_ends_no_server_that_is_still_starting(tmp_path, command, start
         process.send_signal(signal.SIGHUP)
         configuration.write("no configuration")
     assert process.wait(60) == 2
+
+
+def test_a_log_that_may_not_be_written_holds_up_no_start(tmp_path, capfd, monkeypatch):
+    def refuse(file):
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr(logs, "_opened", refuse)
+    with logging_to(tmp_path / "log"):
+        logging.getLogger("stretto.test").error("it serves")
+    assert capfd.readouterr().err.splitlines() == [
+        f"stretto: {tmp_path}/log: the log cannot be written for now, and goes to standard error: Permission denied",
+        "it serves",
+    ]

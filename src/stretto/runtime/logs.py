@@ -26,6 +26,8 @@ _MOST_LINES = 10_000
 """The most lines that may wait to be written. Further lines are dropped."""
 _PATIENCE_S = 1.0
 """The time for which the end of a process waits until its last lines are written, in seconds."""
+_WRONG_PATH = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ENAMETOOLONG, errno.ELOOP)
+"""The errors that stop a start. Others may pass: the file is root's after a rotation, its disk is full, or its pipe has no reader."""
 _STANDARD = (1, 2)
 """The file descriptors of standard output and error."""
 
@@ -33,7 +35,7 @@ _STANDARD = (1, 2)
 class LogThread(logging.Handler):
     """Appends lines to `file`, or to standard error if that is None. Dropped lines are counted in `failures`, and in the log itself.
 
-    Raises ConfigurationError if the file cannot be opened.
+    Raises ConfigurationError if the path is wrong.
     """
 
     def __init__(self, file: str | Path | None, failures: Failures) -> None:
@@ -47,9 +49,10 @@ class LogThread(logging.Handler):
             try:
                 self._descriptor = _opened(self._file)
             except OSError as error:
-                if error.errno != errno.ENXIO or not self._file.is_fifo():
+                if error.errno in _WRONG_PATH:
                     raise ConfigurationError(f"the log cannot be written: {error.strerror}", file=file) from None
-                self._descriptor = os.memfd_create("no log")  # the pipe has no reader yet; each line tries to open it
+                self._descriptor = os.memfd_create("no log")  # each line tries to open the file again
+                self._divert(f"stretto: {file}: the log cannot be written for now, and goes to standard error: {error.strerror}")
         self._thread = threading.Thread(target=self._run, name="stretto log", daemon=True)
         self._thread.start()
 
