@@ -167,12 +167,12 @@ class Ballast:
     def _take(self, more: int) -> bool:
         """Let the file grow by `more` bytes, in blocks of its own. Returns whether there was room for that.
 
-        Raises OSError if the process is at its limit of open files.
+        Raises OSError if the file cannot be opened for another reason, such as a limit of open files.
         """
         try:
             descriptor = self._open(BALLAST, os.O_WRONLY | os.O_CREAT)
         except OSError as error:
-            if error.errno in (errno.EMFILE, errno.ENFILE):
+            if error.errno not in NO_ROOM:
                 raise
             return False
         try:
