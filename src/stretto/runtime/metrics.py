@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import encodings.idna  # noqa: F401, the first connection would load it, when the installation may have changed
 import socket
 from typing import Any
 
