@@ -129,7 +129,8 @@ class Resumption(Part):
     def _refuse(self, evidence: str) -> None:
         self.port.report("older data refused", evidence=evidence)
         self.port.stop(
-            f"this is not the newest data of this replica: {evidence}. It was restored from an old copy, or from a clone of the cluster",
+            f"this is not the newest data of this replica: {evidence}. It was restored from an old copy, or from a clone of the cluster,"
+            " or the replica has run without it meanwhile; --repair recovers from the others",
             distrust=True,
         )
 

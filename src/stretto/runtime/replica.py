@@ -215,7 +215,11 @@ class _Member:
         index = config.places.index(self._place) if is_member else 0
         if config.durability == "disk":
             owner = self._owner if is_member or self._owner is not None else (config.cluster_digest(), index)
-            disk, aside = open_disk(data, self._definition, config, index, repair=repair, owner=owner)
+            try:
+                disk, aside = open_disk(data, self._definition, config, index, repair=repair, owner=owner)
+            except ConfigurationError as error:
+                hint = "" if is_member else f" (no member is at {self._place[0]}:{self._place[1]}; is --at right?)"
+                raise ConfigurationError(error.reason + hint, key=error.key, file=error.file) from None
             self._opened = self._disk = disk
             self._owner = disk.owner
             if aside is not None:
