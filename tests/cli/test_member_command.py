@@ -27,7 +27,7 @@ from stretto.cli.member import with_members
 from stretto.core.config import Epoch, Member, load_config, parse
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
-from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.ports import free_ports
 from waiting import wait_for
 
@@ -238,6 +238,32 @@ def test_members_in_memory_change_although_their_directories_were_removed(machin
     machines.member("add", *new)
     assert machines.run("call", "read_counter", "calls") == "7\n"
     assert metrics_or_none(load_config(machines.folder / "cluster.toml"), 0)["failures"]["writing the epoch file"] == 1
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
+def test_files_that_a_clean_up_has_taken_are_written_again(machines):
+    places, file = machines.places[:3], machines.folder / "cluster.toml"
+    machines.start(places[0], "--bootstrap")
+    for place in places[1:]:
+        machines.start(place)
+    wait_for(machines.serving, "the first replica does not serve")
+    wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
+    machines.member("add", *places[1:])
+    config, spoilers = load_config(file), [("epoch", Path.unlink), ("*.seg", Path.unlink), ("checkpoint-*[0-9]", Path.unlink)]
+    with stretto.connect(file) as cluster:
+        for pattern, spoil in [*spoilers, ("*.seg", lambda segment: segment.write_bytes(b""))]:
+            cluster.call(Counters.add_to_counter, "calls", 1)
+            for found in machines.folder.glob(f"127*/{pattern}"):
+                spoil(found)
+            wait_for(lambda: not any(fetch_metrics(config, index)["data_deleted"] for index in range(3)), f"{pattern} is not written again")
+    for place in places:
+        machines.processes[place].kill()
+        machines.processes[place].wait()
+    for place in places:
+        machines.start(place)
+    wait_for(machines.serving, "a member does not come back")
+    assert machines.run("call", "read_counter", "calls") == "4\n"
 
 
 def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reordered():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -111,8 +112,7 @@ def test_data_that_is_deleted_under_a_replica(tmp_path):
     try:
         cluster.start()
         assert "data_deleted" not in {kind.name for kind, _ in warned(cluster.config, ask_members(cluster.config))}
-        for segment in cluster.directory.glob("*.data/*.seg"):
-            segment.unlink()
+        shutil.rmtree(cluster.data[0])
         wait_for(lambda: "data_deleted" in {kind.name for kind, _ in warned(cluster.config, ask_members(cluster.config))}, "it is said")
     finally:
         cluster.stop()

@@ -46,6 +46,8 @@ _TRIES = 60
 """The number of checks after which a start that found the disk full is retried, even without more free space."""
 _MORE = 1.1
 """The free space needed for a retry, as a multiple of the bytes that the failed attempt had written."""
+_FILES_S = 5.0
+"""The time between two looks whether another program has deleted files, in seconds."""
 _HINTS_NS = 1_000_000_000
 """The time after the last sync until hints are synced alone, in nanoseconds."""
 
@@ -56,7 +58,7 @@ class Disk:
     """The store of replica `index` in the directory `data`.
 
     `owner`: the digest of the cluster and the index with which the data is marked, if they differ from the present ones.
-    `on_failure(error)`: called if a compaction fails. `on_full()`: asks for a compaction because room is scarce; at most once a second.
+    `on_failure(error)`: called if a compaction fails. `on_full()`: asks for a compaction, because room is scarce or a file is lost.
 
     When the disk is full, what has to be written waits for room; see `stretto.runtime.ballast`. A compaction is tried again later.
 
@@ -71,6 +73,8 @@ class Disk:
         self.files = DirectoryFiles(data)
         self.ballast = self.files.ballast
         self._look: asyncio.TimerHandle | None = None
+        self._files_look: asyncio.TimerHandle | None = None
+        self._small: dict[str, bytes] = {}  # the contents of the files beside the data
         self._postponed: tuple[Compaction, int] | None = None  # for lack of room; with the bytes that its last attempt wrote
         self._is_given_up = self._is_compacting = False
         try:
@@ -96,13 +100,18 @@ class Disk:
         if not self._is_compacting:
             self._store.compact(records)
 
+    def keep(self, name: str, content: bytes) -> None:
+        """Write a small file beside the data, and again if another program deletes it. Raises StorageFailure."""
+        self.files.replace(name, [content])
+        self._small[name] = content
+
     def begin_observing(self) -> None:
         """Mark this empty disk as holding an observer's state. The next start discards its records, unless `end_observing` was called."""
-        self.files.replace(_OBSERVED, [b""])
+        self.keep(_OBSERVED, b"")
 
     def end_observing(self) -> None:
         """Remove the observer's mark: the records are a member's from now on."""
-        if _OBSERVED in self.files.names():
+        if self._small.pop(_OBSERVED, None) is not None or _OBSERVED in self.files.names():
             self.files.remove(_OBSERVED)
             self.files.sync_removals()
 
@@ -183,6 +192,17 @@ class Disk:
                 self._begin_compaction(loop, compaction)
         if self._look is None and self._lacks_room:
             self._look = loop.call_later(0, self._look_for_room, loop)
+        if self._files_look is None:
+            self._files_look = loop.call_later(_FILES_S, self._write_lost_files, loop)
+
+    def _write_lost_files(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Write again what another program has deleted or cut, such as a clean-up of old files. The state is still in memory."""
+        self._files_look = loop.call_later(_FILES_S, self._write_lost_files, loop)
+        for name in self.files.lost():
+            if name in self._small:
+                self.files.replace(name, iter([self._small[name]]))  # as for a checkpoint: it does not wait for room
+            else:
+                self.on_full()
 
     @property
     def _lacks_room(self) -> bool:
@@ -238,8 +258,9 @@ class Disk:
 
     def close(self) -> None:
         """Release the directory, so that another process can use it."""
-        if self._look is not None:
-            self._look.cancel()
+        for look in (self._look, self._files_look):
+            if look is not None:
+                look.cancel()
         self.files.close()
 
 

@@ -26,6 +26,10 @@ class LastEpoch(msgspec.Struct, frozen=True):
     owner: tuple[bytes, int] | None = None
     place: Place | None = None
 
+    def content(self) -> bytes:
+        """The bytes of the file."""
+        return msgspec.json.encode(self) + b"\n"
+
 
 def read_epoch(directory: Path) -> LastEpoch | None:
     """What the file in `directory` says; None if there is none. Raises ConfigurationError if it is damaged."""
@@ -37,10 +41,10 @@ def read_epoch(directory: Path) -> LastEpoch | None:
     except OSError as error:
         raise ConfigurationError(f"cannot be read: {error.strerror}", file=file) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        reason = f"is damaged ({error}); remove it, and write the present members into the configuration: stretto member list --write"
+        reason = f"is damaged ({error}); move the whole directory away, and the replica recovers from the others"
         raise ConfigurationError(reason, file=file) from None
 
 
 def write_epoch(files: DirectoryFiles, epoch: LastEpoch) -> None:
     """Write the file, durably. Raises StorageFailure."""
-    files.replace(EPOCH, [msgspec.json.encode(epoch) + b"\n"])
+    files.replace(EPOCH, [epoch.content()])

@@ -18,8 +18,9 @@ from typing import Any, TypeVar
 from stretto.core.errors import ConfigurationError
 from stretto.runtime.ballast import NO_ROOM, Ballast
 from stretto.runtime.histogram import Histogram
-from stretto.storage.contents import is_data_file
+from stretto.storage.contents import generation_of, is_data_file
 from stretto.storage.files import NoRoom, StorageFailure
+from stretto.storage.format import CHECKPOINT, SEGMENT
 
 _T = TypeVar("_T")
 _ENTRY_BYTES = 4_096
@@ -126,6 +127,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         self._sync_ns: deque[int] = deque(maxlen=_REMEMBERED_SYNCS)
         self._sync_times = Histogram()
         self._appended: dict[str, int] = {}
+        self._sizes: dict[str, int] = {}  # the files that this process has written and that a start needs
         self._spares: list[int] = []
         try:
             _make(directory)
@@ -192,6 +194,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         """See `Files`."""
         with self._failing("cannot be written", name):
             self._write(self._open(name), data)
+        self._sizes[name] = self._sizes.get(name, 0) + len(data)
         self.ballast.grow(len(data))
         self.ballast.waits = False
 
@@ -216,6 +219,7 @@ class DirectoryFiles(ReadOnlyDirectory):
                 for chunk in chunks:
                     self._write(file.fileno(), chunk, spare)
                 self._fsync(file.fileno(), name)
+                size = file.tell()
         except StorageFailure as failure:
             with suppress(OSError):
                 if isinstance(failure, NoRoom):
@@ -227,12 +231,24 @@ class DirectoryFiles(ReadOnlyDirectory):
         if not spare:
             self.ballast.waits = False
         self._fsync(self._descriptor, self.place)
+        self._note_written(name, size)
         self._keep_spares()
 
+    def _note_written(self, name: str, size: int) -> None:
+        """A start needs this file from now on. If it is a checkpoint, it needs no older ones, which may have been deleted already."""
+        self._sizes[name], newest = size, generation_of(name, CHECKPOINT)
+        for other in filter(is_data_file, tuple(self._sizes)) if newest else ():
+            if (generation_of(other, CHECKPOINT) or generation_of(other, SEGMENT) or 0) < (newest or 0):
+                del self._sizes[other]
+                if other in self._appended and other not in self.names():  # no compaction finds it, and it holds room while it is open
+                    self.remove(other)
+
     def remove(self, name: str) -> None:
-        """See `Files`."""
+        """See `Files`. Another program may have deleted the file already."""
+        self._sizes.pop(name, None)
         with self._failing("cannot be removed", name):
-            os.unlink(name, dir_fd=self._descriptor)
+            with suppress(FileNotFoundError):
+                os.unlink(name, dir_fd=self._descriptor)
             descriptor = self._appended.pop(name, None)
             if descriptor is not None:
                 os.close(descriptor)
@@ -253,12 +269,22 @@ class DirectoryFiles(ReadOnlyDirectory):
         return {"fsyncs": self.fsyncs, "bytes_persisted": self.bytes_written, **lasted}
 
     def is_deleted(self) -> bool:
-        """Whether the newest file that is appended to has been deleted or moved. Writes still succeed, but no start would find them."""
-        newest = max(tuple(self._appended), default=".")  # a compaction removes older ones from its own thread
+        """Whether the directory or one of its files has been moved, deleted or cut. Writes still succeed, but a start would fail."""
         try:
-            return not os.path.samestat(os.stat(self._directory / newest), os.stat(newest, dir_fd=self._descriptor))
+            return not os.path.samestat(os.stat(self._directory), os.fstat(self._descriptor)) or bool(self.lost())
         except OSError:
             return True
+
+    def lost(self) -> list[str]:
+        """The files that another program has deleted or cut. Empty if the directory itself is deleted: nothing can be written again."""
+
+        def is_lost(name: str, size: int) -> bool:
+            try:
+                return os.stat(name, dir_fd=self._descriptor).st_size < size
+            except OSError as error:  # a compaction may have removed it meanwhile, from its own thread
+                return error.errno == errno.ENOENT and name in self._sizes
+
+        return [name for name, size in self._sizes.copy().items() if is_lost(name, size)] if os.fstat(self._descriptor).st_nlink else []
 
     def _open(self, name: str) -> int:
         descriptor = self._appended.get(name)

@@ -28,7 +28,7 @@ from stretto.runtime.addresses import text_of
 from stretto.runtime.batching import BATCHED
 from stretto.runtime.client_host import ClientHost
 from stretto.runtime.disk import Disk, open_disk
-from stretto.runtime.epochs import LastEpoch, read_epoch, write_epoch
+from stretto.runtime.epochs import EPOCH, LastEpoch, read_epoch, write_epoch
 from stretto.runtime.failures import Failures
 from stretto.runtime.files import DirectoryFiles
 from stretto.runtime.garbage import collected_between_turns
@@ -248,7 +248,7 @@ class _Member:
         """Write the epoch file. Without a disk, no promise depends on it, and a failure must not cost the state that is in memory."""
         epoch = LastEpoch(membership, incarnation, self._owner, place)
         if self._disk is not None:
-            write_epoch(self._disk.files, epoch)
+            self._disk.keep(EPOCH, epoch.content())
             self._disk.end_observing()
         elif self._opened is not None:
             files = self._opened if isinstance(self._opened, DirectoryFiles) else self._opened.files
