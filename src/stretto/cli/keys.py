@@ -80,7 +80,8 @@ def revoke(name: str, unknown: bool, ring: Path) -> None:
 def rotate(ring: Path) -> None:
     """Replace the keys in three steps, one with each call, while the cluster runs.
 
-    Run it on one machine only. After each step, copy the ring to all members and wait until all have read it: the next step relies on that.
+    Run it on one machine only. After each step, copy the ring to all members, sequencers and observers included, and wait until all have
+    read it: the next step relies on that.
     """
     from stretto.security.keys import read_ring, rotated, write_keys
 
