@@ -1,6 +1,7 @@
 """The files of a running cluster are edited, rightly or by mistake. Calls go on, and the pages say what is true."""
 
 import json
+from threading import Event
 from unittest.mock import Mock
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -13,6 +14,7 @@ from hosting import patient
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
 from stretto.core.roles import Role
+from stretto.runtime import renewal
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.names import Names
 from stretto.runtime.ports import free_ports
@@ -153,3 +155,22 @@ def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp
         wait_for(lambda: f"this node is at 127.0.0.1:{port}" in cluster.logs[2].read_text(), "it has moved")
         wait_for(has_only_warnings_of_keys, "all three answer")
         client.execute(b"")
+
+
+def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch):
+    write_keys(file := tmp_path / "ring", ring := new_ring())
+    config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
+    sealing, renewed = Sealing(Mock(), config, ring, None), renewal.Renewed([file], file.read_text, Mock())
+    former, answers, looks, mark = renewed.value, Event(), [], renewal._mark
+    write_keys(file, newer := rotated(ring)[0])
+    monkeypatch.setattr(renewal, "_mark", lambda file: (looks.append(file), answers.wait(60), mark(file))[-1])
+    with monkeypatch.context() as impatient:
+        impatient.setattr(renewal, "_PATIENCE_S", 0.01)
+        for _ in range(5):
+            sealing.read_again()
+            assert (sealing.keys, renewed.value) == (ring, former)
+    assert "does not answer" in sealing.problems[0]
+    assert len(looks) <= 2
+    answers.set()
+    wait_for(lambda: sealing.read_again() or (sealing.keys, sealing.problems) == (newer, []), "the new keys count")
+    wait_for(lambda: renewed.value != former, "the new text counts")

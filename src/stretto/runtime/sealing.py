@@ -15,6 +15,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address
 from stretto.runtime.addresses import text_of
 from stretto.runtime.questions import SealedQuestions
+from stretto.runtime.renewal import Marks
 from stretto.security.frames import OVERHEAD_BYTES
 from stretto.security.keys import SECRET_BYTES, Keys, Ring, apart, read_keys
 from stretto.security.layout import WAYS, start_of
@@ -86,14 +87,6 @@ def _progress(keys: Keys) -> tuple[int, ...]:
     return (max(keys.secrets), keys.used, min(keys.secrets)) if isinstance(keys, Ring) else (keys.generation,)
 
 
-def _changed_ns(file: Path) -> int:
-    """When the file or its permissions were last changed; 0 if that cannot be seen."""
-    try:
-        return file.stat().st_ctime_ns
-    except OSError:
-        return 0
-
-
 class Sealing:
     """What a host sends and receives, sealed.
 
@@ -119,7 +112,8 @@ class Sealing:
         self.keys = keys
         self.problems: list[str] = []
         """Why the key file cannot be used now."""
-        self._changed_ns = -1  # the keys may be older than the file
+        self._marks = Marks([self._file])
+        self._seen: object = None  # the keys may be older than the file
         places = Places(lambda member: host.sockets.names.known().get(member), self._on_stranger)
         self._new_seals = partial(Seals, member=member, owner=self, random_bytes=os.urandom, now_ns=monotonic_ns, places=places)
         self.seals = self._new_seals(keys, members=self._members)
@@ -127,10 +121,13 @@ class Sealing:
 
     def read_again(self) -> None:
         """Reload the key file if it has changed. With new keys, all nodes repeat their handshakes, which takes a round trip."""
-        changed_ns = _changed_ns(self._file)
-        if changed_ns == self._changed_ns and not self.problems:
+        seen = self._marks.look()
+        if seen is None:
+            self.problems = [f"{self._file}: its file system does not answer; the former keys still count"]
             return
-        self._changed_ns = changed_ns
+        if seen == self._seen and not self.problems:
+            return
+        self._seen = seen
         try:
             keys = _read(self._config)
             _check_successor(self._file, keys, self.keys)

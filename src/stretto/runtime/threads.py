@@ -1,4 +1,4 @@
-"""Threads that may fail to start: `side_by_side` does without them, and `notice_failed_starts` keeps them from blocking their starter.
+"""Threads that may fail to start: `aside` does without them, and `notice_failed_starts` keeps them from blocking their starter.
 
 `Thread.start` waits until the new thread says that it runs. If that thread finds no memory for its first frame, it ends without a word,
 and CPython waits for ever (python/cpython#140746). Executors and HTTP servers start their threads in the same way, so the remedy is in
@@ -23,23 +23,26 @@ _LOOK_S = 0.002
 """The time between two looks whether a new thread has died, in seconds."""
 
 
-def side_by_side(work: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
-    """The results of `work` for all items, each computed in a thread of its own, or in this one if the system gives no thread."""
+def aside(work: Callable[[], _Result]) -> Future[_Result]:
+    """Do `work` in a thread of its own, or in this one if the system gives no thread."""
+    result = Future[_Result]()
 
-    def run(item: _Item, result: Future[_Result]) -> None:
+    def run() -> None:
         try:
-            result.set_result(work(item))
+            result.set_result(work())
         except Exception as error:
             result.set_exception(error)
 
-    results = []
-    for item in items:
-        results.append(result := Future[_Result]())
-        try:
-            threading.Thread(target=run, args=(item, result), name="stretto asks", daemon=True).start()
-        except RuntimeError:
-            run(item, result)
-    return [result.result() for result in results]
+    try:
+        threading.Thread(target=run, name="stretto aside", daemon=True).start()
+    except RuntimeError:
+        run()
+    return result
+
+
+def side_by_side(work: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
+    """The results of `work` for all items, each computed `aside`."""
+    return [result.result() for result in [aside(partial(work, item)) for item in items]]
 
 
 @cache
