@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from threading import Event
+from time import sleep
 from typing import TYPE_CHECKING
 
 import click
@@ -58,7 +58,8 @@ def command(config_file: Path, listen: str, insecure: bool, calls: bool) -> None
         suppress(KeyboardInterrupt),
     ):
         click.echo(f"http://{host}:{server.port} shows the cluster until Ctrl-C")
-        Event().wait()
+        while True:
+            sleep(0.2)  # if another thread takes the signal, Python handles it only when this one wakes
 
 
 @contextmanager
