@@ -137,6 +137,7 @@ class Sweep:
         items = {item.nodeid: item for item in session.items}
         session.config.option.tbstyle = "no"  # nobody reads why a test fails, and to write it takes longer than the test
         if not self.failed and self._wanted:
+            gc.unfreeze()  # the tests may have frozen what they imported, which hides it
             self._functions = {_place(one.__code__): one for one in gc.get_objects() if type(one) is FunctionType}
             self._run_all(list(items.values()))
             if not self.failed and items.keys() <= self._known.keys():  # there may have been no time for all
