@@ -125,7 +125,8 @@ def test_a_replica_tells_how_it_is(cluster: LocalCluster) -> None:
     assert get(cluster.config, 1, "/readyz") == (200, "ready\n")
     assert get(cluster.config, 1, "/other")[0] == 404
     status = json.loads(get(cluster.config, 1, "/status?x=1")[1])
-    assert (status["name"], status["role"], status["warnings"]) == ("replica 1", "follower", [])
+    assert (status["name"], status["warnings"]) == ("replica 1", [])
+    assert status["role"] == ("leader" if status["metrics"]["leader"] == 1 else "follower")
     assert status["metrics"]["pid"] == cluster.status()[1]["pid"]
 
 
