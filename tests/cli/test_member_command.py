@@ -234,7 +234,8 @@ def test_members_in_memory_change_although_their_directories_were_removed(machin
     wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
     machines.run("call", "add_to_counter", "calls", "7")
     for place in (first, *new):
-        shutil.rmtree(machines.folder / place.replace(":", "-"))
+        shutil.rmtree(data := machines.folder / place.replace(":", "-"))
+        data.touch()  # so it cannot be made again
     machines.member("add", *new)
     assert machines.run("call", "read_counter", "calls") == "7\n"
     assert metrics_or_none(load_config(machines.folder / "cluster.toml"), 0)["failures"]["writing the epoch file"] == 1
@@ -252,9 +253,13 @@ def test_files_that_a_clean_up_has_taken_are_written_again(machines):
     machines.member("add", *places[1:])
     config, spoilers = load_config(file), [("epoch", Path.unlink), ("*.seg", Path.unlink), ("checkpoint-*[0-9]", Path.unlink)]
     with stretto.connect(file) as cluster:
-        for pattern, spoil in [*spoilers, ("*.seg", lambda segment: segment.write_bytes(b""))]:
+        for pattern, spoil in [
+            *spoilers,
+            ("*.seg", lambda segment: segment.write_bytes(b"")),
+            ("epoch", lambda file: shutil.rmtree(file.parent)),
+        ]:
             cluster.call(Counters.add_to_counter, "calls", 1)
-            for found in machines.folder.glob(f"127*/{pattern}"):
+            for found in list(machines.folder.glob(f"127*/{pattern}")):
                 spoil(found)
             wait_for(lambda: not any(fetch_metrics(config, index)["data_deleted"] for index in range(3)), f"{pattern} is not written again")
     for place in places:
@@ -263,7 +268,7 @@ def test_files_that_a_clean_up_has_taken_are_written_again(machines):
     for place in places:
         machines.start(place)
     wait_for(machines.serving, "a member does not come back")
-    assert machines.run("call", "read_counter", "calls") == "4\n"
+    assert machines.run("call", "read_counter", "calls") == "5\n"
 
 
 def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reordered():

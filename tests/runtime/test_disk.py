@@ -30,7 +30,7 @@ from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.runtime import disk as disk_module
 from stretto.runtime.addresses import endpoint_of, member_endpoint
 from stretto.runtime.disk import Disk, open_disk
-from stretto.runtime.files import DirectoryFiles
+from stretto.runtime.files import DirectoryFiles, is_in_use
 from stretto.storage.contents import read_contents
 from stretto.storage.files import Corrupt, StorageFailure
 from stretto.storage.format import Codec, Identity
@@ -540,9 +540,15 @@ def test_a_directory_that_is_renamed_stays_in_use(tmp_path):
         assert not files.is_deleted()
 
 
-def test_nothing_new_is_stored_in_a_directory_that_was_deleted(tmp_path):
-    with closing(DirectoryFiles(tmp_path / "data")) as files:
-        (tmp_path / "data").rmdir()
-        (tmp_path / "data").mkdir()
-        with pytest.raises(StorageFailure, match="cannot be written"):
-            files.replace("1.seg", [b"a"])
+def test_a_deleted_directory_is_made_again_unless_others_have_taken_its_place(tmp_path):
+    with closing(DirectoryFiles(data := tmp_path / "data")) as files:
+        files.replace("epoch", [b"a"])
+        shutil.rmtree(data)
+        files.replace("other", [b"b"])
+        assert (files.lost(), (data / "other").read_bytes(), is_in_use(data)) == (["epoch"], b"b", True)
+        shutil.rmtree(data)
+        data.mkdir()
+        (data / "foreign").touch()
+        assert (files.lost(), files.is_deleted()) == ([], True)
+        with pytest.raises(StorageFailure):
+            files.replace("other", [b"c"])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -112,7 +111,7 @@ def test_data_that_is_deleted_under_a_replica(tmp_path):
     try:
         cluster.start()
         assert "data_deleted" not in {kind.name for kind, _ in warned(cluster.config, ask_members(cluster.config))}
-        shutil.rmtree(cluster.data[0])
+        cluster.data[0].rename(tmp_path / "moved")
         wait_for(lambda: "data_deleted" in {kind.name for kind, _ in warned(cluster.config, ask_members(cluster.config))}, "it is said")
     finally:
         cluster.stop()

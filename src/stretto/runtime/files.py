@@ -7,7 +7,7 @@ import fcntl
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from io import FileIO
 from pathlib import Path
@@ -89,11 +89,14 @@ def _make(directory: Path) -> None:
     missing = [place for place in (directory, *directory.parents) if not place.exists()]
     directory.mkdir(parents=True, exist_ok=True)
     for made in missing:
-        descriptor = os.open(made.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        with ExitStack() as opened:
+            os.fsync(_opened_directory(made.parent, opened))
+
+
+def _opened_directory(directory: Path, opened: ExitStack) -> int:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    opened.callback(os.close, descriptor)
+    return descriptor
 
 
 def is_in_use(directory: Path) -> bool:
@@ -111,7 +114,7 @@ def is_in_use(directory: Path) -> bool:
 class DirectoryFiles(ReadOnlyDirectory):
     """The files of `directory`, which is made if needed. This process has exclusive use of it until `close`.
 
-    Files are reached through the directory's descriptor, so renaming it changes nothing. If it is deleted, no file can be created.
+    Files are reached through the directory's descriptor, so renaming it changes nothing. If it is deleted, it is made again.
 
     `ballast` releases room for writes when the disk is full.
 
@@ -123,7 +126,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         self.last_sync_ns = 0
         """How long the last `sync` took."""
         self._synced_ns = 0  # when that began
-        self._counting = Lock()
+        self._counting, self._making = Lock(), Lock()
         self._sync_ns: deque[int] = deque(maxlen=_REMEMBERED_SYNCS)
         self._sync_times = Histogram()
         self._appended: dict[str, int] = {}
@@ -211,6 +214,7 @@ class DirectoryFiles(ReadOnlyDirectory):
     def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
         """See `Files`."""
         unfinished, spare = name + _UNFINISHED, not isinstance(chunks, Sequence)
+        self._exists()
         try:
             with (
                 self._failing("cannot be written", name),
@@ -276,7 +280,7 @@ class DirectoryFiles(ReadOnlyDirectory):
             return True
 
     def lost(self) -> list[str]:
-        """The files that another program has deleted or cut. Empty if the directory itself is deleted: nothing can be written again."""
+        """The files that another program has deleted or cut. Empty if there is no directory to write them again."""
 
         def is_lost(name: str, size: int) -> bool:
             try:
@@ -284,7 +288,22 @@ class DirectoryFiles(ReadOnlyDirectory):
             except OSError as error:  # a compaction may have removed it meanwhile, from its own thread
                 return error.errno == errno.ENOENT and name in self._sizes
 
-        return [name for name, size in self._sizes.copy().items() if is_lost(name, size)] if os.fstat(self._descriptor).st_nlink else []
+        return [name for name, size in self._sizes.copy().items() if is_lost(name, size)] if self._exists() else []
+
+    def _exists(self) -> bool:
+        """Whether the directory exists. If it was deleted, make it again, unless its parent has gone too or other files are there now."""
+        with self._making, suppress(OSError):
+            if not os.fstat(self._descriptor).st_nlink:
+                self._directory.mkdir(exist_ok=True)
+                with ExitStack() as opened:
+                    new, parent = (_opened_directory(place, opened) for place in (self._directory, self._directory.parent))
+                    if os.listdir(new):
+                        return False
+                    fcntl.flock(new, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    os.fsync(parent)
+                    os.dup2(new, self._descriptor, inheritable=False)  # the ballast knows the directory by this number too
+            return True
+        return False
 
     def _open(self, name: str) -> int:
         descriptor = self._appended.get(name)

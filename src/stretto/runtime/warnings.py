@@ -303,7 +303,7 @@ def data_deleted(seen: Seen) -> Iterator[str]:
         if metrics.get("data_deleted"):
             yield (
                 f"the data of {seen.name(address)} was moved or deleted while it runs: move it back, or name its new place in --data"
-                " before the next start; if it is gone, make a backup, then restart the replica with --repair"
+                " before the next start; if it is gone and this stays, make a backup at once: the next checkpoint ends the replica"
             )
 
 
