@@ -177,3 +177,20 @@ def test_a_log_that_may_not_be_written_holds_up_no_start(tmp_path, capfd, monkey
         f"stretto: {tmp_path}/log: the log cannot be written for now, and goes to standard error: Permission denied",
         "it serves",
     ]
+
+
+def test_a_line_after_a_torn_one_stands_alone(tmp_path, monkeypatch):
+    write, sizes = os.write, iter([3, None])
+
+    def short(descriptor, data):
+        size = next(sizes, len(data)) if bytes(data) in (b"first\n", b"st\n") else len(data)
+        if size is None:
+            raise OSError(28, "No space left on device")
+        return write(descriptor, data[:size])
+
+    monkeypatch.setattr(os, "write", short)
+    with logging_to(tmp_path / "log"):
+        logging.getLogger("stretto.test").error("first")
+        logging.getLogger("stretto.test").error("second")
+        wait_for(lambda: "second" in (tmp_path / "log").read_text(), "the second line is written")
+    assert (tmp_path / "log").read_text().splitlines() == ["fir", "lines of the log were lost", "second"]

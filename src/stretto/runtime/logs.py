@@ -45,6 +45,7 @@ class LogThread(logging.Handler):
         self._lines: SimpleQueue[str | None] = SimpleQueue()  # a signal handler may log while the thread that it interrupts does
         self._lost = self._told = 0  # lines lost, and lost lines that the log has reported
         self._descriptor = 2
+        self._is_torn = False  # whether the last line was written only in part
         if self._file is not None:
             try:
                 self._descriptor = _opened(self._file)
@@ -102,7 +103,9 @@ class LogThread(logging.Handler):
         lost = self._lost
         if lost > self._told:
             details = {"lines": lost - self._told}
-            self._write(self.format(logging.makeLogRecord({"msg": "lines of the log were lost", "details": details})))
+            self._write(
+                self.format(logging.makeLogRecord({"levelname": "WARNING", "msg": "lines of the log were lost", "details": details}))
+            )
             self._told = lost
 
     def _follow_file(self) -> None:
@@ -121,10 +124,11 @@ class LogThread(logging.Handler):
         os.close(former)
 
     def _write(self, line: str) -> None:
-        left = memoryview(f"{line}\n".encode(errors="backslashreplace"))
+        left = memoryview(b"\n" * self._is_torn + f"{line}\n".encode(errors="backslashreplace"))
         while left:
             try:
                 left = left[os.write(self._descriptor, left) :]
+                self._is_torn = bool(left)
             except BlockingIOError:  # the pipe has been made non-blocking
                 select.select([], [self._descriptor], [])
 
