@@ -10,7 +10,8 @@
 - The members have changed, so the former ones no longer answer.
 
 Upkeep has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an idle
-client does nothing. A member's upkeep runs at least once a second, since its node may have no timers. Upkeep never waits.
+client does nothing. A member's upkeep runs at least once a second, since its node may have no timers. It waits for nothing but
+one look at the key file; see `stretto.runtime.renewal.Marks`.
 """
 
 from __future__ import annotations
