@@ -271,6 +271,19 @@ def test_files_that_a_clean_up_has_taken_are_written_again(machines):
     assert machines.run("call", "read_counter", "calls") == "5\n"
 
 
+def test_a_member_that_was_only_written_into_the_file_is_no_success(monkeypatch, tmp_path):
+    (file := tmp_path / "cluster.toml").write_text(TABLES)
+
+    async def completes(*_):
+        return b""
+
+    monkeypatch.setattr(member_command, "_present", lambda _: (load_config(file), []))
+    monkeypatch.setattr(member_command, "_call_nothing", completes)
+    monkeypatch.setattr(member_command, "_lacking", lambda *_, **__: {"b:2": "has no state"})
+    with pytest.raises(stretto.StrettoError, match="b:2 has no state after"):
+        member_command.command.main(["replace", "old:2", "b:2", "--timeout", "0.01", "--config", str(file)], standalone_mode=False)
+
+
 def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reordered():
     first = parse(tomllib.loads(TABLES))
     membership = Membership(1, first.cluster_digest(), b"life", first.places, (1, 2, 3), 0, 0, b"")

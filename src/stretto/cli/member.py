@@ -102,7 +102,7 @@ def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]
 def add(places: tuple[Place, ...], config_file: Path, timeout: float, as_json: bool) -> None:
     """Make the replicas that wait at these PLACES members. There must be an odd number of members afterwards."""
     config, _ = _present(config_file)
-    _change(config_file, config, [*config.places, *places], timeout, as_json)
+    _change(config_file, config, [*config.places, *places], places, timeout, as_json)
 
 
 @command.command()
@@ -115,7 +115,7 @@ def remove(places: tuple[Place, ...], config_file: Path, timeout: float, as_json
     config, _ = _present(config_file)
     for place in places:
         _require_member(config, place)
-    _change(config_file, config, [place for place in config.places if place not in places], timeout, as_json)
+    _change(config_file, config, [place for place in config.places if place not in places], (), timeout, as_json)
 
 
 @command.command()
@@ -133,7 +133,7 @@ def replace(former: Place, new: Place, config_file: Path, timeout: float, as_jso
         raise click.UsageError(f"{_text(new)} is a member, and {_text(former)} waits to become one; name first the member that leaves")
     elif former in config.places and former != new:
         raise click.UsageError(f"{_text(new)} is a member already")
-    _change(config_file, config, [new if place == former else place for place in config.places], timeout, as_json)
+    _change(config_file, config, [new if place == former else place for place in config.places], (new,), timeout, as_json)
 
 
 def _require_member(config: ClusterConfig, place: Place) -> None:
@@ -150,8 +150,12 @@ def _present(config_file: Path) -> tuple[ClusterConfig, list[str]]:
     return config, list(map(_text, joining))
 
 
-def _change(config_file: Path, config: ClusterConfig, wanted: Sequence[Place], timeout_s: float, as_json: bool) -> None:
+def _change(
+    config_file: Path, config: ClusterConfig, wanted: Sequence[Place], new: Sequence[Place], timeout_s: float, as_json: bool
+) -> None:
     """Let these be the members, write that into the file, and wait until the state is safe among them.
+
+    The `new` ones must serve by then, even if the file has them already: it may have been edited by hand.
 
     Raises StrettoError if they cannot be the members, or if a step makes no progress for `timeout_s` seconds.
     """
@@ -163,7 +167,6 @@ def _change(config_file: Path, config: ClusterConfig, wanted: Sequence[Place], t
     if len(places) % 2 == 0:
         raise click.UsageError(f"that would make {len(places)} members; their number must be odd, so add or remove two at once")
     msgspec.structs.replace(config, replicas=tuple(Member(*place) for place in places)).validate()
-    new = [_text(place) for place in places if place not in config.places]
     began, epoch, patience = time.monotonic(), _epoch(config), _Patience(timeout_s)
     while config.places != places:
         if _epoch(config) != epoch:
@@ -176,7 +179,7 @@ def _change(config_file: Path, config: ClusterConfig, wanted: Sequence[Place], t
             with suppress(ClusterUnavailable):  # they are busy with the change
                 config, _ = _present(config_file)
     _write(config_file, config)
-    if reason := _await_state(config, new, timeout_s):
+    if reason := _await_state(config, list(map(_text, new)), timeout_s):
         raise StrettoError(
             f"the members have changed, and {config_file} has them, but {reason} after {timeout_s:g} seconds: keep all machines running"
             " until stretto member list shows that the new ones have the state"
