@@ -118,6 +118,18 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     forks.use_forks(pytest.MonkeyPatch(), item.get_closest_marker("own_python") is None)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item):
+    """Remove the ballasts of a test's data directories, once its processes have ended. Those of a whole run would take 17 GB."""
+    directory = (getattr(item, "funcargs", None) or {}).get("tmp_path")
+    try:
+        return (yield)
+    finally:
+        for place, _, names in os.walk(directory) if directory else ():
+            if "ballast" in names:
+                Path(place, "ballast").unlink(missing_ok=True)
+
+
 class Scheduling(LoadGroupScheduling):
     """Goes on after a worker has died. pytest-xdist 3.8 hands out that worker's finished tests again, and then waits for ever."""
 
