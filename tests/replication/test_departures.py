@@ -74,6 +74,10 @@ def test_it_may_have_happened_if_any_of_its_transmissions_left(up: Iterable[int]
     assert ends_of(up, {b"a": TICKS}) == {b"a": UNKNOWN}
 
 
+def test_it_may_happen_yet_if_it_ends_before_the_host_has_passed_it_on():
+    assert ends_of((), {b"a": 1}) == {b"a": UNKNOWN}
+
+
 def test_it_may_happen_yet_if_its_request_goes_on_for_another_call() -> None:
     assert ends_of((), {b"a": 10, b"b": TICKS}) == {b"a": UNKNOWN, b"b": NOT_SENT}
 

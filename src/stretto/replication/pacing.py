@@ -100,8 +100,8 @@ class Pacing:
         self._last_departure = self.tick + 1
 
     def may_have_left(self, sent: SentRequest) -> bool:
-        """Whether anything has left the machine since the request was first sent."""
-        return self._last_departure > sent.began
+        """Whether anything has left the machine since the request was first sent. In the first tick, the host may still hold it."""
+        return self._last_departure > sent.began or self.tick <= sent.began + 1
 
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""

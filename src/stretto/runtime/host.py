@@ -301,8 +301,8 @@ class NodeHost:
 
     @property
     def departures(self) -> int:
-        """See `Port.departures`."""
-        return self.wire.datagrams_sent + self.streams.counters["sent"]
+        """See `Port.departures`. Frames that were sent and then dropped count too, or they could cancel out others."""
+        return self.wire.datagrams_sent + self.streams.counters["sent"] + self.streams.counters["dropped"]
 
     @property
     def multicasts(self) -> int | None:
