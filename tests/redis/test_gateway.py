@@ -453,7 +453,7 @@ def test_what_programs_ask_of_the_server(server, client):
     assert info["db0"]["expires"] >= 1
     [replica] = server.cluster.children
     wait_until(lambda: client.info("memory")["used_memory"] != client.info("memory")["used_memory_gateway"])
-    assert client.info("memory")["used_memory"] > resident_bytes(replica.pid) / 2
+    wait_until(lambda: client.info("memory")["used_memory"] > resident_bytes(replica.pid) / 2)  # it is measured every ten seconds
     assert client.config_get("maxmemory*") == {"maxmemory": "0", "maxmemory-policy": "noeviction"}
     client.client_setname("me")
     assert client.client_getname() in ("me", b"me")
