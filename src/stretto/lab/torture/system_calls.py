@@ -1,7 +1,7 @@
 """Every system call may fail: strace lets those of one process fail, kind after kind, while the process is used.
 
 After each kind, the leader is killed. The process must live then, and go on: one that is alive and mute is worse than a dead one. Only a
-replica that cannot store its data may end.
+replica may end, if it cannot store its data or its node gets no memory.
 """
 
 from __future__ import annotations
@@ -78,6 +78,8 @@ _GOING_ON_S = 60.0
 """The time within which a process must go on after the leader's death, in seconds."""
 _ENDING_S = 10.0
 """The time that a replica may take to end after it has failed to store its data, in seconds."""
+_NO_MEMORY_S = 2.0
+"""The time that a replica may take to end if its node has got no memory, in seconds. It must not be killed beside the leader."""
 _LARGE = 40_000
 """The bytes of a call that goes over TCP."""
 _PAUSE_S = 0.02
@@ -171,7 +173,7 @@ class Sweep:
                 target.use()
                 sleep(_PAUSE_S)
         injected = count()
-        ends = monotonic() + (_ENDING_S if call in STORING else 0)
+        ends = monotonic() + (_ENDING_S if call in STORING else _NO_MEMORY_S if call == "mmap" else 0)
         while _lives(target.pid) and monotonic() < ends:
             sleep(_PAUSE_S)
         if not _lives(target.pid):
@@ -205,7 +207,8 @@ class Sweep:
         if target.replica is None:
             return "it has ended"
         last = self._cluster.last_line(target.replica)
-        return None if call in STORING and "cannot be" in last else f"it has ended: {last}"
+        is_right = (call in STORING and "cannot be" in last) or (call == "mmap" and "ran out of memory" in last)
+        return None if is_right else f"it has ended: {last}"
 
     def _goes_on(self, target: Target) -> bool:
         ends = monotonic() + _GOING_ON_S
