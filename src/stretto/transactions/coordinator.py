@@ -9,10 +9,8 @@ outcome, and aborts the transaction if it stays undecided.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import pairwise
 from operator import itemgetter
 from random import Random
@@ -187,12 +185,12 @@ class Coordinator:
     def _complete(self, move: Move) -> Steps[Piece | None]:
         """Finish a move, also one that another client began. Returns the piece that was moved, or None if others have done it."""
         piece: Piece | None = Piece(move.number, move.start, move.stop, items=())  # of a new store
-        waits = defaultdict[str, Waiting](partial(Waiting, self._random))  # for each holder anew: no further ones come
+        waiting = Waiting(self._random)
         while move.source:
             holder, piece = yield from call(move.source, Participant.give_range, move.number, move.start, move.stop)
             if holder is None:
                 break
-            yield from self._overcome(move.source, holder, waits[holder.transaction])
+            yield from self._overcome(move.source, holder, waiting)
         if piece is not None:
             yield from call(move.target, Participant.take_range, piece)
             yield from call(self._groups[0], Directory.end_move, move.number, piece.stop)
@@ -282,6 +280,8 @@ class Coordinator:
             happened = yield from call(obstacle.decides, Participant.settle_transaction, *arguments)
             if happened is not None or gives_up:
                 yield from call(group, Participant.finish_transaction, obstacle.transaction, happened is True)
+            if gives_up:
+                waiting.pauses = 0  # that was progress; many dead clients must not use up the patience
 
     # Groups that have begun again, and do not know it
 
