@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 from contextlib import contextmanager
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -18,8 +19,10 @@ import stretto
 from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.client import line
+from stretto.client.line import Lender
 from stretto.core.config import Timeouts
 from stretto.core.errors import ClusterClosed, OutcomeUnknown
+from stretto.replication.client import SessionClient
 from stretto.runtime.batching import BATCHED
 from stretto.runtime.exchange import Exchange, PlainExchange
 from stretto.security.keys import new_ring, read_ring, rotated, write_keys
@@ -499,3 +502,13 @@ def test_a_replica_takes_three_system_calls_for_a_call(processes, monkeypatch, t
             if names.replace("epoll_pwait", "epoll_wait").count("sendmmsg epoll_wait recvmmsg sendmmsg") >= 5:
                 return
     pytest.fail(f"hardly a call took only three system calls: {names}")
+
+
+def test_no_session_is_lent_with_the_keys_of_sequencers(monkeypatch):
+    """The line would refuse them, after it had taken the socket from the node."""
+    monkeypatch.setattr("stretto.client.line.CAN_SEAL", True)
+    client = Mock(node=Mock(spec=SessionClient, n=3))
+    client.host.endpoints = dict.fromkeys(range(4), 1)
+    client.host.sealing.seals.for_line.return_value = (Mock(), (Mock(),) * 4)
+    Lender(client, ())._lend()
+    client.node.lend.assert_not_called()

@@ -242,7 +242,7 @@ class Lender:
         if not isinstance(node, SessionClient) or any(member not in host.endpoints for member in range(node.n)):
             return
         keys = () if host.sealing is None else host.sealing.seals.for_line() if CAN_SEAL else None
-        if keys is None:
+        if keys is None or (keys and len(keys[1]) != node.n):  # a line has no openers for sequencers
             return
         loan = node.lend()
         if loan is None:
