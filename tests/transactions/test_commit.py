@@ -192,3 +192,18 @@ def test_a_move_outlasts_the_locks_of_many_dead_clients():
         world.run(world.coordinator(99).move(start, stop, "third"))
     assert world.now_s < 45
     assert world.anomaly() is None
+
+
+def test_mending_finishes_what_a_client_has_left_after_its_commit():
+    """A backup that had the transaction only as prepared could lose its half."""
+    world = World()
+    client = world.begin(*WRITES, process=1)
+    while not client.is_over:
+        client.act()
+    assert world.history[-1].outcome == "ok"
+    world.clients.clear()
+    assert any(group.read_holdings().prepared for group in world.groups.values())
+    world.run(world.coordinator(2).mend())
+    assert not any(group.read_holdings().prepared for group in world.groups.values())
+    world.finish(world.begin("read a", "read m", "read t", process=3))
+    assert not any(str(step).endswith("[]") for step in world.history[-1].steps)
