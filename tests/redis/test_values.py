@@ -68,6 +68,20 @@ def test_changes_of_small_and_large_values_are_undone(kind: Callable[..., Any]) 
         assert (isinstance(value._kept, bytes), seen(value)) == (is_packed, before)
 
 
+@pytest.mark.parametrize("length", [3, 30, 300])
+@pytest.mark.parametrize("change", ["RPUSH l x", "LPUSH l x", "LPOP l", "RPOP l", "LSET l 0 x", "LTRIM l 1 -1", "LINSERT l AFTER same x"])
+def test_a_change_of_a_list_is_undone_after_a_later_removal_is(change, length):
+    machine = newest(RedisStore)
+    run(machine, b"RPUSH", b"l", *(b"same" if number % 3 == 1 else b"%030d" % number for number in range(length)))
+    states, undos = [], []
+    for command in (change, "LREM l 1 same", change, "LREM l 0 same", change):
+        states.append(machine.snapshot())
+        undos.append(run(machine, *command.encode().split()))
+    while undos:
+        machine.undo(undos.pop())
+        assert machine.snapshot() == states.pop()
+
+
 def test_what_undoes_a_change_weighs_as_much_as_the_value_in_it():
     """So a checkpoint comes before replaced values fill the memory."""
     machine = newest(RedisStore)

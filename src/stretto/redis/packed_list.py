@@ -27,6 +27,10 @@ class PackedList:
     __slots__ = ("_left", "_pieces", "_right")
 
     def __init__(self, values: list[bytes]) -> None:
+        self.load(values)
+
+    def load(self, values: list[bytes]) -> None:
+        """Have these values instead."""
         end = len(values) // _PIECE * _PIECE
         self._left: list[bytes] = []
         self._pieces = deque(_pack(values[start : start + _PIECE]) for start in range(0, end, _PIECE))

@@ -497,13 +497,22 @@ class List:
         self._record((List._put_back, self, [(place, items[place]) for place in places]))
         for place in reversed(places):
             del items[place]
-        self.load(items)
+        self._refill(items)
 
     def _put_back(self, removed: Sequence[tuple[int, bytes]]) -> None:
         items = list(self.items)
         for place, value in removed:
             items.insert(place, value)
-        self.load(items)
+        self._refill(items)
+
+    def _refill(self, values: list[bytes]) -> None:
+        """Have these values, without undo. What keeps a long list stays the same object, since earlier changes are undone on it."""
+        items = self._kept
+        if isinstance(items, deque):
+            items.clear()
+            items.extend(values)
+        else:
+            (self if isinstance(items, bytes) else items).load(values)
 
     def load(self, values: Iterable[bytes]) -> None:
         """Begin with these values, without undo."""
