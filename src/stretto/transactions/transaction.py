@@ -62,7 +62,9 @@ class Draft:
         if missing:
             seen, at_once = yield from self._coordinator.read(missing)
             self._at_once = at_once and not self._reads
-            self._reads |= seen
+            for key, first in seen.items():
+                self._check(key)
+                self._reads.setdefault(key, first)  # another task may have read it meanwhile, and used that value
 
     def _known(self, key: str, default: Any) -> Any:
         """The value of a key that was read or written."""

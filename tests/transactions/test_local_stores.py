@@ -1,0 +1,83 @@
+"""`Store` and `AsyncStore` over groups in this process, with something that happens between two of their calls."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import Future
+
+import pytest
+
+from local_groups import SPLITS, World
+from stretto.core.errors import StrettoError
+from stretto.transactions import AsyncStore, BadTransaction, Conflict, Store
+from stretto.transactions.steps import Ask
+
+
+class Connection:
+    """What a store uses of a `Cluster` or an `AsyncCluster`."""
+
+    def __init__(self, world, group):
+        self._world, self._group = world, group
+
+    def start(self, method, *arguments):
+        answer, future = self._world.perform(Ask(self._group, method, arguments)), Future()
+        (future.set_exception if isinstance(answer, StrettoError) else future.set_result)(answer)
+        return future
+
+    async def call(self, method, *arguments):
+        answer = self.start(method, *arguments)
+        await asyncio.sleep(0)
+        return answer.result()
+
+
+def connect(world, *names):
+    return {name: Connection(world, name) for name in names or world.groups}
+
+
+def write(groups, **values):
+    with Store(groups, SPLITS) as store, store.transaction() as items:
+        for key, value in values.items():
+            items[key] = value
+
+
+def read(groups, *keys):
+    with Store(groups, SPLITS) as store, store.transaction() as items:
+        return [items.get(key) for key in keys]
+
+
+@pytest.fixture
+def world():
+    made = World()
+    write(connect(made), a=1, m=1, t=1)
+    return made
+
+
+def test_two_tasks_that_read_one_key_at_once_lose_no_update(world):
+    async def add():
+        async with AsyncStore(connect(world)) as store, store.transaction() as items:
+            await items.get("m")
+            early = asyncio.create_task(items.get("a"))
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
+            write(connect(world), a=10)
+            values = await asyncio.gather(early, items.get("a"))
+            assert values == [1, 1]
+            items["a"] = values[0] + 1
+
+    with pytest.raises(Conflict):
+        asyncio.run(add())
+    assert read(connect(world), "a") == [10]
+
+
+def test_a_read_that_ends_after_its_transaction_gives_no_value(world):
+    async def leave():
+        async with AsyncStore(connect(world)) as store:
+            async with store.transaction() as items:
+                await items.get("a")
+                write(connect(world), a=2, m=2)
+                late = asyncio.create_task(items.get("m"))
+                await asyncio.sleep(0)
+            await late
+
+    with pytest.raises(BadTransaction, match="is over"):
+        asyncio.run(leave())
