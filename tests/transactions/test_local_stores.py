@@ -8,7 +8,7 @@ from concurrent.futures import Future
 import pytest
 
 from local_groups import SPLITS, World
-from stretto.core.errors import StrettoError
+from stretto.core.errors import ApplicationError, StrettoError
 from stretto.transactions import AsyncStore, BadTransaction, Conflict, Store
 from stretto.transactions.steps import Ask
 
@@ -81,3 +81,44 @@ def test_a_read_that_ends_after_its_transaction_gives_no_value(world):
 
     with pytest.raises(BadTransaction, match="is over"):
         asyncio.run(leave())
+
+
+@pytest.mark.parametrize("kind", [ValueError, ApplicationError])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_error_that_inconsistent_reads_have_caused_is_a_conflict(world, kind, is_async):
+    attempts = []
+
+    def compare(items):
+        first = items["a"]
+        come_between(first)
+        raise kind("equal" if items["m"] == first else "different")
+
+    async def compare_async(items):
+        first = await items.get("a")
+        come_between(first)
+        raise kind("equal" if await items.get("m") == first else "different")
+
+    def come_between(value):
+        attempts.append(value)
+        if len(attempts) < 3:
+            write(connect(world), a=value + 1, m=value + 1)
+
+    async def block(store):
+        async with store.transaction() as items:
+            await compare_async(items)
+
+    if is_async:
+        store = AsyncStore(connect(world))
+        with pytest.raises(Conflict):
+            asyncio.run(block(store))
+        with pytest.raises(kind, match="equal"):
+            asyncio.run(store.run(compare_async))
+    else:
+        store = Store(connect(world))
+        with pytest.raises(Conflict), store.transaction() as items:
+            compare(items)
+        with pytest.raises(BadTransaction, match="is over"):
+            items["a"] = 0
+        with pytest.raises(kind, match="equal"):
+            store.run(compare)
+    assert attempts == [1, 2, 3]

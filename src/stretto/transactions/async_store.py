@@ -53,24 +53,20 @@ class AsyncStore:
     async def transaction(self) -> AsyncIterator[AsyncTransaction]:
         """One transaction: `async with store.transaction() as accounts`. See `Store.transaction`."""
         made = AsyncTransaction(self._coordinator, self._run)
-        yield made
+        try:
+            yield made
+        except Exception as error:
+            await self._run(made._abandon(error))
+            raise
         await self._run(made._end())
 
     async def run(self, function: Callable[Concatenate[AsyncTransaction, P], Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call a function with a transaction, and again after each Conflict, with pauses. See `Store.run`."""
         waiting = Waiting(self._random)
         while True:
-            made = AsyncTransaction(self._coordinator, self._run)
             try:
-                try:
-                    result = await function(made, *args, **kwargs)
-                except StrettoError:
-                    raise
-                except Exception:
-                    await self._run(made._check_reads())
-                    raise
-                await self._run(made._end())
-                return result
+                async with self.transaction() as made:
+                    return await function(made, *args, **kwargs)
             except Conflict:
                 if waiting.is_over:
                     raise

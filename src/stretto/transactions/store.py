@@ -74,12 +74,18 @@ class Store:
     def transaction(self) -> Iterator[Transaction]:
         """One transaction, which happens at the end of the block; if the block raises anything, it does not happen.
 
-        Raises Conflict if others have changed what it has read: then the block is to be run again, as `run` and `@transactional` do. Raises
-        GroupUnavailable if it has not happened because a group did not answer, OutcomeUnknown if it may have happened, and GroupReset
-        until the store is mended after a group has begun again.
+        Raises Conflict if others have changed what it has read, also in place of the block's own exception: then the block is to be run
+        again, as `run` and `@transactional` do. Raises GroupUnavailable if it has not happened because a group did not answer,
+        OutcomeUnknown if it may have happened, and GroupReset until the store is mended after a group has begun again.
         """
-        made = self._begin()
-        yield made
+        if self._is_closed:
+            raise ClusterClosed("this store was closed; make another one")
+        made = Transaction(self._coordinator, self._run)
+        try:
+            yield made
+        except Exception as error:
+            self._run(made._abandon(error))
+            raise
         self._run(made._end())
 
     def run(self, function: Callable[Concatenate[Transaction, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -90,17 +96,9 @@ class Store:
         """
         waiting = Waiting(self._random)
         while True:
-            made = self._begin()
             try:
-                try:
-                    result = function(made, *args, **kwargs)
-                except StrettoError:
-                    raise
-                except Exception:
-                    self._run(made._check_reads())
-                    raise
-                self._run(made._end())
-                return result
+                with self.transaction() as made:
+                    return function(made, *args, **kwargs)
             except Conflict:
                 if waiting.is_over:
                     raise
@@ -143,11 +141,6 @@ class Store:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         self.close()
-
-    def _begin(self) -> Transaction:
-        if self._is_closed:
-            raise ClusterClosed("this store was closed; make another one")
-        return Transaction(self._coordinator, self._run)
 
     def _run(self, steps: Steps[T]) -> T:
         """Run steps to their end, and return their result."""

@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
-from stretto.core.errors import StrettoError
+from stretto.core.errors import OutcomeUnknown, StrettoError
 from stretto.core.state_machine import encode
 from stretto.transactions.coordinator import Coordinator
-from stretto.transactions.participant import LONGEST_KEY, MOST_VALUE_BYTES, Seen
-from stretto.transactions.steps import Steps
+from stretto.transactions.participant import LONGEST_KEY, MOST_VALUE_BYTES, Conflict, Seen
+from stretto.transactions.steps import GroupUnavailable, Steps
 
 MISSING: Any = object()
 
@@ -75,6 +75,12 @@ class Draft:
         """Raise Conflict unless there was an instant at which everything was as it was read."""
         if not self._at_once:
             yield from self._coordinator.check(self._reads)
+
+    def _abandon(self, error: Exception) -> Steps[None]:
+        """End the transaction without its writes. Raises Conflict if inconsistent reads may have caused the error."""
+        self._is_over = True
+        if not isinstance(error, Conflict | GroupUnavailable | OutcomeUnknown):  # these say nothing about values
+            yield from self._check_reads()
 
     def _end(self) -> Steps[None]:
         """Commit the transaction, or only check its reads if it has no writes."""
