@@ -8,7 +8,7 @@ from concurrent.futures import Future
 import pytest
 
 from local_groups import SPLITS, World
-from stretto.core.errors import ApplicationError, StrettoError
+from stretto.core.errors import ApplicationError, ClusterClosed, ConfigurationError, OutcomeUnknown, StrettoError
 from stretto.transactions import AsyncStore, BadTransaction, Conflict, Store
 from stretto.transactions.steps import Ask
 
@@ -18,9 +18,10 @@ class Connection:
 
     def __init__(self, world, group):
         self._world, self._group = world, group
+        self.perform = world.perform
 
     def start(self, method, *arguments):
-        answer, future = self._world.perform(Ask(self._group, method, arguments)), Future()
+        answer, future = self.perform(Ask(self._group, method, arguments)), Future()
         (future.set_exception if isinstance(answer, StrettoError) else future.set_result)(answer)
         return future
 
@@ -122,3 +123,29 @@ def test_an_error_that_inconsistent_reads_have_caused_is_a_conflict(world, kind,
         with pytest.raises(kind, match="equal"):
             store.run(compare)
     assert attempts == [1, 2, 3]
+
+
+def test_a_commit_during_which_the_cluster_is_closed_may_have_happened(world):
+    def closing(ask):
+        if ask.method.__name__ != "commit_transaction":
+            raise ClusterClosed("it was closed")
+        world.perform(ask)
+        return OutcomeUnknown("outstanding when the cluster was closed")
+
+    groups = connect(world)
+    groups["second"].perform = closing
+    with pytest.raises(OutcomeUnknown):
+        write(groups, a=2, m=2, n=2)
+    assert read(connect(world), "a", "m") == [2, 2]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_lock_of_a_group_that_the_client_does_not_know_is_no_missing_key(world, is_async):
+    async def get():
+        async with AsyncStore(groups).transaction() as items:
+            await items.get("a")
+
+    groups = connect(world, "first", "second")
+    world.groups["first"].prepare_transaction("it", "third", {}, {"a": None})
+    with pytest.raises(ConfigurationError, match="a group 'third', which this client does not know"):
+        asyncio.run(get()) if is_async else Store(groups).run(lambda items: items["a"])

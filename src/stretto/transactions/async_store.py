@@ -15,7 +15,7 @@ from stretto.transactions.coordinator import Coordinator, Waiting
 from stretto.transactions.directory import Places
 from stretto.transactions.mending import Mended
 from stretto.transactions.participant import Conflict
-from stretto.transactions.steps import Ask, Later, Pause, Steps
+from stretto.transactions.steps import Ask, Groups, Later, Pause, Steps
 from stretto.transactions.transaction import Draft
 
 P = ParamSpec("P")
@@ -44,7 +44,7 @@ class AsyncStore:
     """The same as `Store`, for asyncio: thousands of transactions may be on their way at once."""
 
     def __init__(self, groups: Mapping[str, AsyncCluster], splits: Sequence[str] | None = None) -> None:
-        self._groups = dict(groups)
+        self._groups = Groups(groups)
         self._random = SystemRandom()
         self._coordinator = Coordinator(groups, splits, self._random)
         self._background: set[asyncio.Task[None]] = set()

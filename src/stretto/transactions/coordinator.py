@@ -22,7 +22,7 @@ from stretto.transactions.mending import Mended, mend
 from stretto.transactions.participant import TOO_LATE, Conflict, Decision, Holder, Holdings, NotHere, Participant, Piece, Seen
 from stretto.transactions.ranges import hashed
 from stretto.transactions.resets import first_number, generation_of, reset
-from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Steps, call
+from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Steps, call, unknown_group
 
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.000_5, 0.25
 _ASKED_AFTER = 2
@@ -204,7 +204,7 @@ class Coordinator:
             place = hashed(key) if places.by_hash else key
             group = places.ranges[_place(places, place)][1]
             if group not in self._groups:
-                raise ConfigurationError(f"the store has a group {group!r}, which this client does not know")
+                raise unknown_group(group)
             parts.setdefault(group, {})[place] = key
         return parts
 

@@ -26,7 +26,7 @@ from stretto.transactions.directory import Directory, Places
 from stretto.transactions.participant import Holdings, Participant
 from stretto.transactions.ranges import hashed, is_within
 from stretto.transactions.resets import first_number
-from stretto.transactions.steps import Steps, call
+from stretto.transactions.steps import Steps, call, unknown_group
 
 AsOf: TypeAlias = Literal["now", "backup", "move", "empty"]
 
@@ -121,7 +121,7 @@ def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]
         found[group] = holdings
         maps.append((places, moves_begun))
     if unknown := sorted(named - {"", *groups}):
-        raise ConfigurationError(f"the store has a group {unknown[0]!r}, which this client does not know")
+        raise unknown_group(unknown[0])
     _check_none_left_out(found)
     if not found[groups[0]].is_restored:
         _check_names(found, *maps[0])

@@ -9,13 +9,25 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from stretto.core.errors import OutcomeUnknown, StrettoError
+from stretto.core.errors import ConfigurationError, OutcomeUnknown, StrettoError
 
 T = TypeVar("T")
 
 
 class GroupUnavailable(StrettoError):
     """A group did not answer. The transaction has not happened, and will not happen later; a move of a range can be repeated."""
+
+
+class Groups(dict[str, T]):
+    """The clusters of a store by their names. An unknown name raises no KeyError, which a program would take for a key without a value."""
+
+    def __missing__(self, group: str) -> T:
+        raise unknown_group(group)
+
+
+def unknown_group(group: str) -> ConfigurationError:
+    """The error of a client that was not given one of the store's groups."""
+    return ConfigurationError(f"the store has a group {group!r}, which this client does not know")
 
 
 class Ask(NamedTuple):

@@ -16,7 +16,7 @@ from stretto.transactions.coordinator import Coordinator, Waiting
 from stretto.transactions.directory import Places
 from stretto.transactions.mending import Mended
 from stretto.transactions.participant import Conflict
-from stretto.transactions.steps import Later, Pause, Steps
+from stretto.transactions.steps import Ask, Groups, Later, Pause, Steps
 from stretto.transactions.transaction import MISSING, Draft
 
 P = ParamSpec("P")
@@ -64,7 +64,7 @@ class Store:
     """
 
     def __init__(self, groups: Mapping[str, Cluster], splits: Sequence[str] | None = None) -> None:
-        self._groups = dict(groups)
+        self._groups = Groups(groups)
         self._random = SystemRandom()
         self._coordinator = Coordinator(groups, splits, self._random)
         self._background = ThreadPoolExecutor(_FINISHING, "transactions")
@@ -158,7 +158,16 @@ class Store:
                 with suppress(RuntimeError):  # the store was closed meanwhile: other clients finish it
                     self._background.submit(self._run, step.steps)
             else:
-                answers = [_outcome(call) for call in [self._groups[group].start(method, *given) for group, method, given in step]]
+                answers = [_outcome(call) for call in [self._start(ask) for ask in step]]
+
+    def _start(self, ask: Ask) -> Future[Any]:
+        """Begin a call. If it cannot be sent, the steps get that error too: only they know whether the transaction has happened."""
+        try:
+            return self._groups[ask.group].start(ask.method, *ask.arguments)
+        except StrettoError as error:
+            failed = Future[Any]()
+            failed.set_exception(error)
+            return failed
 
 
 def _outcome(call: Future[Any]) -> Any:
