@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import Future
+from enum import Enum
 
 import pytest
 
@@ -149,3 +150,11 @@ def test_a_lock_of_a_group_that_the_client_does_not_know_is_no_missing_key(world
     world.groups["first"].prepare_transaction("it", "third", {}, {"a": None})
     with pytest.raises(ConfigurationError, match="a group 'third', which this client does not know"):
         asyncio.run(get()) if is_async else Store(groups).run(lambda items: items["a"])
+
+
+def test_a_key_of_a_subclass_of_str_is_the_key_that_it_equals():
+    key = Enum("Key", {"TOTAL": "total"}, type=str).TOTAL
+    with Store(connect(World(is_spread=False))) as store:
+        with store.transaction() as items:
+            items[key] = 1
+        assert store.run(lambda items: items.get("total")) == 1
