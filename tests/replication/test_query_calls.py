@@ -21,8 +21,9 @@ class Reader:
     `placed`: what needs a place in the log, and since when that is known.
     """
 
-    def __init__(self, n: int = 3, needed: int = 3, **limits: int) -> None:
+    def __init__(self, n: int = 3, needed: int = 3, began_ns: int = 0, **limits: int) -> None:
         self.port = RecordingPort(1 << 20)
+        self.port.advance(began_ns)
         config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)), limits=Limits(**limits))
         self.patience_ns = config.timeouts.ns("client_retransmit")
         self.placed: list[tuple[bytes, int]] = []
@@ -171,3 +172,13 @@ def test_when_the_members_change_queries_become_operations_and_later_ones_are_an
     (query,) = reader.read(b"y")
     reader.answer(query, *[b"1"] * 5)
     assert reader.results == [b"1"]
+
+
+def test_answers_to_a_former_client_of_the_address_are_not_taken() -> None:
+    """That client ended while the replicas were paused, and the kernel gave its port to this one."""
+    (former,) = Reader().read(b"get a")
+    reader = Reader(began_ns=MS)
+    (query,) = reader.read(b"get b")
+    reader.answer(former, b"a", b"a", b"a")
+    reader.answer(query, b"b", b"b", b"b")
+    assert reader.results == [b"b"]

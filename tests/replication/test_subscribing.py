@@ -21,10 +21,11 @@ class Subscription:
     `source`, `number`: whom it has asked last, and the number of that question; `takes`: whether it takes more after each answer.
     """
 
-    def __init__(self, n: int, request_timeout_ms: int = 5_000) -> None:
+    def __init__(self, n: int, request_timeout_ms: int = 5_000, began_ns: int = 0) -> None:
         members = tuple(Member("127.0.0.1", 1 + index) for index in range(n))
         config = ClusterConfig(members, timeouts=Timeouts(request_timeout_ms=request_timeout_ms))
         self.port = RecordingPort(99)
+        self.port.advance(began_ns)
         self.takes = True
         self.begun = 0
         self.heard = list[int]()
@@ -121,3 +122,10 @@ def test_it_asks_no_more_when_it_has_ended(has_others: bool) -> None:
         questions = subscription.wait()
     assert questions == 0
     assert subscription.ends == [ClusterUnavailable if has_others else EventsMissed]
+
+
+def test_answers_to_a_former_subscriber_of_the_address_are_not_taken() -> None:
+    former, subscription = Subscription(1), Subscription(1, began_ns=1_000_000)
+    subscription.answer(9, 9, number=former.number)
+    subscription.answer(7, 7)
+    assert subscription.heard == [7]

@@ -59,7 +59,7 @@ class QueryCalls:
         self._result_bytes = 0  # the mean size of a result in the last answer
         self._waiting: list[Call] = []
         self._sent: dict[int, SentQuery] = {}  # by number
-        self._number = 0
+        self._number = port.boot_ns  # above the numbers of all former clients at this address, whose answers may still come
         self._since_operation = 0
         self._failures = 0  # since the last query that completed
         self._resumes_ns = 0  # until then, all calls are operations

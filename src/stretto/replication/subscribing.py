@@ -49,7 +49,7 @@ class Subscriber:
         self._heard_ns = port.now_ns
         self._interval_ns = _INTERVALS * config.timeouts.ns("client_retransmit")
         self._source = port.random.randrange(config.n)
-        self._number = 0
+        self._number = port.boot_ns  # above the numbers of all former subscribers at this address, whose answers may still come
         self._answered = True
         self._missing: set[Address] = set()
         self._waits = False
