@@ -229,9 +229,11 @@ def test_who_has_sent_more_behind_a_blocking_command_is_noticed_when_it_goes(ser
             raw.sendall(wire(b"BLPOP", b"q", b"0"))
             wait_until(lambda: client.info("clients")["blocked_clients"] == 1)
             raw.sendall(behind)
+        if len(behind) > 1_000:  # the end of the connection may still be on its way
+            wait_until(lambda: client.info("clients")["blocked_clients"] == 0)
         client.rpush("q", "a")
+        assert client.lrange("q", 0, -1) == [b"a"]
         wait_until(lambda: client.info("clients")["blocked_clients"] == 0)
-        wait_until(lambda: client.lrange("q", 0, -1) == [b"a"])
         client.delete("q")
 
 

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from stretto.redis.events import Events
+from stretto.redis.liveness import Liveness
 from stretto.redis.store import Answer, News
 from stretto.redis.unanswered import Unanswered
 from stretto.redis.waiting import Waiter, Waiting
@@ -28,6 +29,7 @@ class Cluster:
     def __init__(self) -> None:
         self.waiting = Waiting()
         self.unanswered = Unanswered()
+        self.liveness = Liveness(lambda: self.liveness.note())
         self.events = Events(self.call, lambda news: self.waiting.wake(news.places), lambda: self.waiting.count > 0, lambda *_: NoFeed())  # type: ignore[arg-type]
         self.calls: list[tuple[str, Callable[[bytes], None]]] = []
 
@@ -55,6 +57,7 @@ def news(event: int) -> News:
 def blocked(cluster: Cluster) -> Any:
     client = SimpleNamespace(gateway=cluster, database=0, protocol=2, has_gone=False, answers=[])
     client.unblock = client.answers.append
+    client.note_sent = client.note_answered = lambda: None
     client.waiter = Waiter(client, [b"BLPOP", b"q", b"0"])  # type: ignore[arg-type]
     client.waiter.try_now()
     return client

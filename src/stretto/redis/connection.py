@@ -223,7 +223,18 @@ class Client(asyncio.Protocol):
         self._has_ended = True
         self._leave()
         self.go_on()
-        return self.waiter is None and self._transport.can_write_eof()
+        return (self.waiter is None or self._is_changing) and self._transport.can_write_eof()
+
+    def note_sent(self) -> None:
+        """The cluster has a call of this client that may change something."""
+        self._is_changing = True
+
+    def note_answered(self) -> None:
+        """The cluster has no call of this client any more."""
+        self._is_changing = False
+        if self._has_left:
+            self._has_left = False
+            self.gateway.unanswered.remove()
 
     def _leave(self) -> None:
         """Nobody may be there any more for the answer to the present call."""
@@ -364,10 +375,8 @@ class Client(asyncio.Protocol):
             self.gateway.call(call, partial(self._on_result, done))
 
     def _on_result(self, done: Callable[[bytes], None], outcome: bytes | StrettoError) -> None:
-        self._is_busy = self._is_changing = False
-        if self._has_left:
-            self._has_left = False
-            self.gateway.unanswered.remove()
+        self._is_busy = False
+        self.note_answered()
         began, call = self._asked
         self.gateway.note_time(self, call, monotonic() - began)
         if self._is_closing:

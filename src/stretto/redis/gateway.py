@@ -21,6 +21,7 @@ from stretto.redis.connection import Client
 from stretto.redis.events import Events
 from stretto.redis.information import unix_time
 from stretto.redis.keyspace import MOST_EXPIRED
+from stretto.redis.liveness import Liveness
 from stretto.redis.pause import Pause
 from stretto.redis.protocol import Command, FastReader
 from stretto.redis.refusals import Refusals
@@ -92,6 +93,7 @@ class Gateway:
         self.most_clients = allow_connections(MOST_CLIENTS)
         self.waiting = Waiting()
         self.unanswered = Unanswered()
+        self.liveness = Liveness(self._send_tick)
         self.pause = Pause(self._go_on)
         self.refusals = Refusals()
         self.monitors: set[Client] = set()
@@ -187,20 +189,24 @@ class Gateway:
         together = self._together.get(call[0])
         if together is None:
             return self._submit(call, done)
-        together.add(call[1:], done)
-        if self.waiting.count and call[0] == "run":
-            _, database, _, commands = call
-            for waiter in self.waiting.next_for(database, commands[-1]):
-                together.add(waiter.turn(), waiter.on_turn)
-        return None
+        if self.waiting.count and call[0] == "run" and self.waiting.next_for(call[1], call[3][-1]):
+            return self.liveness.when_alive(partial(self._bring, call[1:], done))
+        return together.add(call[1:], done)
+
+    def _bring(self, turn: Sequence[Any], done: Callable[[bytes | StrettoError], None]) -> None:
+        database, _, commands = turn
+        together = self._together["run"]
+        together.add(turn, done)
+        for waiter in self.waiting.next_for(database, commands[-1]):
+            together.add(waiter.turn(), waiter.on_turn)
 
     def _submit(self, call: Sequence[Any], done: Callable[[bytes | StrettoError], None]) -> None:
         reads = call[0] in QUERIES
         self._changes += not reads
         self._calls += 1
-        self._host.call(_encode(call), partial(self._judge, done), reads=reads)
+        self._host.call(_encode(call), partial(self._judge, reads, done), reads=reads)
 
-    def _judge(self, done: Callable[[bytes | StrettoError], None], outcome: bytes | StrettoError) -> None:
+    def _judge(self, reads: bool, done: Callable[[bytes | StrettoError], None], outcome: bytes | StrettoError) -> None:
         """Pass an outcome on. What the replicas have refused to execute, as those of another version do, has no result."""
         self._calls -= 1
         self._silent_seconds = 0
@@ -208,6 +214,8 @@ class Gateway:
             outcome = _codec.failure(outcome)
         elif isinstance(outcome, ClusterReset):
             self._begin_anew()
+        if not reads:  # replicas with full disks still answer queries
+            self.liveness.note()
         done(outcome)
 
     def _begin_anew(self) -> None:
@@ -256,7 +264,7 @@ class Gateway:
         if self._silent_seconds and self._silent_seconds % _SILENT_SECONDS == 0:
             logger.warning("the cluster has not answered for %d s; the commands of clients wait", self._silent_seconds)
         if self._changes == self._changes_before and not self._calls:
-            self.call(("tick",), self._on_ticked)
+            self._send_tick()
         self._changes_before = self._changes
 
     def _measure(self) -> None:
@@ -270,9 +278,12 @@ class Gateway:
             self.memory = measuring.result()
             self.most_memory = max(self.memory, self.most_memory)
 
+    def _send_tick(self) -> None:
+        self.call(("tick",), self._on_ticked)
+
     def _on_ticked(self, result: bytes | StrettoError) -> None:
         if isinstance(result, bytes) and msgspec.msgpack.decode(result) == MOST_EXPIRED:
-            self.call(("tick",), self._on_ticked)
+            self._send_tick()
 
 
 def _replica_bytes(config: ClusterConfig) -> int:

@@ -5,13 +5,14 @@ within the same operation; what comes through other gateways is told by an event
 waited longest is tried first. What it takes is a change of the key, so another event follows if something is left. Streams keep what was
 read: all clients of XREAD are tried, and of the consumers of a group one after the other, as long as they find something.
 
-What a client was given that has gone meanwhile is put back.
+A client that has gone is not tried. What an attempt has taken stays taken, as with Redis: others may have seen that it is missing.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -21,7 +22,6 @@ from stretto.core.errors import StrettoError
 from stretto.redis.commands.descriptions import awaited_keys, consumer_group, keys_of, timeout_of
 from stretto.redis.commands.table import find
 from stretto.redis.protocol import Command
-from stretto.redis.putting_back import putting_back
 from stretto.redis.replies import NO_LIST, CommandError, encode
 from stretto.redis.store import Answer, Turn
 
@@ -88,7 +88,7 @@ class Waiting:
             for name, queue in self._places.get((database, key, kind), {}).items()
             if not isinstance(name, Waiter)  # who reads a stream for no group takes nothing from later ones
         ]
-        return [waiter for queue in queues for waiter in islice((each for each in queue if not each.is_trying), most)]
+        return list(dict.fromkeys(waiter for queue in queues for waiter in islice((each for each in queue if each.is_ready), most)))
 
     def pass_on(self, waiter: Waiter) -> None:
         """This one, which is gone, has found something. The next one in its queue may find more."""
@@ -97,12 +97,8 @@ class Waiting:
                 _try_first(self._places.get(place, {}).get(waiter.queue, ()))
 
 
-def _ignore(outcome: bytes | StrettoError) -> None:
-    """Nobody waits for this answer."""
-
-
 def _try_first(queue: Iterable[Waiter]) -> None:
-    waiter = next((each for each in queue if not each.is_trying), None)
+    waiter = next((each for each in queue if each.is_ready), None)
     if waiter is not None:
         waiter.try_now()
 
@@ -110,7 +106,7 @@ def _try_first(queue: Iterable[Waiter]) -> None:
 class Waiter:
     """A blocking command of a client.
 
-    `places`, `queue`: where it waits, once it has found nothing; `is_trying`: the replicas are trying it.
+    `places`, `queue`: where it waits, once it has found nothing; `is_trying`: an attempt is under way, or about to be sent.
     """
 
     def __init__(self, client: Client, command: Command) -> None:
@@ -123,23 +119,32 @@ class Waiter:
         self._timeout: asyncio.TimerHandle | None = None
         self._again: asyncio.TimerHandle | None = None
 
+    @property
+    def is_ready(self) -> bool:
+        """Whether it can be given the next element."""
+        return not self.is_trying and not self._client.has_gone
+
     def try_now(self) -> None:
         """Let the replicas execute the command, if there is something for it."""
         if not self.is_trying:
             self.is_trying = True
-            self._client.gateway.unanswered.when_known(self._try)
+            gateway = self._client.gateway
+            gateway.unanswered.when_known(partial(gateway.liveness.when_alive, self._try))
 
     def _try(self) -> None:
         client = self._client
         if client.has_gone:
             client.drop("it has gone while it waited")
-        elif client.waiter is self:
+            self._client.gateway.waiting.wake(self.places)  # it may have been woken in place of another
+        else:
+            client.note_sent()
             call = ("attempt", client.database, client.protocol, self._command, bool(self.places))
             client.gateway.call(call, lambda outcome: self._on_outcome(_decode(outcome) if isinstance(outcome, bytes) else outcome))
 
     def turn(self) -> Turn:
         """The command as a turn of `run`, whose answer `on_turn` takes."""
         self.is_trying = True
+        self._client.note_sent()
         return self._client.database, self._client.protocol, [list(self._command)]
 
     def on_turn(self, outcome: bytes | StrettoError) -> None:
@@ -153,12 +158,8 @@ class Waiter:
     def _on_outcome(self, answer: Answer | StrettoError) -> None:
         self.is_trying = False
         client = self._client
-        if client.waiter is self and isinstance(answer, Answer) and answer.executed and client.has_gone:
-            self.leave()
-            client.drop("it has gone while it waited")
+        client.note_answered()
         if client.waiter is not self:  # it has gone, but may have taken something
-            if isinstance(answer, Answer) and answer.executed and (returning := putting_back(self._command, answer.reply)):
-                client.gateway.call(("run", client.database, 2, [returning]), _ignore)
             self._pass_on()
             return
         if not isinstance(answer, Answer):
@@ -169,6 +170,8 @@ class Waiter:
         if answer.executed or self._last is not None:
             self.end(answer.reply if answer.executed or self._last is None else self._last)
             self._pass_on()
+        elif client.has_gone:
+            client.drop("it has gone while it waited")
         else:
             self._command = answer.again or self._command
             if not self.places:

@@ -1,0 +1,91 @@
+"""Blocked clients that go, give up or are unblocked, and commands that bring them nothing."""
+
+import contextlib
+import os
+import signal
+import time
+
+import pytest
+from gateways import config_of, serving
+from oracle import Connection
+from test_gateway import wait_until
+
+from stretto.redis.liveness import FRESH_SECONDS
+
+pytestmark = pytest.mark.xdist_group("redis blocked clients")
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with serving(config_of(1, protocol="unreplicated"), tmp_path_factory.mktemp("redis")) as made:
+        yield made
+
+
+@pytest.fixture
+def client(server):
+    made = server.client(retry=None)
+    made.flushall()
+    return made
+
+
+@pytest.fixture
+def connect(server):
+    """Opens a connection and sends a command."""
+    with contextlib.ExitStack() as stack:
+
+        def opened(command):
+            connection = stack.enter_context(contextlib.closing(Connection(server.port)))
+            connection.send(command.encode().split())
+            return connection
+
+        yield opened
+
+
+@contextlib.contextmanager
+def outage(server, client):
+    [replica] = server.cluster.children
+    os.kill(replica.pid, signal.SIGSTOP)
+    try:
+        for _ in range(2):  # the gateway has read the replica's last answer, and that has become old
+            client.client_id()
+            time.sleep(5 * FRESH_SECONDS)
+        yield
+    finally:
+        os.kill(replica.pid, signal.SIGCONT)
+
+
+def clients_in(client, command):
+    return [each["id"] for each in client.client_list() if each["cmd"] == command]
+
+
+def block(client, connect, command):
+    """A connection that has found nothing, and waits."""
+    connection = connect(command)
+    wait_until(lambda: client.info("clients")["blocked_clients"] == 1)
+    return connection
+
+
+def test_who_asks_and_gives_up_in_an_outage_takes_nothing(server, client, connect):
+    client.rpush("q", "a", "b")
+    client.expire("q", 1_000)
+    with outage(server, client):
+        worker = connect("BLMPOP 0 1 q LEFT COUNT 2")
+        wait_until(lambda: clients_in(client, "blmpop"))
+        worker.close()
+        wait_until(lambda: not clients_in(client, "blmpop"))
+        looking = connect("LLEN q")
+    assert looking.answer() == (":", b"2")
+    assert client.lrange("q", 0, -1) == [b"a", b"b"]
+    assert client.ttl("q") > 0
+
+
+def test_who_gives_up_in_an_outage_takes_nothing_that_came_in_it(server, client, connect):
+    worker = block(client, connect, "BLPOP q 0")
+    with outage(server, client):
+        producer = connect("RPUSH q a")
+        wait_until(lambda: clients_in(client, "rpush"))
+        worker.close()
+        wait_until(lambda: not clients_in(client, "blpop"))
+        producer.send([b"DEL", b"q"])
+    assert [producer.answer() for _ in range(2)] == [(":", b"1"), (":", b"1")]
+    assert not client.exists("q")
