@@ -89,3 +89,33 @@ def test_who_gives_up_in_an_outage_takes_nothing_that_came_in_it(server, client,
         producer.send([b"DEL", b"q"])
     assert [producer.answer() for _ in range(2)] == [(":", b"1"), (":", b"1")]
     assert not client.exists("q")
+
+
+@pytest.mark.parametrize("command", ["BLMOVE q r LEFT LEFT 0", "BRPOPLPUSH q r 0", "BLPOP q 0", "BLMPOP 0 1 q LEFT"])
+@pytest.mark.parametrize("nothing", ["DEL q", "LTRIM q 0 1", "LMOVE q other LEFT LEFT", "EVAL return 1 q"])
+def test_a_command_that_brings_nothing_ends_no_wait(client, connect, command, nothing):
+    worker = block(client, connect, command)
+    connect(nothing).answer()
+    client.rpush("q", "element")
+    assert "element" in str(worker.answer())
+
+
+def test_a_key_of_another_type_hides_no_element_of_the_next_key(client, connect):
+    """Redis 7.2 executes the command again, which fails."""
+    worker = block(client, connect, "BLPOP first second 0")
+    client.set("first", "text")
+    client.rpush("second", "a")
+    assert worker.answer()[1].startswith(b"WRONGTYPE")
+    assert client.llen("second") == 1
+
+
+@pytest.mark.parametrize(("elements", "unblocked", "answer"), [([], b"1", None), (["a"], b"0", [("$", b"q"), ("$", b"a")])])
+def test_unblock_says_whether_the_client_got_nothing(server, client, connect, elements, unblocked, answer):
+    for element in elements:
+        client.rpush("q", element)
+    with outage(server, client):
+        worker = connect("BLPOP q 0")
+        wait_until(lambda: clients_in(client, "blpop"))
+        operator = connect(f"CLIENT UNBLOCK {clients_in(client, 'blpop')[0]}")
+        wait_until(lambda: len(clients_in(client, "client")) == 2)
+    assert (operator.answer(), worker.answer()) == ((":", unblocked), ("*", answer))

@@ -112,15 +112,17 @@ def _set_reply(client: Client, mode: bytes) -> Reply:
 
 
 def _unblock(client: Client, number: bytes, mode: bytes = b"TIMEOUT") -> Reply:
-    """End the waiting of a client, as if its time were over, or with an error."""
+    """End the waiting of a client, as if its time were over, or with an error. The answer is 0 if an element was on its way to it."""
     if mode.upper() not in (b"TIMEOUT", b"ERROR"):
         fail("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     other = client.gateway.clients.get(integer(number))
     if other is None or other.waiter is None:
         return 0
-    reply = Failure(b"UNBLOCKED client unblocked via CLIENT UNBLOCK") if mode.upper() == b"ERROR" else NO_LIST
-    other.waiter.give_up(encode(reply, other.protocol))
-    return 1
+    reply = encode(Failure(b"UNBLOCKED client unblocked via CLIENT UNBLOCK") if mode.upper() == b"ERROR" else NO_LIST, other.protocol)
+    client.block()
+    other.waiter.watch(lambda outcome: client.unblock(encode(int(outcome == reply), client.protocol)))
+    other.waiter.give_up(reply)
+    return LATER
 
 
 def _pause(client: Client, timeout: bytes, mode: bytes = b"ALL") -> Reply:

@@ -440,15 +440,21 @@ class Client(asyncio.Protocol):
             if not may_wait(find(command), command):
                 self.submit([command])
                 return LATER
-            self._is_busy = True
+            self.block()
             self.waiter = Waiter(self, command)
             self.waiter.try_now()
             return LATER
         return find(command, OWN).run(self, *command[1:])
 
+    def block(self) -> None:
+        """Take no command until `unblock`."""
+        self._is_busy = True
+
     def unblock(self, outcome: bytes | StrettoError) -> None:
-        """The blocking command has this answer."""
+        """The command that has blocked has this answer."""
         self._is_busy = False
+        if self._is_closing:
+            return
         if isinstance(outcome, bytes):
             self.write(outcome)
         else:

@@ -11,7 +11,7 @@ A client that has gone is not tried. What an attempt has taken stays taken, as w
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -38,7 +38,7 @@ Queue: TypeAlias = object
 """Stands for those at one place of whom each may take what the others wait for: the name of a group, or None for elements."""
 
 _KINDS: Final = ("list", "sorted-set", "stream")
-_NOTHING: Final = (encode(NO_LIST, 2), encode(NO_LIST, 3))
+_NOTHING: Final = frozenset(encode(reply, protocol) for reply in (None, NO_LIST) for protocol in (2, 3))
 _decode: Final = msgspec.msgpack.Decoder(Answer).decode
 
 
@@ -100,7 +100,7 @@ class Waiting:
 def _try_first(queue: Iterable[Waiter]) -> None:
     waiter = next((each for each in queue if each.is_ready), None)
     if waiter is not None:
-        waiter.try_now()
+        waiter.try_now(is_woken=True)
 
 
 class Waiter:
@@ -116,6 +116,7 @@ class Waiter:
         self._client = client
         self._command = command
         self._last: bytes | None = None  # the answer if the present attempt finds nothing
+        self._watchers: list[Callable[[bytes | StrettoError | None], None]] = []
         self._timeout: asyncio.TimerHandle | None = None
         self._again: asyncio.TimerHandle | None = None
 
@@ -124,21 +125,24 @@ class Waiter:
         """Whether it can be given the next element."""
         return not self.is_trying and not self._client.has_gone
 
-    def try_now(self) -> None:
-        """Let the replicas execute the command, if there is something for it."""
+    def try_now(self, *, is_woken: bool = False) -> None:
+        """Let the replicas execute the command, if there is something for it.
+
+        `is_woken`: an element has come. Only then, and in the first attempt, is a key of the wrong type an error.
+        """
         if not self.is_trying:
             self.is_trying = True
             gateway = self._client.gateway
-            gateway.unanswered.when_known(partial(gateway.liveness.when_alive, self._try))
+            gateway.unanswered.when_known(partial(gateway.liveness.when_alive, partial(self._try, is_woken)))
 
-    def _try(self) -> None:
+    def _try(self, is_woken: bool) -> None:
         client = self._client
         if client.has_gone:
             client.drop("it has gone while it waited")
-            self._client.gateway.waiting.wake(self.places)  # it may have been woken in place of another
+            client.gateway.waiting.wake(self.places)  # it may have been woken in place of another
         else:
             client.note_sent()
-            call = ("attempt", client.database, client.protocol, self._command, bool(self.places))
+            call = ("attempt", client.database, client.protocol, self._command, bool(self.places) and not is_woken)
             client.gateway.call(call, lambda outcome: self._on_outcome(_decode(outcome) if isinstance(outcome, bytes) else outcome))
 
     def turn(self) -> Turn:
@@ -153,7 +157,7 @@ class Waiter:
             return self._on_outcome(outcome)
         answer = _decode(outcome)
         is_vain = not answer.reply or answer.reply[:1] == b"-" or answer.reply in _NOTHING
-        return self._on_outcome(Answer(0, answer.selected, answer.last_event, _NOTHING[self._client.protocol - 2]) if is_vain else answer)
+        return self._on_outcome(Answer(0, answer.selected, answer.last_event, b"") if is_vain else answer)
 
     def _on_outcome(self, answer: Answer | StrettoError) -> None:
         self.is_trying = False
@@ -214,12 +218,16 @@ class Waiter:
         else:
             self.end(reply)
 
+    def watch(self, tell: Callable[[bytes | StrettoError | None], None]) -> None:
+        """Call `tell` when the wait ends, with the client's answer; with None if the client has gone."""
+        self._watchers.append(tell)
+
     def end(self, outcome: bytes | StrettoError) -> None:
         """Give the client this answer."""
-        self.leave()
+        self.leave(outcome)
         self._client.unblock(outcome)
 
-    def leave(self) -> None:
+    def leave(self, outcome: bytes | StrettoError | None = None) -> None:
         """Do not wait any more."""
         self._client.waiter = None
         for timer in (self._timeout, self._again):
@@ -227,3 +235,5 @@ class Waiter:
                 timer.cancel()
         if self.places:
             self._client.gateway.waiting.remove(self)
+        for tell in self._watchers:
+            asyncio.get_running_loop().call_soon(tell, outcome)
