@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import Future
+from dataclasses import dataclass
 from enum import Enum
 
 import pytest
@@ -158,3 +159,17 @@ def test_a_key_of_a_subclass_of_str_is_the_key_that_it_equals():
         with store.transaction() as items:
             items[key] = 1
         assert store.run(lambda items: items.get("total")) == 1
+
+
+def test_a_function_may_raise_an_error_that_is_frozen(world):
+    @dataclass(frozen=True)
+    class TooLittleError(Exception):
+        missing: int
+
+    def pay(_):
+        raise TooLittleError(1)
+
+    with pytest.raises(TooLittleError):
+        Store(connect(world)).run(pay)
+    with pytest.raises(TooLittleError):
+        AsyncStore(connect(world)).run(pay).send(None)

@@ -64,9 +64,15 @@ class AsyncStore:
         """Call a function with a transaction, and again after each Conflict, with pauses. See `Store.run`."""
         waiting = Waiting(self._random)
         while True:
+            made = AsyncTransaction(self._coordinator, self._run)
             try:
-                async with self.transaction() as made:
-                    return await function(made, *args, **kwargs)
+                try:
+                    result = await function(made, *args, **kwargs)
+                except Exception as error:
+                    await self._run(made._abandon(error))
+                    raise
+                await self._run(made._end())
+                return result
             except Conflict:
                 if waiting.is_over:
                     raise

@@ -78,9 +78,7 @@ class Store:
         again, as `run` and `@transactional` do. Raises GroupUnavailable if it has not happened because a group did not answer,
         OutcomeUnknown if it may have happened, and GroupReset until the store is mended after a group has begun again.
         """
-        if self._is_closed:
-            raise ClusterClosed("this store was closed; make another one")
-        made = Transaction(self._coordinator, self._run)
+        made = self._begin()
         try:
             yield made
         except Exception as error:
@@ -96,9 +94,15 @@ class Store:
         """
         waiting = Waiting(self._random)
         while True:
+            made = self._begin()
             try:
-                with self.transaction() as made:
-                    return function(made, *args, **kwargs)
+                try:
+                    result = function(made, *args, **kwargs)
+                except Exception as error:
+                    self._run(made._abandon(error))
+                    raise
+                self._run(made._end())
+                return result
             except Conflict:
                 if waiting.is_over:
                     raise
@@ -141,6 +145,11 @@ class Store:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         self.close()
+
+    def _begin(self) -> Transaction:
+        if self._is_closed:
+            raise ClusterClosed("this store was closed; make another one")
+        return Transaction(self._coordinator, self._run)
 
     def _run(self, steps: Steps[T]) -> T:
         """Run steps to their end, and return their result."""
