@@ -1,14 +1,16 @@
-"""Version 1 of the store answers as it always did: replicas read old logs with it, and agree with older ones during an upgrade."""
+"""Each version of the store answers as it always did: replicas read old logs with it, and agree with older ones during an upgrade."""
 
 import json
 import zlib
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from stretto.core.state_machine import encode
 from stretto.redis.first import scripting
-from stretto.redis.store import RedisStore
+from stretto.redis.keyspace import MOST_EXPIRED
+from stretto.redis.store import Answer, RedisStore
 from stretto.services.service import ServiceMachine
 
 RECORDED = Path(__file__).with_name("recorded") / "version-1.json.zz"
@@ -39,7 +41,7 @@ def test_an_upgrade_changes_how_numbers_are_written():
     assert b"0.00001\r" in ask(b"ZSCORE", b"z", b"m")
 
 
-@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("version", [1, 2, 3])
 def test_a_state_opens_in_each_version(version):
     machine, other = ServiceMachine(RedisStore), ServiceMachine(RedisStore)
     machine.change_version(version, 0, 0)
@@ -70,3 +72,26 @@ def test_version_1_stops_a_script_whose_memory_ends_within_a_call(monkeypatch, m
         monkeypatch.setattr(scripting, "MOST_BYTES", most_bytes)
         assert b"memory" in ask(b"EVAL", b"local t = {} for i = 1, 5000 do t[i] = %b end" % more, b"0")
     assert b":1\r\n" in ask(b"EVAL", b"return 1", b"0")
+
+
+def answers_of(version, *turns):
+    """The answers to requests of commands, a second after each other, and the messages that they have published."""
+    machine, replies = ServiceMachine(RedisStore), b""
+    machine.change_version(version, 0, 0)
+    for second, commands in enumerate(turns):
+        words = [command.encode().split() if isinstance(command, str) else command for command in commands]
+        result, _ = machine.execute(encode(("run", [(0, 2, words)])), (1_800_000_000 + second) * 1_000_000_000, 1)
+        replies = msgspec.msgpack.decode(result, type=list[Answer])[0].reply
+    return replies, [(channel, text) for channel, text, _ in machine.service.messages.values()]
+
+
+@pytest.mark.parametrize(("version", "expected"), [(1, b"$-1\r\n"), (2, b"$-1\r\n"), (3, b"$3\r\nnew\r\n")])
+def test_a_value_keeps_no_expiry_that_has_passed(version, expected):
+    expiring = [f"SET {key} old PX 500" for key in (*range(MOST_EXPIRED), "last")]
+    assert answers_of(version, expiring, ["SET last new KEEPTTL", "GET last"])[0] == b"+OK\r\n" + expected
+
+
+def test_a_key_that_has_expired_is_announced_before_it_is_replaced():
+    expiring = [f"SET {key} old PX 500" for key in (*range(MOST_EXPIRED), "last")]
+    _, messages = answers_of(3, ["CONFIG SET notify-keyspace-events Ex", *expiring], ["SET last new"])
+    assert messages[-1] == (b"__keyevent@0__:expired", b"last")

@@ -144,8 +144,11 @@ class Database:
 
     def put(self, key: bytes, value: Value, *, keep_expiry: bool = False) -> None:
         """Let a key hold this value and nothing else."""
-        if key in self._expiries and not keep_expiry:
-            self.expire_at(key, None)
+        if key in self._expiries:
+            if self.space.version > 2:
+                self.find(key)  # one that has expired is announced, and has no expiry to keep
+            if not keep_expiry:
+                self.expire_at(key, None)
         self.keys.put(key, value)
         if self.space.is_watched:
             self.space.on_change(self.number, key)

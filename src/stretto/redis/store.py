@@ -107,14 +107,15 @@ class News(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RedisStore(Service):
-    """The state of a Redis. Version 2 writes numbers as Redis 7.2 does, and runs scripts by `stretto.redis.lua`.
+    """The state of a Redis. Version 2 writes numbers as Redis 7.2 does, and runs scripts by `stretto.redis.lua`. Version 3 corrects
+    rare cases, each of which tests `version > 2`.
 
     What others may want to know of is an *event*, and gets a number, which only rises: that a marked key has changed, or that a message was
     published. Keys are marked by those who watch them, for whom the number of the last change is the version of a key; and by those who
     wait for an element.
     """
 
-    version = 2
+    version = 3
 
     def __init__(self) -> None:
         self.scripts = Map[bytes, bytes]()
