@@ -95,3 +95,11 @@ def test_a_key_that_has_expired_is_announced_before_it_is_replaced():
     expiring = [f"SET {key} old PX 500" for key in (*range(MOST_EXPIRED), "last")]
     _, messages = answers_of(3, ["CONFIG SET notify-keyspace-events Ex", *expiring], ["SET last new"])
     assert messages[-1] == (b"__keyevent@0__:expired", b"last")
+
+
+@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize("name", [b"PUBLISH", b"SPUBLISH"])
+def test_a_script_that_only_reads_publishes_nothing(version, name):
+    """Readers may run such scripts."""
+    reply, messages = answers_of(version, [[b"EVAL_RO", b"return redis.call(ARGV[1], 'channel', 'text')", b"0", name]])
+    assert (reply[:19], len(messages)) == ((b"-ERR Write commands", 0) if version > 2 else (b":0\r\n", 1))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from hashlib import sha1
 
 from stretto.redis.commands.arguments import fail, integer
@@ -54,7 +55,7 @@ def hosting(database: Database, may_write: bool) -> Iterator[runtime.Host]:
     space = database.space
     selected, draw = space.selected, space.draw
     take_back = space.moment()
-    refusal = _first_refusal if space.version == 1 else _refusal
+    refusal = _first_refusal if space.version == 1 else partial(_refusal, space.version)
 
     def run(words: Sequence[bytes]) -> Reply:
         if (refused := refusal(COMMANDS.get(words[0]) or COMMANDS.get(words[0].upper()), words, may_write)) is not None:
@@ -70,7 +71,7 @@ def hosting(database: Database, may_write: bool) -> Iterator[runtime.Host]:
         space.selected, space.draw = selected, draw
 
 
-def _refusal(entry: Entry | None, words: Sequence[bytes], may_write: bool) -> bytes | None:
+def _refusal(version: int, entry: Entry | None, words: Sequence[bytes], may_write: bool) -> bytes | None:
     """Why a script may not run a command, if so. Blocking commands on lists and sorted sets take what is there."""
     if entry is None:
         return _UNKNOWN
@@ -78,7 +79,7 @@ def _refusal(entry: Entry | None, words: Sequence[bytes], may_write: bool) -> by
         return _WRONG_NUMBER
     if "noscript" in entry.flags:
         return _NOT_ALLOWED
-    if not may_write and not _CHANGING.isdisjoint(entry.flags):
+    if not may_write and (not _CHANGING.isdisjoint(entry.flags) or (entry.group == "pubsub" and version > 2)):
         return _READ_ONLY
     return _WITH_BLOCK % words[0] if entry.group == "stream" and may_wait(entry, words) else None
 
