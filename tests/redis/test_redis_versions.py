@@ -103,3 +103,25 @@ def test_a_script_that_only_reads_publishes_nothing(version, name):
     """Readers may run such scripts."""
     reply, messages = answers_of(version, [[b"EVAL_RO", b"return redis.call(ARGV[1], 'channel', 'text')", b"0", name]])
     assert (reply[:19], len(messages)) == ((b"-ERR Write commands", 0) if version > 2 else (b":0\r\n", 1))
+
+
+def answer_of(version, script):
+    return answers_of(version, [[b"EVAL", script, b"0"]])[0]
+
+
+def test_next_gives_the_value_false():
+    script = b"for _, value in next, cjson.decode('{\"paid\": false}') do return tostring(value) end"
+    assert [answer_of(version, script) for version in (3, 2)] == [b"$5\r\nfalse\r\n", b"$3\r\nnil\r\n"]
+
+
+def test_no_handler_hides_that_the_kept_state_is_full():
+    """How full it is differs between replicas."""
+    script = b"""
+    local function build() return #select(2, pcall(string.rep, 'x', 2e7)) end
+    return {select(2, xpcall(build, function() return 'failed' end)), select(2, xpcall(error, function() return 1 end))}
+    """
+    assert answer_of(3, script) == b"*2\r\n:20000000\r\n:1\r\n"
+
+
+def test_errors_of_version_2_name_the_same_lines_of_the_sandbox():
+    assert b"sandbox:290:" in answer_of(2, b"xpcall()")

@@ -37,7 +37,7 @@ def _evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[
     if not may_write and flags is not None and headers.NO_WRITES not in flags:
         fail("ERR Can not execute a script with write flag using *_ro command.")
     with hosting(database, may_write and headers.NO_WRITES not in (flags or ())) as host:
-        return runtime.run(script, code, keys, others, host)
+        return runtime.run(database.space.version, script, code, keys, others, host)
 
 
 def number_of_keys(number: int, arguments: Sequence[bytes]) -> int:
@@ -141,7 +141,7 @@ def script_(database: Database, subcommand: bytes, *arguments: bytes) -> Reply:
     match subcommand.upper(), len(arguments):
         case b"LOAD", 1:
             if database.space.version > 1:
-                runtime.check(headers.read(arguments[0])[0])
+                runtime.check(database.space.version, headers.read(arguments[0])[0])
             return _keep(database, arguments[0])
         case b"EXISTS", count if count:
             return [int(name.lower() in database.space.scripts) for name in arguments]

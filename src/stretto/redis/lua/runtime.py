@@ -3,6 +3,8 @@
 A state of Lua takes longer to make than most scripts take to run. So one is kept, with the scripts that it has compiled, and `sandbox.lua`
 sees to it that nothing else is left of a run. Only its memory differs between replicas. So it may use little: a script that needs more is
 taken back, with all that it has changed, and runs once more in a state of its own, whose memory has the same limit everywhere.
+
+`version` is everywhere the active one of the store.
 """
 
 from __future__ import annotations
@@ -51,30 +53,31 @@ class Host(NamedTuple):
     take_back: Callable[[], None]
 
 
-def run(script: bytes, code: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
+def run(version: int, script: bytes, code: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
     """Run the code of a script, and return its answer. Raises CommandError if it fails; what it has done remains."""
-    return _run(host, _SCRIPT, code, keys, arguments, name=lambda: sha1(script).hexdigest())
+    return _run(version, host, _SCRIPT, code, keys, arguments, name=lambda: sha1(script).hexdigest())
 
 
-def check(script: bytes) -> None:
+def check(version: int, script: bytes) -> None:
     """Raises CommandError unless this can be compiled."""
-    _run(_NOWHERE, _SCRIPT, script, None, None)
+    _run(version, _NOWHERE, _SCRIPT, script, None, None)
 
 
-def run_function(library: bytes, name: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
+def run_function(version: int, library: bytes, name: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
     """Run a function of a library, and return its answer. Raises CommandError if it fails; what it has done remains."""
-    return _run(host, _LIBRARY_OF_FUNCTIONS, b"--" + library, name.lower(), keys, arguments, name=lambda: _shown(name))
+    return _run(version, host, _LIBRARY_OF_FUNCTIONS, b"--" + library, name.lower(), keys, arguments, name=lambda: _shown(name))
 
 
-def functions_of(library: bytes) -> list[tuple[bytes, bytes, list[bytes]]]:
+def functions_of(version: int, library: bytes) -> list[tuple[bytes, bytes, list[bytes]]]:
     """The functions that a library registers: their names, descriptions and flags. Raises CommandError if it cannot be loaded."""
-    return _run(_NOWHERE, _LIBRARY_OF_FUNCTIONS, b"--" + library, None)  # type: ignore[no-any-return]
+    return _run(version, _NOWHERE, _LIBRARY_OF_FUNCTIONS, b"--" + library, None)  # type: ignore[no-any-return]
 
 
 class _State:
     """A state of Lua. `host` belongs to the running script. `failure`: an error of ours, which no script may catch."""
 
-    def __init__(self, most_bytes: int) -> None:
+    def __init__(self, version: int, most_bytes: int) -> None:
+        self.version = version
         self.host = _NOWHERE
         self.failure: BaseException | None = None
         self.lua = lua = lua51.LuaRuntime(
@@ -97,7 +100,7 @@ class _State:
             b"limit": partial(lua.set_max_memory, most_bytes),
             b"unlimit": partial(lua.set_max_memory, 0),
         }
-        self.begin = lua.execute(_sandbox(), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes)
+        self.begin = lua.execute(_sandbox(), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, version)
 
     def run(self, host: Host, kind: int, code: bytes, *arguments: Any) -> tuple[bytes, Any]:
         """How a script has ended, and with what. Raises LuaError if it takes too long."""
@@ -152,14 +155,16 @@ _kept: list[_State] = []
 """The state that is kept, if there is one."""
 
 
-def _run(host: Host, kind: int, code: bytes, *arguments: Any, name: Callable[[], str] = str) -> Reply:
+def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name: Callable[[], str] = str) -> Reply:
     """Run one of the functions that `sandbox.lua` returns. `name()`: what errors call the script."""
     try:
-        state = _kept.pop() if _kept else _State(KEPT_BYTES)
+        state = _kept.pop() if _kept else None
+        if state is None or state.version != version:
+            state = _State(version, KEPT_BYTES)
         status, result = state.run(host, kind, code, *arguments)
         if status == b"memory":
             host.take_back()
-            status, result = _State(MOST_BYTES).run(host, kind, code, *arguments)
+            status, result = _State(version, MOST_BYTES).run(host, kind, code, *arguments)
         elif state.lua.get_memory_used() < KEPT_BYTES:  # compiling has no limit
             _kept.append(state)
     except lua51.LuaError:  # all others are caught in Lua, where this one stops everything

@@ -1,7 +1,7 @@
 -- What scripts see. Everything is the same on all replicas: no clock, no addresses, no order of tables that depends on their history.
 -- It is given functions of the host, and returns the functions that run a script or a library. One state runs many of them, so nothing that
 -- a script can change may outlive its run: each has tables of its own, which show the shared ones and cannot be written through.
-local host, most, step, cost_of_call, most_bytes = ...
+local host, most, step, cost_of_call, most_bytes, version = ...
 
 local null = newproxy()
 local exhausted = "not enough memory" -- as Lua calls it
@@ -450,6 +450,30 @@ local function run_library(box, wanted, keys, arguments)
   end)
   setfenv(library, nothing)
   return status, result
+end
+
+-- What later versions of the store change. It stands here, since errors name the lines above, and instructions are counted.
+
+if version > 2 then
+  -- The value false stays false.
+  base.next = function(t, last)
+    if last ~= nil and not order[type(last)] then error(unordered, 2) end
+    local found
+    for key in next, t do
+      if not order[type(key)] then error(unordered, 2) end
+      if (last == nil or before(last, key)) and (found == nil or before(key, found)) then found = key end
+    end
+    if found == nil then return nil end
+    return found, t[found]
+  end
+
+  -- No handler can hide that the memory has ended.
+  base.xpcall = function(run, handler)
+    return past(xpcall(run, function(problem)
+      if problem == exhausted then return problem end
+      return handler(problem)
+    end))
+  end
 end
 
 return run_script, run_library
