@@ -60,6 +60,8 @@ _OF_HTTP = {b"POST", b"HOST:"}
 """Words with which lines of HTTP requests begin. Any web page may send one to this port, with commands in its body."""
 _ELSEWHERE = OWN.keys() | BLOCKING | _OF_HTTP
 """Commands that do not go to the cluster as they are."""
+_AFTER_MESSAGES = {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE", b"RESET", b"QUIT", b"PING"}
+"""Commands of a subscriber that wait for the messages that were published before them."""
 
 
 class Transaction:
@@ -104,7 +106,7 @@ class Client(asyncio.Protocol):
         *("_ahead", "_asked", "_close_unread", "_has_ended", "_has_left", "_is_busy", "_is_changing", "_is_closing", "_is_paused"),
         *("_is_unread", "_parser", "_queue", "_skips", "_transport", "address", "began", "collect", "database", "gateway", "is_muted"),
         *("last_name", "library", "local_address", "name", "number", "protocol", "subscriptions", "tracking", "transaction", "user"),
-        *("_unparsed", "held", "waiter", "watched"),
+        *("_has_caught_up", "_unparsed", "held", "waiter", "watched"),
     )
 
     def __init__(self, gateway: Gateway) -> None:
@@ -115,6 +117,7 @@ class Client(asyncio.Protocol):
         self._asked: tuple[float, Sequence[Any]] = (0.0, ())
         self._is_busy = self._is_paused = self._is_unread = self._is_closing = self._has_ended = False
         self._is_changing = False  # whether the cluster has a call that may change something
+        self._has_caught_up = False  # whether it has the messages that were published before its next command
         self._has_left = False  # whether it is among the gateway's unanswered
         self._skips = self._ahead = 0
         self._close_unread: asyncio.TimerHandle | None = None
@@ -282,7 +285,7 @@ class Client(asyncio.Protocol):
     def _may_pass(self, commands: list[Command], data: bytes) -> bool:
         """Whether these commands go to the cluster as they are, together, unless their names say otherwise."""
         gateway = self.gateway
-        if not self._is_plain or self._skips or self._is_reader or gateway.waiting.count or gateway.pause.is_on:
+        if not self._is_plain or self.subscriptions or self._skips or self._is_reader or gateway.waiting.count or gateway.pause.is_on:
             return False
         return len(data) <= gateway.largest_command and TooLarge not in map(type, commands)
 
@@ -294,9 +297,14 @@ class Client(asyncio.Protocol):
             waiting, pause = self.gateway.waiting, self.gateway.pause
             if pause.holds(self._queue[0]):
                 return
+            if self._follows_messages(self._queue[0]) and not self._has_caught_up:
+                self.block()
+                self.gateway.events.catch_up(self._on_caught_up)
+                return
+            self._has_caught_up = False
             while self._queue and self._goes_to_cluster(command := self._queue[0]) and not pause.holds(command):
                 size += _size(command)
-                if plain and (size > self.gateway.largest_command or self._skips):
+                if plain and (size > self.gateway.largest_command or self._skips or self._follows_messages(command)):
                     break
                 plain.append(self._queue.popleft())
                 if waiting.count and waiting.next_for(self.database, command):
@@ -312,6 +320,13 @@ class Client(asyncio.Protocol):
             self.close()
         else:
             self._resume_reading()
+
+    def _follows_messages(self, command: Command) -> bool:
+        return bool(self.subscriptions and command) and command[0].upper() in _AFTER_MESSAGES
+
+    def _on_caught_up(self) -> None:
+        self._is_busy, self._has_caught_up = False, True
+        self.go_on()
 
     def _goes_to_cluster(self, command: Command) -> bool:
         if type(command) is not list or not command or not self._is_plain or command[0].upper() in _ELSEWHERE:

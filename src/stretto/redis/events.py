@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -46,6 +47,7 @@ class Events:
         self._subscribe = subscribe
         self._last: int | None = None  # what was told; None while nobody wants to know
         self._is_asking = self._asks_again = False
+        self._catching_up: list[Callable[[], None]] = []
         self._feed: Feed | None = None
         self._retry: asyncio.TimerHandle | None = None
 
@@ -55,9 +57,18 @@ class Events:
             self._last = last
             self._begin()
 
+    def latest(self, event: int) -> int:
+        """This event, or the last one that was told if that is later."""
+        return max(event, self._last or 0)
+
     def have_passed(self, event: int) -> bool:
         """Whether later events than this one were told already."""
         return self._last is not None and self._last > event
+
+    def catch_up(self, done: Callable[[], None]) -> None:
+        """Call `done` when all events so far were told. Somebody must want to know them."""
+        self._catching_up.append(done)
+        self._ask()
 
     def note(self, last: int) -> None:
         """There are events up to this one."""
@@ -72,6 +83,7 @@ class Events:
     def close(self) -> None:
         """Ask no more."""
         self._last = None
+        self._catching_up = []
         self._stop()
 
     def _stop(self) -> None:
@@ -100,15 +112,20 @@ class Events:
             self._asks_again = True
         else:
             self._is_asking = True
-            self._call(("news", self._last), self._on_news)
+            self._call(("news", self._last), partial(self._on_news, len(self._catching_up)))
 
-    def _on_news(self, outcome: bytes | StrettoError) -> None:
+    def _on_news(self, earlier: int, outcome: bytes | StrettoError) -> None:
+        """`earlier`: how many were catching up when the question was sent."""
         self._is_asking, asks_again, self._asks_again = False, self._asks_again, False
         if isinstance(outcome, bytes):
             news = _decode(outcome)
             if self._last is not None:
                 self._last = news.last
                 self._tell(news)
+            if not news.has_more:
+                served, self._catching_up = self._catching_up[:earlier], self._catching_up[earlier:]
+                for done in served:
+                    asyncio.get_running_loop().call_soon(done)
             if news.has_more or asks_again:
                 self._ask()
         elif self._last is not None:

@@ -25,7 +25,7 @@ def _publish(client: Client, name: bytes, channel: bytes, message: bytes, prefix
         if done.reply.startswith(b"-"):  # the cluster has an older version, which does not know the command
             client.write(done.reply)
         else:
-            client.send(len(client.gateway.subscriptions.receivers(prefix + channel)))
+            client.send(sum(since < done.last_event for _, since, _ in client.gateway.subscriptions.receivers(prefix + channel)))
         client.gateway.events.note(done.last_event)
 
     client.ask(("run", client.database, client.protocol, [(name, channel, message)]), answer)
@@ -48,7 +48,7 @@ def _subscribe(client: Client, names: tuple[bytes, ...], kind: bytes) -> Reply:
     """Whatever is published after the answer will come."""
 
     def begin(result: bytes) -> None:
-        event = _decode_number(result)
+        event = client.gateway.events.latest(_decode_number(result))
         client.gateway.subscriptions.add(client, names, event, kind)
         client.gateway.events.follow(event)
 
