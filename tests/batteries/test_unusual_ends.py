@@ -11,7 +11,8 @@ from typing import Any, Self, cast
 import pytest
 
 import stretto
-from stretto.batteries import Job, LockLost, hold, hold_async, renewing, take, take_async
+from stretto.batteries import Job, LockLost, Locks, Queues, Records, hold, hold_async, renewing, take, take_async
+from stretto.testing import local
 
 
 @pytest.mark.parametrize(
@@ -248,6 +249,88 @@ def test_a_lease_of_an_earlier_life_ends_none_of_the_present_one(take_it, fails)
                 raise KeyError
 
     is_job = take_it in (take, take_async)
-    with pytest.raises(KeyError) if fails else pytest.raises(stretto.ClusterReset) if is_job else nullcontext():
+    with pytest.raises(KeyError if fails else stretto.ClusterReset if is_job else LockLost):
         asyncio.run(work())
     assert cluster.calls == ["take_job" if is_job else "acquire_lock"]
+
+
+class Simulated(Missed):
+    """Stands for a cluster with the real services, in virtual time. `delays`: how long the next answers take, in seconds."""
+
+    def __init__(self, monkeypatch):
+        self.service, self.now, self.delays, self.meanwhile = local(stretto.combine(Locks, Queues, Records)), 0.0, [], lambda: None
+        for clock in ("locks.clock_gettime", "queues.monotonic", "watching.monotonic"):
+            monkeypatch.setattr(f"stretto.batteries.{clock}", lambda *_: self.now, raising=False)
+
+    def call(self, method, *arguments):
+        result = getattr(self.service, method.__name__)(*arguments)
+        if self.delays:
+            self.wait(self.delays.pop(0))
+        return result
+
+    def wait(self, seconds):
+        meanwhile, self.meanwhile = self.meanwhile, lambda: None
+        meanwhile()
+        self.now += max(0, seconds)
+        self.service.advance(max(0, seconds))
+
+
+class AsyncView:
+    """A `Simulated` for asyncio. Its subscriptions wake at once."""
+
+    life = 1
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    async def call(self, *call):
+        return self.cluster.call(*call)
+
+    def subscribe(self, *topics):
+        return nullcontext(self)
+
+    async def __anext__(self):
+        raise TimeoutError
+
+
+def inside(take_it, cluster, block, **options):
+    """Run `block` with what `take_it` gives, and return its result."""
+
+    async def main():
+        async with take_it(AsyncView(cluster), "report", **options) as taken:
+            return block(taken)
+
+    if take_it in (hold_async, take_async):
+        return asyncio.run(main())
+    with take_it(cluster, "report", **options) as taken:
+        return block(taken)
+
+
+@pytest.mark.parametrize("take_it", [hold, hold_async])
+def test_no_block_begins_with_a_lease_that_ended_before_its_answer_came(take_it, monkeypatch):
+    cluster = Simulated(monkeypatch)
+    cluster.delays = [11]
+    assert inside(take_it, cluster, lambda lock: (lock.is_held, cluster.service.acquire_lock("report", 100)[0])) == (True, 0)
+
+
+@pytest.mark.parametrize("take_it", [hold, hold_async])
+def test_a_lock_is_not_held_after_its_block(take_it, monkeypatch):
+    assert not inside(take_it, Simulated(monkeypatch), lambda lock: lock).is_held
+
+
+@pytest.mark.parametrize("take_it", [hold, take, hold_async, take_async])
+def test_a_lease_whose_answer_came_late_is_renewed_at_once(take_it, monkeypatch):
+    cluster = Simulated(monkeypatch)
+    cluster.service.put_job("report", b"")
+    cluster.delays = [3_000, 0]
+
+    async def main():
+        async with AsyncExitStack() as stack:
+            is_plain = take_it in (hold, take)
+            lease = take_it(cluster if is_plain else AsyncView(cluster), "report", 3_600)
+            stack.enter_context(lease) if is_plain else await stack.enter_async_context(lease)
+            async with asyncio.timeout(30):
+                while cluster.delays:
+                    await asyncio.sleep(0.001)
+
+    asyncio.run(main())

@@ -46,6 +46,7 @@ LONGEST_VALUE = 200
 TAKEN = 1
 """The value of the event that a lock has gained a holder. Callers that wait for a free place ignore it."""
 _MOST = 1 << 62
+_AGAIN_S = 0.001
 
 
 class BadLease(ApplicationError):
@@ -175,9 +176,14 @@ class HeldLock:
         self._until = until
 
     @property
+    def left_s(self) -> float:
+        """The seconds for which the lease lasts still, by this machine's clock and with the margin of `stretto.core.leases`."""
+        return max(0.0, self._until - _now())
+
+    @property
     def is_held(self) -> bool:
-        """Whether the lease lasts still, by this machine's clock and with the margin of `stretto.core.leases`."""
-        return _now() < self._until
+        """Whether any of the lease is left. False after the block."""
+        return self.left_s > 0
 
     def check(self) -> None:
         """Raise LockLost if the lease has ended."""
@@ -202,7 +208,7 @@ def hold(
     raises. After OutcomeUnknown, the lock may be taken until `ttl` has passed.
     """
     lock = _acquire(cluster, name, ttl, timeout, places, value)
-    same = grantor(cluster)
+    same, life = grantor(cluster), cluster.life
 
     def renew() -> bool:
         began = _now()
@@ -214,12 +220,19 @@ def hold(
         return is_held
 
     try:
-        with renewing(renew, ttl):
+        with renewing(renew, ttl, reliable_s(ttl) - lock.left_s):
             yield lock
             lock.check()
     finally:
+        lock.renewed(0)
         with suppress(StrettoError):  # then the lease ends by itself
             same().call(Locks.release_lock, name, lock.token)
+    if cluster.life != life:
+        raise _forgotten(name)
+
+
+def _forgotten(name: str) -> LockLost:
+    return LockLost(f"the cluster was started anew and has forgotten the lease of the lock {name!r}, so somebody else may hold it")
 
 
 def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> HeldLock:
@@ -235,16 +248,32 @@ def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, pla
                     return lock
                 left = taken if deadline is None else min(taken, deadline - _now())
                 if left <= 0:
-                    raise NotLocked(f"others held the lock {name!r} for {timeout:g} seconds")
+                    raise NotLocked(f"the lock {name!r} could not be taken within {timeout:g} seconds")
                 until = _now() + left
                 while (change := changes.wait(max(0, until - _now()))) is not None and change.value == TAKEN:
                     pass
 
 
 def _try(cluster: Cluster, name: str, ttl: float, places: int, value: str) -> tuple[HeldLock | None, float]:
-    began = _now()
+    """Ask for the lock once. Returns it, or None and the seconds after which to ask again at the latest."""
+    until = _now() + reliable_s(ttl)
     token, taken_ms = cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), places, value)
-    return (HeldLock(name, token, began + reliable_s(ttl)) if token else None), taken_ms / 1_000
+    if token and _now() >= until:  # the answer took longer than the lease, so another client may have the lock by now
+        cluster.call(Locks.release_lock, name, token)
+        return None, _AGAIN_S
+    return (HeldLock(name, token, until) if token else None), taken_ms / 1_000
+
+
+async def _try_async(cluster: AsyncCluster, name: str, ttl: float, places: int, value: str) -> tuple[HeldLock | None, float]:
+    until = _now() + reliable_s(ttl)
+    token, taken_ms = await unless_cancelled(
+        cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), places, value),
+        lambda taken: cluster.call(Locks.release_lock, name, taken[0]),
+    )
+    if token and _now() >= until:
+        await cluster.call(Locks.release_lock, name, token)
+        return None, _AGAIN_S
+    return (HeldLock(name, token, until) if token else None), taken_ms / 1_000
 
 
 @asynccontextmanager
@@ -253,7 +282,7 @@ async def hold_async(
 ) -> AsyncIterator[HeldLock]:
     """`hold` for asyncio: `async with hold_async(cluster, "report") as lock`."""
     lock = await _acquire_async(cluster, name, ttl, timeout, places, value)
-    same = grantor(cluster)
+    same, life = grantor(cluster), cluster.life
 
     async def renew() -> bool:
         began = _now()
@@ -265,12 +294,15 @@ async def hold_async(
         return is_held
 
     try:
-        async with renewing_async(renew, ttl):
+        async with renewing_async(renew, ttl, reliable_s(ttl) - lock.left_s):
             yield lock
             lock.check()
     finally:
+        lock.renewed(0)
         with suppress(StrettoError):
             await same().call(Locks.release_lock, name, lock.token)
+    if cluster.life != life:
+        raise _forgotten(name)
 
 
 async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> HeldLock:
@@ -279,16 +311,12 @@ async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: 
         with suppress(EventsMissed):
             async with cluster.subscribe(changes_of(Locks.lock_holders, name)) as changes:
                 while True:
-                    began = _now()
-                    token, taken_ms = await unless_cancelled(
-                        cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), places, value),
-                        lambda taken: cluster.call(Locks.release_lock, name, taken[0]),
-                    )
-                    if token:
-                        return HeldLock(name, token, began + reliable_s(ttl))
-                    left = min(taken_ms / 1_000, deadline - _now())
+                    lock, taken = await _try_async(cluster, name, ttl, places, value)
+                    if lock is not None:
+                        return lock
+                    left = min(taken, deadline - _now())
                     if left <= 0:
-                        raise NotLocked(f"others held the lock {name!r} for {timeout:g} seconds")
+                        raise NotLocked(f"the lock {name!r} could not be taken within {timeout:g} seconds")
                     with suppress(TimeoutError):
                         async with asyncio.timeout(left):
                             while (change := await anext(changes, None)) is not None and change.value == TAKEN:

@@ -193,17 +193,28 @@ def take(
     """
     _check_time(round(retry * 1_000) or 1)
     deadline = inf if timeout is None else monotonic() + timeout
-    job = cluster.call(Queues.take_job, queue, round(lease * 1_000))
+    asked = monotonic()
+
+    def ask() -> Job | int:
+        nonlocal asked
+        asked = monotonic()
+        return cluster.call(Queues.take_job, queue, round(lease * 1_000))
+
+    job = ask()
     while not isinstance(job, Job):
         with suppress(EventsMissed), cluster.subscribe(topic_of(queue)) as put:  # the next call shows what was missed
-            while not isinstance(job := cluster.call(Queues.take_job, queue, round(lease * 1_000)), Job):
+            while not isinstance(job := ask(), Job):
                 if monotonic() >= deadline:
                     raise NoJob(f"there was no job in the queue {queue!r} for {timeout:g} seconds")
                 put.wait(min(job / 1_000, deadline - monotonic()))
     number, attempt, last = job.number, job.attempt, monotonic() + longest
     same = grantor(cluster)
+
+    def renew() -> bool:
+        return monotonic() < last and same().call(Queues.return_job, number, attempt, round(lease * 1_000))
+
     try:
-        with renewing(lambda: monotonic() < last and same().call(Queues.return_job, number, attempt, round(lease * 1_000)), lease):
+        with renewing(renew, lease, monotonic() - asked):
             yield job
     except BaseException:
         with suppress(StrettoError):  # then its lease ends by itself
@@ -220,11 +231,18 @@ async def take_async(
     """`take` for asyncio: `async with take_async(cluster, "mail") as job`."""
     _check_time(round(retry * 1_000) or 1)
     deadline = inf if timeout is None else monotonic() + timeout
+    asked = monotonic()
+
+    async def ask() -> Job | int:
+        nonlocal asked
+        asked = monotonic()
+        return await _take(cluster, queue, lease)
+
     job: Job | int = 0
     while not isinstance(job, Job):
         with suppress(EventsMissed):
             async with cluster.subscribe(topic_of(queue)) as put:
-                while not isinstance(job := await _take(cluster, queue, lease), Job):
+                while not isinstance(job := await ask(), Job):
                     if monotonic() >= deadline:
                         raise NoJob(f"there was no job in the queue {queue!r} for {timeout:g} seconds")
                     with suppress(TimeoutError):
@@ -237,7 +255,7 @@ async def take_async(
         return monotonic() < last and await same().call(Queues.return_job, number, attempt, round(lease * 1_000))
 
     try:
-        async with renewing_async(renew, lease):
+        async with renewing_async(renew, lease, monotonic() - asked):
             yield job
     except BaseException:
         with suppress(StrettoError):

@@ -8,6 +8,7 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cache
+from time import monotonic
 from typing import TypeVar
 
 from stretto.client.calls import Calls
@@ -50,12 +51,17 @@ def grantor(cluster: C) -> Callable[[], C]:
 
 
 @contextmanager
-def renewing(renew: Callable[[], bool], lease: float) -> Iterator[None]:
-    """In the block, a thread calls `renew` three times in each `lease`, until it returns False. A call that fails is repeated."""
+def renewing(renew: Callable[[], bool], lease: float, used_s: float) -> Iterator[None]:
+    """In the block, a thread calls `renew` three times in each `lease`, until it returns False. A call that fails is repeated.
+
+    A lease counts from the beginning of the call that asks for it, and so do the intervals. `used_s`: how long ago the first one began.
+    """
     ends, interval_s = threading.Event(), _interval_s(lease)
 
     def run() -> None:
-        while not ends.wait(interval_s):
+        began = monotonic() - used_s
+        while not ends.wait(began + interval_s - monotonic()):
+            began = monotonic()
             with suppress(StrettoError):
                 if not renew():
                     return
@@ -70,21 +76,22 @@ def renewing(renew: Callable[[], bool], lease: float) -> Iterator[None]:
 
 
 @asynccontextmanager
-async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float) -> AsyncIterator[None]:
+async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float, used_s: float) -> AsyncIterator[None]:
     """`renewing` for asyncio, in a task. It cannot renew while the block computes without an `await`."""
     ends, interval_s = asyncio.Event(), _interval_s(lease)
 
-    async def run() -> None:
+    async def run(began: float) -> None:
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(interval_s):
+                async with asyncio.timeout(began + interval_s - monotonic()):
                     await ends.wait()
                 return
+            began = monotonic()
             with suppress(StrettoError):
                 if not await renew():
                     return
 
-    task = asyncio.create_task(run())
+    task = asyncio.create_task(run(monotonic() - used_s))
     try:
         yield
     finally:
