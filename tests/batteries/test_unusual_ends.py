@@ -11,7 +11,7 @@ from typing import Any, Self, cast
 import pytest
 
 import stretto
-from stretto.batteries import Job, LockLost, Locks, Queues, Records, hold, hold_async, renewing, take, take_async
+from stretto.batteries import Job, LockLost, Locks, NoJob, Queues, Records, hold, hold_async, renewing, take, take_async
 from stretto.testing import local
 
 
@@ -334,3 +334,28 @@ def test_a_lease_whose_answer_came_late_is_renewed_at_once(take_it, monkeypatch)
                     await asyncio.sleep(0.001)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("take_it", [take, take_async])
+def test_a_due_job_is_found_behind_those_of_other_queues(take_it, monkeypatch):
+    cluster = Simulated(monkeypatch)
+    for queue in [*["other"] * 100, "report"]:
+        cluster.service.put_job(queue, b"", 0, 1_000)
+    cluster.wait(2)
+    assert inside(take_it, cluster, lambda job: job.number, timeout=0) == 101
+    with pytest.raises(NoJob):
+        inside(take_it, cluster, print, timeout=0)
+
+
+def test_a_timeout_ends_though_jobs_of_other_queues_keep_coming_due(monkeypatch):
+    cluster = Simulated(monkeypatch)
+    cluster.call = lambda *call: 1
+    with pytest.raises(NoJob):
+        inside(take, cluster, print, timeout=0)
+
+
+def test_a_waiting_worker_soon_gets_a_job_that_is_put_with_a_delay(monkeypatch):
+    """No event announces it."""
+    cluster = Simulated(monkeypatch)
+    cluster.meanwhile = lambda: cluster.service.put_job("report", b"", 0, 2_500)
+    assert inside(take, cluster, lambda job: cluster.now) == pytest.approx(2.5, abs=0.1)

@@ -37,6 +37,10 @@ LONGEST_MS = 86_400_000
 _LONGEST_WAIT_MS = 60_000
 _MOVED = 10
 """The number of due jobs that one `take_job` makes ready, at most."""
+_MOST_OVERDUE = 10_000
+"""The most calls of a worker after its timeout. Without a limit, jobs that keep coming due in other queues would make it wait for ever."""
+_LONGEST_PAUSE_S = 1.0
+"""The longest pause between the calls of a waiting worker, in seconds. No event tells it of a job that is put or returned with a delay."""
 _LEAST, _MOST = -(1 << 62), 1 << 62
 
 
@@ -180,6 +184,29 @@ def topic_of(queue: str) -> str:
     return f"queue {queue}"
 
 
+class _Waiting:
+    """A worker's wait for a job of `queue`, for at most `timeout` seconds."""
+
+    def __init__(self, queue: str, timeout: float | None) -> None:
+        self._queue = queue
+        self._timeout = inf if timeout is None else timeout
+        self._deadline = monotonic() + self._timeout
+        self._overdue = 0
+
+    def pause_s(self, wait_ms: int) -> float:
+        """The seconds until the next call, after `take_job` has returned `wait_ms`. Raises NoJob if the time is over.
+
+        A `wait_ms` of 1 may mean that due jobs are not ready yet. One of them may be of this queue, so the calls go on after the timeout.
+        """
+        left = self._deadline - monotonic()
+        if left > 0:
+            return min(wait_ms / 1_000, left, _LONGEST_PAUSE_S)
+        self._overdue += 1
+        if wait_ms > 1 or self._overdue > _MOST_OVERDUE:
+            raise NoJob(f"there was no job in the queue {self._queue!r} for {self._timeout:g} seconds")
+        return 0
+
+
 @contextmanager
 def take(
     cluster: Cluster, queue: str, lease: float = 60.0, retry: float = 1.0, timeout: float | None = None, longest: float = 3_600.0
@@ -192,7 +219,7 @@ def take(
     Waits for a job, as long as it takes, or raises NoJob after `timeout` seconds.
     """
     _check_time(round(retry * 1_000) or 1)
-    deadline = inf if timeout is None else monotonic() + timeout
+    waiting = _Waiting(queue, timeout)
     asked = monotonic()
 
     def ask() -> Job | int:
@@ -204,9 +231,7 @@ def take(
     while not isinstance(job, Job):
         with suppress(EventsMissed), cluster.subscribe(topic_of(queue)) as put:  # the next call shows what was missed
             while not isinstance(job := ask(), Job):
-                if monotonic() >= deadline:
-                    raise NoJob(f"there was no job in the queue {queue!r} for {timeout:g} seconds")
-                put.wait(min(job / 1_000, deadline - monotonic()))
+                put.wait(waiting.pause_s(job))
     number, attempt, last = job.number, job.attempt, monotonic() + longest
     same = grantor(cluster)
 
@@ -230,7 +255,7 @@ async def take_async(
 ) -> AsyncIterator[Job]:
     """`take` for asyncio: `async with take_async(cluster, "mail") as job`."""
     _check_time(round(retry * 1_000) or 1)
-    deadline = inf if timeout is None else monotonic() + timeout
+    waiting = _Waiting(queue, timeout)
     asked = monotonic()
 
     async def ask() -> Job | int:
@@ -243,10 +268,8 @@ async def take_async(
         with suppress(EventsMissed):
             async with cluster.subscribe(topic_of(queue)) as put:
                 while not isinstance(job := await ask(), Job):
-                    if monotonic() >= deadline:
-                        raise NoJob(f"there was no job in the queue {queue!r} for {timeout:g} seconds")
                     with suppress(TimeoutError):
-                        async with asyncio.timeout(min(job / 1_000, deadline - monotonic())):
+                        async with asyncio.timeout(waiting.pause_s(job)):
                             await anext(put, None)  # if the cluster was closed, the next call says so
     number, attempt, last = job.number, job.attempt, monotonic() + longest
     same = grantor(cluster)
