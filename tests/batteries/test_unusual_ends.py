@@ -11,7 +11,7 @@ from typing import Any, Self, cast
 import pytest
 
 import stretto
-from stretto.batteries import Job, LockLost, Locks, NoJob, Queues, Records, hold, hold_async, renewing, take, take_async
+from stretto.batteries import Job, LockLost, Locks, NoJob, Queues, Records, hold, hold_async, renewing, take, take_async, watch, watch_async
 from stretto.testing import local
 
 
@@ -260,7 +260,7 @@ class Simulated(Missed):
     def __init__(self, monkeypatch):
         self.service, self.now, self.delays, self.meanwhile = local(stretto.combine(Locks, Queues, Records)), 0.0, [], lambda: None
         for clock in ("locks.clock_gettime", "queues.monotonic", "watching.monotonic"):
-            monkeypatch.setattr(f"stretto.batteries.{clock}", lambda *_: self.now, raising=False)
+            monkeypatch.setattr(f"stretto.batteries.{clock}", lambda *_: self.now)
 
     def call(self, method, *arguments):
         result = getattr(self.service, method.__name__)(*arguments)
@@ -359,3 +359,34 @@ def test_a_waiting_worker_soon_gets_a_job_that_is_put_with_a_delay(monkeypatch):
     cluster = Simulated(monkeypatch)
     cluster.meanwhile = lambda: cluster.service.put_job("report", b"", 0, 2_500)
     assert inside(take, cluster, lambda job: cluster.now) == pytest.approx(2.5, abs=0.1)
+
+
+class Watched(Simulated):
+    def wait(self, seconds):
+        assert seconds is not None, "the change was missed"
+        super().wait(seconds)
+
+
+def test_a_watcher_that_was_busy_notices_an_expiry_in_time(monkeypatch):
+    cluster = Watched(monkeypatch)
+    cluster.service.write_record("a", b"", None, 10_000)
+    seen = watch(cluster, Records.present_record, "a")
+    assert next(seen) is not None
+    cluster.wait(9)
+    assert (next(seen), cluster.now) == (None, pytest.approx(10, abs=0.1))
+
+
+@pytest.mark.parametrize("watch_it", [watch, watch_async])
+def test_a_watcher_may_change_what_it_gets(watch_it, monkeypatch):
+    cluster = Watched(monkeypatch)
+    token, _ = cluster.service.acquire_lock("leader", 10_000)
+
+    async def main():
+        seen = watch_it(cluster if watch_it is watch else AsyncView(cluster), Locks.lock_holders, "leader")
+        leaders = next(seen) if watch_it is watch else await anext(seen)
+        leaders.pop()
+        cluster.service.release_lock("leader", token)
+        cluster.delays = [0, None]  # a second call fails the test
+        return next(seen) if watch_it is watch else await anext(seen)
+
+    assert asyncio.run(main()) == []

@@ -13,6 +13,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import suppress
+from copy import deepcopy
+from time import monotonic
 from typing import Any, TypeVar
 
 from stretto.client.async_cluster import AsyncCluster
@@ -40,10 +42,11 @@ def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], 
         with suppress(EventsMissed), cluster.subscribe(changes_of(method, name)) as events:  # what was missed is in the state
             while True:
                 known, lasts_ms = cluster.call(method, name)
+                answered = monotonic()
                 if known != seen:
-                    seen = known
+                    seen = deepcopy(known)  # the caller may change it
                     yield known
-                wait = None if lasts_ms is None else lasts_ms / 1_000
+                wait = _left_s(lasts_ms, answered)
                 while events.wait(wait) is not None:
                     wait = 0  # one call covers all queued events
 
@@ -56,13 +59,19 @@ async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], tuple[
             async with cluster.subscribe(changes_of(method, name)) as events:
                 while True:
                     known, lasts_ms = await cluster.call(method, name)
+                    answered = monotonic()
                     if known != seen:
-                        seen = known
+                        seen = deepcopy(known)
                         yield known
-                    wait = None if lasts_ms is None else lasts_ms / 1_000
+                    wait = _left_s(lasts_ms, answered)
                     with suppress(TimeoutError):
                         while True:
                             async with asyncio.timeout(wait):
                                 if await anext(events, None) is None:  # the cluster was closed, as the next call says
                                     break
                             wait = 0
+
+
+def _left_s(lasts_ms: int | None, answered: float) -> float | None:
+    """The seconds until a value may change by itself, of which the caller has used some since it was `answered`. None: never."""
+    return None if lasts_ms is None else max(0, answered + lasts_ms / 1_000 - monotonic())
