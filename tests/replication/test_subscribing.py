@@ -129,3 +129,19 @@ def test_answers_to_a_former_subscriber_of_the_address_are_not_taken() -> None:
     subscription.answer(9, 9, number=former.number)
     subscription.answer(7, 7)
     assert subscription.heard == [7]
+
+
+def test_it_gets_events_though_its_replica_is_cut_off_from_the_others() -> None:
+    """That replica still takes itself for the leader, and has no news. Of the others, one is down."""
+    subscription = Subscription(5)
+    node, port, cut_off = subscription.node, subscription.port, subscription.source
+    subscription.answer(5)
+    for _ in range(10):
+        node.on_timer("ask")
+        for replica, question in port.take_sent():
+            assert isinstance(question, Subscribe)
+            if replica == cut_off:
+                node.on_message(replica, Published(question.number, b"life", cut_off, question.after, ()))
+            elif replica != (cut_off + 1) % 5 and question.after == 5:
+                node.on_message(replica, Published(question.number, b"life", replica, 7, ((7, TEA),)))
+    assert subscription.heard == [7]

@@ -55,10 +55,13 @@ class Subscriber:
         self._waits = False
         self._ask()
 
-    def _ask(self) -> None:
+    def _ask(self, also_another: bool = False) -> None:
         self._number += 1
         self._answered = False
-        self._port.send(self._source, Subscribe(self._number, self._after, self._topics))
+        question = Subscribe(self._number, self._after, self._topics)
+        if also_another:
+            self._port.send((self._source + 1 + self._number % (self._n - 1)) % self._n, question)
+        self._port.send(self._source, question)
         self._port.set_timer("ask", self._interval_ns)
 
     def follow(self, membership: Membership) -> None:
@@ -77,7 +80,10 @@ class Subscriber:
             self._ask()
 
     def on_timer(self, name: str) -> None:
-        """Ask again; another replica, if this one has not answered."""
+        """Ask again; another replica, if this one has not answered.
+
+        A replica that is cut off from the others answers, but never has news. So each of the others is asked in turn as well.
+        """
         if self._waits:
             return
         self._heard_ns += self._port.late_ns  # this process was paused, and could not receive
@@ -90,13 +96,17 @@ class Subscriber:
             return
         if not self._answered:
             self._source = (self._source + 1) % self._n
-        self._ask()
+        self._ask(also_another=self._answered and self._n > 1)
 
     def on_message(self, source: Address, message: Any) -> None:
         """Take events, and ask for the next ones. While there are none, switch to the leader, which learns of commits first."""
         if type(message) is NewEpoch and source < self._n:
             return self._port.succeed(message.membership)
-        if type(message) is not Published or message.number != self._number or source != self._source or self._waits:
+        if type(message) is not Published or message.number != self._number or self._waits:
+            return None
+        if message.events and message.life == self.life and source < self._n:
+            self._source = source
+        if source != self._source:
             return None
         self._answered = True
         if message.life != (self.life or message.life):
