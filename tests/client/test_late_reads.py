@@ -15,10 +15,12 @@ from typing import Any, cast
 import pytest
 
 import stretto
+from hosting import local_config
+from stretto.apps.kv import KeyValueStore
 from stretto.batteries import Counters, Records
 from stretto.catalog import protocol
 from stretto.client.late import Observers
-from stretto.core.config import load_config
+from stretto.core.config import Timeouts, load_config
 from stretto.core.errors import ClusterClosed, ClusterUnavailable
 from stretto.replication.late_reads import OnLate
 from stretto.replication.messages import LateReply
@@ -192,3 +194,19 @@ def test_a_cluster_without_observers_says_so(machines: Machines) -> None:
             cluster.late().call(Counters.read_counter, "calls")
         with pytest.raises(ValueError, match="no age"):
             cluster.late(max_age_s=-1)
+
+
+def test_late_reads_keep_to_the_timeout_of_their_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The configuration would let them wait for an hour."""
+    looked = []
+
+    def look_up(self: Observers) -> None:
+        looked.append(self)
+        if len(looked) > 2:
+            raise ClusterClosed("it has waited for too long")
+        raise ClusterUnavailable("no observer")
+
+    monkeypatch.setattr(Observers, "_look_up", look_up)
+    config = local_config(3, timeouts=Timeouts(request_timeout_ms=3_600_000))
+    with stretto.connect(config, request_timeout_ms=50) as cluster, pytest.raises(ClusterUnavailable):
+        cluster.late().call(KeyValueStore.get, b"key")
