@@ -150,3 +150,16 @@ def test_so_does_one_with_asyncio(monkeypatch: pytest.MonkeyPatch) -> None:
     assert asyncio.run(take(2)) == [1, 2]
     monkeypatch.setattr(os, "getpid", lambda: -1)
     assert asyncio.run(take(2)) == [11, 12]
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_an_attribute_of_one_part_hides_no_constant_of_another(step: int) -> None:
+    class Limited(Service):
+        limit = 5
+
+    class Unlimited(Service):
+        def __init__(self) -> None:
+            self.limit = 9
+
+    with pytest.raises(TypeError, match="several of these services have 'limit'"):
+        stretto.combine(*(Limited, Unlimited)[::step])()

@@ -31,6 +31,9 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
             service.__init__(self)
             _refuse_common({name for name, value in before.items() if vars(self).get(name) is not value})
             _refuse_own(service, vars(self).keys() & _OWN)
+            added = {name: value for name, value in vars(self).items() if name not in before and name not in _attributes_of(service)}
+            for other in map(_attributes_of, services):  # a hidden method fails when it is called; a hidden constant would go unnoticed
+                _refuse_common({name for name in added.keys() & other.keys() if not callable(other[name]) and other[name] != added[name]})
 
     def upgrade(self: Any, old: int) -> None:
         for service in services:
