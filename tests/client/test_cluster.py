@@ -18,6 +18,7 @@ import pytest
 
 import stretto
 from hosting import Processes, local_config
+from stretto import catalog
 from stretto.apps.kv import KeyValueStore, NotANumber
 from stretto.core.config import ClusterConfig, Limits, Member, Timeouts
 from stretto.core.errors import (
@@ -366,3 +367,37 @@ def test_a_client_and_a_call_have_time_outs_of_their_own() -> None:
 
     asyncio.run(run())
     assert time.monotonic() - began < 25, "six calls would take 30 s by the configuration"
+
+
+def test_an_operation_whose_result_this_client_cannot_decode_is_not_called_failed(processes: Start) -> None:
+    """The client has other code than the replicas."""
+
+    class Other(stretto.Service):
+        @stretto.operation
+        def increment(self, key: bytes) -> str:
+            return ""
+
+        @stretto.query
+        def get(self, key: bytes) -> int:
+            return 0
+
+    config = single()
+    processes(config)
+    definition = catalog.protocol(config.protocol)
+
+    async def in_asyncio() -> None:
+        async with stretto.AsyncCluster(definition, config, lambda: Other) as client:
+            for calls in (client, client.within(60_000)):
+                with pytest.raises(OutcomeUnknown, match="has happened"):
+                    await calls.call(Other.increment, b"key")
+
+    asyncio.run(in_asyncio())
+    with stretto.Cluster(definition, config, lambda: Other) as client:
+        for calls in (client, client.within(60_000)):
+            with pytest.raises(OutcomeUnknown, match="has happened"):
+                calls.call(Other.increment, b"key")
+        pipeline = client.pipeline()
+        pipeline.call(Other.increment, b"key")
+        pipeline.call(Other.get, b"key")
+        errors = [client.start(Other.increment, b"key").exception(), *pipeline.run()]
+        assert [*map(type, errors)] == [OutcomeUnknown, OutcomeUnknown, stretto.OperationFailed]

@@ -8,7 +8,8 @@ from collections.abc import Callable, Coroutine
 from functools import cached_property, partial
 from typing import Any
 
-from stretto.core.errors import ClusterClosed
+from stretto.core.errors import ClusterClosed, OperationFailed, OutcomeUnknown
+from stretto.core.state_machine import FAILURE
 from stretto.runtime.client_host import ClientHost
 from stretto.services.service import Service, ServiceCodec
 from stretto.services.signatures import Method
@@ -41,6 +42,15 @@ class Calls:
 
     def _encode(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         return self._method(method).encode(args, kwargs)
+
+    def _decode(self, name: str, result: bytes) -> Any:
+        """Return what a call of the method `name` has returned, or raise its error."""
+        try:
+            return self._codec.decode(name, result)
+        except OperationFailed as error:
+            if result.startswith(FAILURE) or self._codec.method(name).is_query:
+                raise
+            raise OutcomeUnknown(f"the operation has happened, but this client has other code than the replicas: {error}") from None
 
     def _method(self, method: Callable[..., Any]) -> Method:
         """Return the service's operation or query for this function. Raises TypeError or AttributeError if there is none."""
