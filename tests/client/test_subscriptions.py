@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ import stretto
 from hosting import Processes, local_config
 from publishing_services import Shop
 from stretto import ApplicationError, ClusterClosed, Event, EventsMissed, OperationFailed, catalog
+from stretto.client.subscription import Subscription
 from stretto.core.config import ClusterConfig, Timeouts
 from stretto.replication import events as events_module
 
@@ -148,3 +150,15 @@ async def first(count: int, events: Any) -> Any:
         count -= 1
         if not count:
             return
+
+
+def test_a_full_subscription_gives_all_its_events_after_its_cluster_was_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("stretto.client.subscription._MOST_WAITING", 0)
+    loop, event = asyncio.new_event_loop(), Event("orders", None, 1, 0, b"")
+    events = Subscription(loop, lambda begun, take, fail: Mock(wants_more=take([event])), lambda: None)
+    loop.run_until_complete(asyncio.sleep(0))
+    events.end(ClusterClosed("it was closed"))
+    loop.close()
+    assert next(events) == event
+    with pytest.raises(ClusterClosed):
+        next(events)

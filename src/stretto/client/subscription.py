@@ -202,7 +202,8 @@ class Subscription:
             if self._is_full and not self._events:
                 self._is_full = False
                 assert self._feed is not None
-                self._loop.call_soon_threadsafe(self._feed.go_on)
+                with suppress(RuntimeError):  # the loop has ended
+                    self._loop.call_soon_threadsafe(self._feed.go_on)
             return event
 
     def close(self) -> None:
