@@ -195,12 +195,11 @@ def test_a_move_outlasts_the_locks_of_many_dead_clients():
 
 
 def test_mending_finishes_what_a_client_has_left_after_its_commit():
-    """A backup that had the transaction only as prepared could lose its half."""
+    """Backups of all groups have all of the transaction then, whichever of them are restored."""
     world = World()
     client = world.begin(*WRITES, process=1)
-    while not client.is_over:
+    while not any(ask.method.__name__ == "finish_transaction" for _, ask in client.calls):
         client.act()
-    assert world.history[-1].outcome == "ok"
     world.clients.clear()
     assert any(group.read_holdings().prepared for group in world.groups.values())
     world.run(world.coordinator(2).mend())

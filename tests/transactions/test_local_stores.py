@@ -10,7 +10,7 @@ from enum import Enum
 import pytest
 
 from local_groups import SPLITS, World
-from stretto.core.errors import ApplicationError, ClusterClosed, ConfigurationError, OutcomeUnknown, StrettoError
+from stretto.core.errors import ApplicationError, ClusterClosed, ConfigurationError, OutcomeUnknown, RequestTimeout, StrettoError
 from stretto.transactions import AsyncStore, BadTransaction, Conflict, Store
 from stretto.transactions.steps import Ask
 
@@ -19,8 +19,9 @@ class Connection:
     """What a store uses of a `Cluster` or an `AsyncCluster`."""
 
     def __init__(self, world, group):
-        self._world, self._group = world, group
+        self._group = group
         self.perform = world.perform
+        self.life = 1
 
     def start(self, method, *arguments):
         answer, future = self.perform(Ask(self._group, method, arguments)), Future()
@@ -173,3 +174,34 @@ def test_a_function_may_raise_an_error_that_is_frozen(world):
         Store(connect(world)).run(pay)
     with pytest.raises(TooLittleError):
         AsyncStore(connect(world)).run(pay).send(None)
+
+
+def test_a_commit_is_not_answered_while_a_group_has_its_writes_only_as_prepared(world):
+    groups = connect(world)
+    groups["first"].perform = lambda ask: RequestTimeout("late") if ask.method.__name__ == "finish_transaction" else world.perform(ask)
+    with pytest.raises(OutcomeUnknown, match="the group 'first' has not confirmed"):
+        write(groups, a=2, m=2, n=2)
+    assert read(connect(world), "a", "m") == [2, 2]
+    with Store(groups) as store, store.transaction() as items:  # a group that was only read has no part to lose
+        items["m"] = items["a"] + 1
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_commit_is_not_answered_if_a_group_has_lost_what_it_had_prepared(world, is_async):
+    def after_a_restore(ask):
+        if ask.method.__name__ == "commit_transaction":
+            machine.restore(backup)
+            machine.restored(0)
+            groups["first"].life += 1
+            Store(connect(world)).mend()
+        return world.perform(ask)
+
+    async def write_async():
+        async with AsyncStore(groups) as store, store.transaction() as items:
+            items["a"] = items["m"] = items["n"] = 2
+
+    groups, machine = connect(world), world.groups["first"]._machine
+    backup = machine.snapshot()
+    groups["second"].perform = after_a_restore
+    with pytest.raises(OutcomeUnknown, match="the group 'first' has not confirmed"):
+        asyncio.run(write_async()) if is_async else write(groups, a=2, m=2, n=2)

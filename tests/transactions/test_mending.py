@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from local_groups import SPLITS, World
+from local_groups import SPLITS, Client, World
 from stretto.core.errors import ConfigurationError, NotActive, StrettoError
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.transactions import Conflict, GroupReset, MendedRange, TransactionalStore, participant
@@ -197,7 +197,7 @@ def test_a_map_that_went_back_unnoticed_moves_nothing(groups):
 def test_a_transaction_that_was_decided_is_finished_and_another_is_given_up(groups):
     decided = groups.writing(m=2, n=2, t=2)  # the second group decides
     answers = None
-    while not isinstance(step := decided.send(answers), Later):
+    while (step := decided.send(answers))[0].method.__name__ != "finish_transaction":
         answers = [groups.perform(ask) for ask in step]
     paused = groups.writing(o=3, p=3, u=3)
     answers = None
@@ -367,3 +367,16 @@ def test_a_group_that_was_a_store_of_its_own_gets_no_range(groups):
     groups.lose("third")
     groups.shift("b", "third")
     assert groups.read("a", "b", "m", "t") == [1, 1, 1, 1]
+
+
+@pytest.mark.parametrize("lost", ["second", "third"])
+def test_a_backup_has_its_part_of_every_transaction_that_was_answered(groups, lost):
+    client = Client(groups, groups.writing(a=2, b=2, m=2, t=2))
+    while not client.is_over:
+        client.act()
+    backup = groups.backup(lost)
+    groups.finish()
+    assert groups.leftovers() == {}
+    groups.lose(lost, backup)
+    groups.mend()
+    assert groups.read("a", "m", "t") == [2, 2, 2]

@@ -46,7 +46,7 @@ class AsyncStore:
     def __init__(self, groups: Mapping[str, AsyncCluster], splits: Sequence[str] | None = None) -> None:
         self._groups = Groups(groups)
         self._random = SystemRandom()
-        self._coordinator = Coordinator(groups, splits, self._random)
+        self._coordinator = Coordinator(groups, splits, self._random, lambda group: self._groups[group].life)
         self._background: set[asyncio.Task[None]] = set()
 
     @asynccontextmanager

@@ -9,7 +9,7 @@ outcome, and aborts the transaction if it stays undecided.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from operator import itemgetter
@@ -66,12 +66,18 @@ class Waiting:
 
 
 class Coordinator:
-    """The steps of one client. `groups`: the names of the groups, the one with the map first; `splits`: see `Store`."""
+    """The steps of one client. `groups`: the names of the groups, the one with the map first; `splits`: see `Store`.
 
-    def __init__(self, groups: Iterable[str], splits: Sequence[str] | None, random: Random) -> None:
+    `life` returns a number that changes when a group has begun again, as `Cluster.life` does.
+    """
+
+    def __init__(
+        self, groups: Iterable[str], splits: Sequence[str] | None, random: Random, life: Callable[[str], int] = lambda _: 0
+    ) -> None:
         self._groups = tuple(groups)
         self._splits = splits
         self._random = random
+        self._life = life
         self._places: Places | None = None
         self._lateness = dict.fromkeys(self._groups, 0)  # higher for a group whose time seemed far behind that of another
         self.attempts = 0
@@ -221,7 +227,7 @@ class Coordinator:
         obstacle = refused[0] if refused else None
         if obstacle is None:
             decision = Decision(transaction, True, min(votes, default=0), tuple(others))
-            obstacle = yield from self._decide(decision, decides, parts[decides])
+            obstacle = yield from self._decide(decision, decides, parts)
             if obstacle is not None and isinstance(obstacle[1], Conflict) and str(obstacle[1]) == TOO_LATE:
                 self._lateness[others[votes.index(decision.until_ns)]] = self._lateness[decides] + 1
         if obstacle is not None:
@@ -229,10 +235,11 @@ class Coordinator:
             yield [Ask(group, Participant.finish_transaction, (transaction, False)) for group in prepared]
         return obstacle
 
-    def _decide(self, decision: Decision, decides: str, part: Part) -> Steps[tuple[str, Any] | None]:
+    def _decide(self, decision: Decision, decides: str, parts: Mapping[str, Part]) -> Steps[tuple[str, Any] | None]:
         """Commit a transaction that is prepared at all other groups. Returns as `_try`."""
         transaction, until_ns, others = decision.transaction, decision.until_ns, decision.groups
-        [answer] = yield [Ask(decides, Participant.commit_transaction, (transaction, until_ns, list(others), *part))]
+        lives = {group: self._life(group) for group in others if parts[group][1]}
+        [answer] = yield [Ask(decides, Participant.commit_transaction, (transaction, until_ns, list(others), *parts[decides]))]
         if isinstance(answer, OutcomeUnknown) and others:
             [happened] = yield [Ask(decides, Participant.settle_transaction, (transaction, until_ns, True))]
             if happened is False:
@@ -245,16 +252,30 @@ class Coordinator:
         holder, unfinished = answer
         if holder is not None:
             return decides, holder
-        for record in (decision, unfinished):
-            if record is not None and record.groups:
-                yield Later(self._finish(record, decides))
+        if unfinished is not None:
+            yield Later(self._finish(unfinished.transaction, unfinished.groups, decides))
+        if lives:
+            yield from self._apply(transaction, lives)
+        if others:
+            yield Later(self._finish(transaction, [group for group in others if group not in lives], decides))
         return None
 
-    def _finish(self, decision: Decision, decides: str) -> Steps[None]:
-        """Tell all groups of a transaction that it has happened, and end its record."""
-        answers = yield [Ask(group, Participant.finish_transaction, (decision.transaction, True)) for group in decision.groups]
+    def _apply(self, transaction: str, lives: Mapping[str, int]) -> Steps[None]:
+        """Let the groups apply the writes of a committed transaction. `lives`: these groups, each with the life in which it has prepared.
+
+        The caller's answer waits for this: a backup that has the writes only as prepared loses them once the record has ended.
+        """
+        answers = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in lives]
+        for (group, life), error in zip(lives.items(), answers, strict=True):
+            if error is not None or self._life(group) != life:
+                reason = error or "it has begun again"
+                raise OutcomeUnknown(f"the transaction is committed, but the group {group!r} has not confirmed its part: {reason}")
+
+    def _finish(self, transaction: str, groups: Iterable[str], decides: str) -> Steps[None]:
+        """Tell the remaining groups of a transaction that it has happened, and end its record."""
+        answers = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in groups]
         if not any(isinstance(answer, StrettoError) for answer in answers):
-            yield [Ask(decides, Participant.forget_transaction, (decision.transaction,))]
+            yield [Ask(decides, Participant.forget_transaction, (transaction,))]
 
     def _overcome(self, group: str, obstacle: Any, waiting: Waiting) -> Steps[None]:
         """Wait for the obstacle to a read, a commit or a move in a group. If it lasts, finish the move or settle the transaction."""

@@ -66,7 +66,7 @@ class Store:
     def __init__(self, groups: Mapping[str, Cluster], splits: Sequence[str] | None = None) -> None:
         self._groups = Groups(groups)
         self._random = SystemRandom()
-        self._coordinator = Coordinator(groups, splits, self._random)
+        self._coordinator = Coordinator(groups, splits, self._random, lambda group: self._groups[group].life)
         self._background = ThreadPoolExecutor(_FINISHING, "transactions")
         self._is_closed = False
 
