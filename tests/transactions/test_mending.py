@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from local_groups import SPLITS, Client, World
-from stretto.core.errors import ConfigurationError, NotActive, StrettoError
+from stretto.core.errors import ClusterReset, ConfigurationError, NotActive, StrettoError
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.transactions import Conflict, GroupReset, MendedRange, TransactionalStore, participant
 from stretto.transactions.coordinator import Coordinator
@@ -380,3 +380,20 @@ def test_a_backup_has_its_part_of_every_transaction_that_was_answered(groups, lo
     groups.lose(lost, backup)
     groups.mend()
     assert groups.read("a", "m", "t") == [2, 2, 2]
+
+
+def test_a_client_that_was_connected_before_the_restore_mends_at_once(groups, monkeypatch):
+    """Its first operation in each restored group ends with ClusterReset. Queries need no session."""
+
+    def perform(ask):
+        if ask.group in former and not ask.method.__stretto_mark__.is_query:
+            former.remove(ask.group)
+            return ClusterReset("the cluster was started anew")
+        return World.perform(groups, ask)
+
+    former = set(groups.groups)
+    for name in former:
+        groups.lose(name, groups.backup(name))
+    monkeypatch.setattr(groups, "perform", perform)
+    assert {part.as_of for part in groups.mend().ranges} == {"backup"}
+    assert groups.read("a", "m", "t") == [1, 1, 1]

@@ -11,12 +11,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import pairwise
 from operator import itemgetter
 from random import Random
 from typing import Any, TypeAlias
 
-from stretto.core.errors import ConfigurationError, NotActive, OutcomeUnknown, StrettoError
+from stretto.core.errors import ConfigurationError, NotActive, OutcomeUnknown, SessionExpired, StrettoError
 from stretto.transactions.directory import Directory, Move, Places
 from stretto.transactions.mending import Mended, mend
 from stretto.transactions.participant import TOO_LATE, Conflict, Decision, Holder, Holdings, NotHere, Participant, Piece, Seen
@@ -175,9 +176,16 @@ class Coordinator:
         return places
 
     def mend(self, *, lost: bool = False, dry_run: bool = False) -> Steps[Mended]:
-        """See `stretto.transactions.mending`."""
+        """See `stretto.transactions.mending`. It begins anew whenever a group has lost this client's session, as after a restore."""
         self._places = None
-        return mend(self._groups, by_hash=self._splits is None, lost=lost, dry_run=dry_run)
+        steps = partial(mend, self._groups, by_hash=self._splits is None, lost=lost, dry_run=dry_run)
+        for _ in self._groups:
+            try:
+                return (yield from steps())
+            except GroupUnavailable as error:
+                if not isinstance(error.__cause__, SessionExpired):
+                    raise
+        return (yield from steps())
 
     def _spread(self) -> Steps[None]:
         yield from self._check_map_not_behind(self._groups[1:])
