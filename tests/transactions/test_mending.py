@@ -397,3 +397,16 @@ def test_a_client_that_was_connected_before_the_restore_mends_at_once(groups, mo
     monkeypatch.setattr(groups, "perform", perform)
     assert {part.as_of for part in groups.mend().ranges} == {"backup"}
     assert groups.read("a", "m", "t") == [1, 1, 1]
+
+
+@pytest.mark.parametrize("splits", [SPLITS, None])
+def test_without_map_and_keys_the_bounds_show_how_the_store_is_spread(splits):
+    """The command knows no splits, and running clients go on placing keys as before."""
+    groups = Groups(splits)
+    running = groups.client()
+    groups.take(running.read_places())
+    groups.lose("first")
+    groups.splits = None
+    groups.mend()
+    groups.take(running.commit({}, {"t": b"\x01"}))
+    assert groups.read("t") == [1]

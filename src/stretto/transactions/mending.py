@@ -13,8 +13,9 @@ the next client begins from the start.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise, permutations
 from operator import itemgetter
 from typing import Literal, NamedTuple, TypeAlias
@@ -209,12 +210,15 @@ def _owner(places: Places, key: str) -> str:
     return places.ranges[after - 1][1] if after else ""
 
 
-def _is_by_hash(places: Places, holdings: Iterable[Holdings], default: bool) -> bool:
-    """Whether keys stand in the order of their hashes. If the map is lost, the keys themselves show it."""
+def _is_by_hash(places: Places, holdings: Collection[Holdings], default: bool) -> bool:
+    """Whether keys stand in the order of their hashes. If the map is lost, the keys themselves show it, or else the ranges."""
     if places.ranges:
         return places.by_hash
     keys = [held.first_key for held in holdings if held.first_key is not None]
-    return all(key == hashed(key[len(hashed("")) :]) for key in keys) if keys else default
+    if keys:
+        return all(key == hashed(key[len(hashed("")) :]) for key in keys)
+    bounds = [bound for held in holdings for span in held.owned for bound in span if bound]
+    return default and (not bounds or any(re.match("[0-9a-f]{8}", bound) for bound in bounds))
 
 
 def _joined(ranges: Iterable[MendedRange]) -> tuple[MendedRange, ...]:
