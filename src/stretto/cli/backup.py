@@ -121,6 +121,8 @@ def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[in
     index = config.places.index(place)
     before = fetch_metrics(config, index)
     position = before["last_position"]
+    if before["status"] == "resuming":
+        raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
     if not before["in_service"] or not position:
         raise StrettoError(f"replica {index} has no state to copy: its status is {before['status']}, at position {position}")
     header = _header(config, bytes.fromhex(before["life"]), position)
@@ -142,8 +144,8 @@ def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Ent
     from stretto.cli.old_data import former_digests, records_of_today
     from stretto.replication.group import life_of
     from stretto.replication.messages import CheckpointChunk, Request
-    from stretto.replication.records import Committed, Known, RolledBack
-    from stretto.runtime.epochs import read_epoch
+    from stretto.replication.records import Committed, EpochBegan, Known, RolledBack
+    from stretto.runtime.epochs import EPOCH, read_epoch
     from stretto.runtime.files import is_in_use
 
     epoch = read_epoch(directory)
@@ -161,11 +163,16 @@ def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Ent
     for record in records:
         if isinstance(record, Known) and all(record.first):
             life = life_of(record.first)
+        elif isinstance(record, EpochBegan):
+            if epoch is None:  # records of later epochs do not name the life, and the names of sessions depend on it
+                raise ConfigurationError(f"lacks the file {EPOCH}, without which its log cannot be executed; put it back", file=directory)
+            if not record.has_state:
+                kept, position = [], 0
         elif isinstance(record, Request | RolledBack | Committed | CheckpointChunk):
             kept.append(record)
             if isinstance(record, Request):
                 position += 1
-            elif not isinstance(record, Committed):
+            elif isinstance(record, RolledBack) or (isinstance(record, CheckpointChunk) and record.following is None):
                 position = record.position
     if epoch is not None:
         life = epoch.membership.life

@@ -1,0 +1,90 @@
+"""`stretto backup rescue` takes from a directory the state with which its replica would start."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from stretto.apps.kv import KeyValueStore
+from stretto.catalog import protocol_for, service
+from stretto.cli.backup import backup_for
+from stretto.cli.main import run
+from stretto.core.config import ClusterConfig, Member
+from stretto.core.membership import Membership
+from stretto.replication.group import life_of
+from stretto.replication.messages import OPEN_SESSION, CheckpointChunk, Request
+from stretto.replication.records import EpochBegan, Known
+from stretto.replication.sessions import session_from_results
+from stretto.replication.state import ReplicatedState
+from stretto.runtime.epochs import LastEpoch, write_epoch
+from stretto.runtime.files import DirectoryFiles
+from stretto.services.service import ServiceCodec
+from stretto.storage.backup import read_header
+from stretto.storage.format import Identity
+from stretto.storage.store import Store
+
+CONFIG = ClusterConfig((Member("127.0.0.1", 1),), durability="disk")
+FIRST, LATER = Known((7,), (7,)), Known((8,), (8,))
+MEMBERS = Membership(1, CONFIG.cluster_digest(), life_of(FIRST.first), CONFIG.places, LATER.first, 0, 0, b"")
+
+
+def new_state(life):
+    state = ReplicatedState.at_first(service(CONFIG.service)(), CONFIG.limits)
+    state.begin_life(life)
+    return state
+
+
+def after_appends(count):
+    """The state after a session was opened, and has appended to a value so many times."""
+    state = new_state(MEMBERS.life)
+    session = session_from_results(state.append(Request(9, OPEN_SESSION, 1, 0, 0, ())))
+    for number in range(1, count + 1):
+        state.append(Request(9, session, number, 0, 0, (ServiceCodec(KeyValueStore).encode("append", (b"key", b"x")),)))
+    state.commit_up_to(state.log.last)
+    return state
+
+
+def rescue(folder, records, membership=None):
+    """Rescue a directory with these records. Returns the exit status."""
+    (folder / "cluster.toml").write_text(CONFIG.to_toml())
+    definition = protocol_for(CONFIG)
+    with closing(DirectoryFiles(folder / "data")) as files:
+        store = Store(files, Identity(CONFIG.data_digest(), 0, definition.data_name), definition.record_types)
+        for record in records:
+            store.append(record)
+        store.sync()
+        if membership is not None:
+            write_epoch(files, LastEpoch(membership, 8))
+    return run(["backup", "rescue", str(folder / "data"), str(folder / "rescued"), "--config", str(folder / "cluster.toml")])
+
+
+def restored(folder):
+    """The position that the rescued file names, and the service's state in a cluster that begins with it."""
+    backup, state = backup_for(CONFIG, folder / "rescued"), new_state(b"another life")
+    state.begin_with(backup.life, backup.records)
+    return read_header(folder / "rescued").position, state.machine.snapshot()
+
+
+def test_the_state_that_a_member_had_before_it_joined_again_is_left_out(tmp_path):
+    present = after_appends(5)
+    assert rescue(tmp_path, [FIRST, *after_appends(2).records(), EpochBegan(1, False), *present.records(), LATER], MEMBERS) == 0
+    assert restored(tmp_path) == (6, present.machine.snapshot())
+
+
+def test_a_checkpoint_that_has_come_in_part_does_not_count(tmp_path):
+    """The position decides which of several survivors is restored."""
+    state = after_appends(2)
+    assert rescue(tmp_path, [FIRST, *state.records(), CheckpointChunk(900, b"", 0, b"", b"more", 0, b"")]) == 0
+    assert read_header(tmp_path / "rescued").position == 3
+
+
+def test_a_directory_that_has_lost_its_epoch_file_is_refused(tmp_path, capsys):
+    """Only that file names the life. With another life, a restore would refuse every call of the log."""
+    assert rescue(tmp_path, [EpochBegan(1, False), LATER, *after_appends(2).records()]) == 2
+    assert "lacks the file epoch" in capsys.readouterr().err
+
+
+def test_a_replica_that_waits_with_its_data_is_not_said_to_have_none(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr("stretto.cli.backup.load_present", lambda file: CONFIG)
+    monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: {"status": "resuming", "in_service": False, "last_position": 5})
+    assert run(["backup", "rescue", "127.0.0.1:1", str(tmp_path / "rescued"), "--config", "unused"]) == 1
+    assert "has its state on disk" in capsys.readouterr().err
