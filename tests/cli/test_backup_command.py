@@ -227,3 +227,12 @@ def test_a_restore_names_the_calls_that_the_code_cannot_execute(tmp_path, remove
     description = backup_for(loopback_config(1, "adaptive", SERVICE), tmp_path / "old").description
     assert description.endswith("UTC") != removed
     assert ("without its calls of removed, which this code cannot execute" in description) == removed
+
+
+def test_no_backup_is_made_from_an_observer_of_another_life(monkeypatch):
+    """Its log is longer than that of the restored cluster, and lacks all calls since."""
+    serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: serving)
+    monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda config, index: {"life": "bb", "committed": 500})
+    with pytest.raises(stretto.StrettoError, match="the observer has the state of another life"):
+        _wait_until_committed(loopback_config(3, "adaptive", SERVICE), ("127.0.0.1", 1))

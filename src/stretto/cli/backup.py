@@ -223,6 +223,8 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
                 if observer is None:
                     return index, metrics["committed"], bytes.fromhex(metrics["life"])
                 observed = fetch_metrics(config.observed_at(observer), 0)
+                if observed["life"] not in ("", metrics["life"]):
+                    raise StrettoError("the observer has the state of another life of the cluster; start it again, or leave out --from")
                 if observed["committed"] >= metrics["committed"]:
                     return 0, observed["committed"], bytes.fromhex(metrics["life"])
                 problem = f"the observer stays at position {observed['committed']:,}, behind the members; leave out --from"
