@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from forks import forked, use_forks
+from stretto.cli.call import _value
 from stretto.cli.main import run
 from stretto.core.config import load_config
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
@@ -78,6 +79,25 @@ def test_the_store(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("delete", "b") == (1, "", "stretto: 'b' had no value\n")
     assert kv("put", "--hex", "ff00", "0aFE") == (0, "", "")
     assert kv("get", "--hex", "ff00") == (0, "0afe\n", "")
+
+
+def test_values_go_through_the_shell_as_they_are(kv, running, capsys):
+    def call(*arguments):
+        return run(["call", "--config", str(running / "cluster.toml"), *arguments]), capsys.readouterr().out
+
+    red = "\x1b[31mred"
+    assert kv("put", "colour", red)[0] == 0
+    assert (kv("get", "colour")[1], kv("scan", "colour")[1]) == (f"{red}\n", f"colour\t{red}\n")
+    assert call("put", "colour", "-shade") == (0, "")
+    assert kv("get", "colour")[1] == "-shade\n"
+    assert kv("incr", "-hits")[:2] == (0, "1\n")
+    assert call("-h")[1].startswith("Usage:")
+    assert (kv("delete", "colour")[0], kv("delete", "--", "-hits")[0]) == (0, 0)
+
+
+@pytest.mark.parametrize(("text", "value"), [(r'"a\/b"', "a/b"), (r'"\ud83d\ude00"', "\U0001f600"), ("'a'", "a")])
+def test_an_argument_in_json_means_what_json_says(text, value):
+    assert _value("name", str, text) == value
 
 
 def test_the_store_says_what_is_wrong(kv: Callable[..., tuple[int, str, str]]) -> None:

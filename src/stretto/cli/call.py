@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from stretto.cli.options import config_option, json_option
+from stretto.cli.options import TakingDashes, config_option, json_option
 from stretto.cli.output import print_json
 from stretto.core.errors import ConfigurationError
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from stretto.services.signatures import Method
 
 
-@click.command(context_settings={"ignore_unknown_options": True})
+@click.command(cls=TakingDashes)
 @config_option
 @click.argument("method", default="", metavar="[METHOD]")
 @click.argument("arguments", nargs=-1, metavar="[ARGUMENT]...")
@@ -82,8 +82,8 @@ def _value(name: str, kind: Any, text: str) -> Any:
 
 
 def _meanings(text: str) -> Iterator[Any]:
-    """What the text may stand for: a literal of Python or JSON, itself, or its bytes."""
-    for read in (literal_eval, json.loads):
+    """What the text may stand for: a literal of JSON or Python, itself, or its bytes."""
+    for read in (json.loads, literal_eval):  # Python reads some escapes of JSON otherwise
         try:
             yield read(text)
         except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):

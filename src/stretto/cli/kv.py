@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
-from stretto.cli.options import config_option, json_option
+from stretto.cli.options import TakingDashes, config_option, json_option
 from stretto.cli.output import print_json
 from stretto.core.errors import ConfigurationError
 
@@ -67,7 +67,7 @@ class Store:
         if self._as_json:
             print_json({"result": result})
         elif line is not None:
-            click.echo(line)
+            click.echo(line, color=True)  # else click removes escape sequences from a value
 
     def fail(self, result: Any, reason: str) -> int:
         """Print a result that is a failure. Returns the exit status."""
@@ -147,7 +147,7 @@ def cas(store: Store, key: str, values: tuple[str, ...], absent: bool) -> int:
     return 0
 
 
-@command.command(context_settings={"ignore_unknown_options": True})
+@command.command(cls=TakingDashes)
 @click.argument("key")
 @click.argument("amount", type=INTEGER, default=1)
 @_options

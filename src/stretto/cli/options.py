@@ -33,6 +33,18 @@ class MemberPlace(click.ParamType[Any]):
         return host, int(port)
 
 
+class TakingDashes(click.Command):
+    """A command whose arguments may begin with a dash. Only `-h` alone asks for help: click would also find it in `-shade`."""
+
+    ignore_unknown_options = True
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """See `click.Command`."""
+        ctx.help_option_names = ["--help"]
+        end = args.index("--") if "--" in args else len(args)
+        return super().parse_args(ctx, ["--help"] if "-h" in args[:end] else args)
+
+
 def together(*options: Option[Any]) -> Option[Any]:
     """Several options as one decorator; help lists them in this order."""
 
