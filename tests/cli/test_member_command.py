@@ -27,6 +27,8 @@ from stretto.cli.member import with_members
 from stretto.core.config import Epoch, Member, load_config, parse
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
+from stretto.replication.messages import ReconfigureReply
+from stretto.runtime.local_cluster import loopback_config
 from stretto.runtime.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.ports import free_ports
 from waiting import wait_for
@@ -282,6 +284,22 @@ def test_a_member_that_was_only_written_into_the_file_is_no_success(monkeypatch,
     monkeypatch.setattr(member_command, "_lacking", lambda *_, **__: {"b:2": "has no state"})
     with pytest.raises(stretto.StrettoError, match="b:2 has no state after"):
         member_command.command.main(["replace", "old:2", "b:2", "--timeout", "0.01", "--config", str(file)], standalone_mode=False)
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, is_answered):
+    """The leader has begun it, or its answer was lost."""
+    config = loopback_config(3, "adaptive", "stretto.batteries:Counters", multicast=False)
+
+    async def begins(*_):
+        return ReconfigureReply(0, "", None)
+
+    monkeypatch.setattr(member_command, "_present", lambda _: (config, []))
+    if is_answered:
+        monkeypatch.setattr(member_command, "ask_leader", begins)
+    leaving = [f"{host}:{port}" for host, port in config.places[1:]]
+    with pytest.raises(stretto.OutcomeUnknown, match="may have changed, or change yet: keep all machines running"):
+        member_command.command.main(["remove", *leaving, "--timeout", "0.05", "--config", str(tmp_path)], standalone_mode=False)
 
 
 def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reordered():

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from stretto.core.errors import ClusterUnavailable, StrettoError
+from stretto.core.errors import ClusterUnavailable
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -51,7 +51,7 @@ def await_client_network(config: ClusterConfig, host: str) -> None:
 
 
 async def ask_leader(config: ClusterConfig, ask: Callable[[int], Question], reply: type[Reply], timeout_s: float) -> Reply:
-    """Ask the question that `ask` makes with a nonce, until the leader answers. Raises StrettoError if there is no answer in time."""
+    """Ask the question that `ask` makes with a nonce, until the leader answers. Raises ClusterUnavailable if it does not in time."""
     from stretto.catalog import protocol_for
     from stretto.replication.administration import OperatorRequest
     from stretto.runtime.host import NodeHost
@@ -65,7 +65,7 @@ async def ask_leader(config: ClusterConfig, ask: Callable[[int], Question], repl
         async with asyncio.timeout(timeout_s):
             return await answered
     except TimeoutError:
-        raise StrettoError("no replica that leads has answered; look at the replicas' logs, or at stretto status") from None
+        raise ClusterUnavailable("no replica that leads has answered, though one may have obeyed; see stretto status") from None
     finally:
         host.close()
 

@@ -167,12 +167,19 @@ def _change(
     if len(places) % 2 == 0:
         raise click.UsageError(f"that would make {len(places)} members; their number must be odd, so add or remove two at once")
     msgspec.structs.replace(config, replicas=tuple(Member(*place) for place in places)).validate()
-    began, epoch, patience = time.monotonic(), _epoch(config), _Patience(timeout_s)
+    began, epoch, patience, has_begun = time.monotonic(), _epoch(config), _Patience(timeout_s), False
     while config.places != places:
         if _epoch(config) != epoch:
             members = ", ".join(map(_text, config.places))
             raise StrettoError(f"the members have changed since; they are {members}: decide again")
-        _begin_change(config, places, patience)
+        try:
+            _begin_change(config, places, patience)
+        except StrettoError as error:
+            if not has_begun and not isinstance(error, ClusterUnavailable):
+                raise
+            advice = "keep all machines running, and run this again or see stretto member list"
+            raise ClusterUnavailable(f"{error}. The members may have changed, or change yet: {advice}") from None
+        has_begun = True
         asks_again = time.monotonic() + min(patience.left_s, _PATIENCE_SECONDS)
         while _epoch(config) == epoch and time.monotonic() < asks_again:
             time.sleep(_PAUSE_SECONDS)
@@ -216,11 +223,7 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
     question = partial(Reconfigure, epoch=_epoch(config), replicas=places)
     reason, shows_at = "see stretto status", time.monotonic()
     while patience.left_s > 0:
-        try:
-            answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(patience.left_s, _FETCHING_PAUSE_SECONDS)))
-        except ClusterUnavailable as error:
-            advice = "keep all machines running, and run this again or see stretto member list"
-            raise ClusterUnavailable(f"{error}. The members may have changed: {advice}") from None
+        answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(patience.left_s, _FETCHING_PAUSE_SECONDS)))
         reason = answer.reason
         if not reason:
             return
@@ -231,7 +234,7 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
             click.echo(reason, err=True)
             shows_at = time.monotonic() + _SHOWN_SECONDS
         time.sleep(_FETCHING_PAUSE_SECONDS)
-    raise StrettoError(f"the members have not changed, after {patience.timeout_s:g} seconds without progress; {reason}")
+    raise StrettoError(f"the change has made no progress for {patience.timeout_s:g} seconds; {reason}")
 
 
 def _held_up(config: ClusterConfig, places: Sequence[Place]) -> str:

@@ -122,7 +122,7 @@ def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> s
         if time.monotonic() > deadline:
             break
         time.sleep(_PAUSE_SECONDS)
-    state = "is skipped" if reasons else f"is not skipped after {timeout_s:g} seconds"
+    state = "is skipped" if reasons else f"is not skipped after {timeout_s:g} seconds, and may be yet"
     if inside:
         raise StrettoError(f"{stuck} {state}, but cannot be interrupted on {', '.join(inside)}: end these replicas, and start them again")
     raise StrettoError(f"{stuck} {state}: the replicas have not agreed; see stretto cluster status")
