@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from stretto.cli.main import run
+from stretto.cli.upgrade import _wait_until_active
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from waiting import wait_for
 
@@ -70,6 +71,16 @@ def test_wrong_use_is_one_line(mixed: LocalCluster, capsys: pytest.CaptureFixtur
     mixed.stop()
     assert run(["upgrade", "--config", str(mixed.file), "--timeout", "0.3"]) == 1
     assert "names answers: start them" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("version", "reason"), [(2, ""), (1, "failed and changed nothing")])
+def test_an_upgrade_that_is_tried_again_is_not_judged_by_its_former_failure(monkeypatch, version, reason):
+    failed = {"status": "normal", "view": 4, "version": 1, "attempted_version": 2}
+    begun = [failed | {"status": "view change", "view": 5}, failed, failed]
+    answers = iter([*begun, *[failed | {"status": "sealed", "view": 5}] * 3, *[failed | {"view": 5, "version": version}] * 3])
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: next(answers))
+    said = _wait_until_active(loopback_config(3, "adaptive", "inventory:Inventory"), 2, 60)
+    assert (reason in said, bool(said), list(answers)) == (True, bool(reason), [])
 
 
 TALLY = """

@@ -44,7 +44,7 @@ def command(config_file: Path, without: tuple[int, ...], timeout: float, as_json
     if answer.reason and _is_newest(config, answer.version, members):
         reason = ""  # as the second of two who ask, or a script that is run again
     else:
-        reason = answer.reason or _wait_until_active(config, answer.version, members, timeout)
+        reason = answer.reason or _wait_until_active(config, answer.version, timeout)
     if as_json:
         print_json({"version": answer.version, "active": not reason, "reason": reason or None})
     elif not reason:
@@ -64,16 +64,21 @@ def _is_newest(config: ClusterConfig, active: int, members: list[int]) -> bool:
     return len(members) > config.n // 2 and all(known.get(str(member), active + 1) <= active for member in members)
 
 
-def _wait_until_active(config: ClusterConfig, version: int, members: list[int], timeout_s: float) -> str:
-    """Wait until a majority has executed the change. Returns why the version is not active; empty if it is."""
-    from stretto.runtime.metrics import metrics_or_none
+def _wait_until_active(config: ClusterConfig, version: int, timeout_s: float) -> str:
+    """Wait until a majority has executed the change. Returns why the version is not active; empty if it is.
+
+    The change begins the leader's next view. Until a replica serves in that, a failure that it knows of is an earlier one.
+    """
+    from stretto.runtime.metrics import is_normal, metrics_or_none
 
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
-        known = [metrics for member in members if (metrics := metrics_or_none(config, member)) is not None]
+        known = [metrics for member in range(config.n) if (metrics := metrics_or_none(config, member)) is not None]
         if sum(metrics.get("version", 0) >= version for metrics in known) > config.n // 2:
             return ""
-        if sum(metrics.get("attempted_version", 0) >= version > metrics.get("version", version) for metrics in known) > config.n // 2:
+        view = max((metrics["view"] for metrics in known), default=0)
+        done = [metrics for metrics in known if metrics["view"] == view and is_normal(metrics) and not metrics.get("busy")]
+        if sum(metrics.get("attempted_version", 0) >= version > metrics.get("version", version) for metrics in done) > config.n // 2:
             return f"the service's upgrade to version {version} failed and changed nothing; the replicas' logs say why"
         time.sleep(_PAUSE_SECONDS)
-    return f"version {version} is not active after {timeout_s:g} seconds"
+    return f"version {version} is not active after {timeout_s:g} seconds, and may still become so; see stretto status"
