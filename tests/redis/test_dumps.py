@@ -1,6 +1,7 @@
 """DUMP and RESTORE between this store and a real Redis, with values of every type and of sizes that are kept in different forms."""
 
 import shutil
+from contextlib import closing
 
 import pytest
 from oracle import Connection, Store, running_server
@@ -81,6 +82,16 @@ def test_each_restores_what_the_other_has_dumped(most):
             size, expected = (int(ask([b"MEMORY", b"USAGE", key, b"SAMPLES", b"0"])[1]) for ask in (ours, theirs))
             assert expected / 2.5 < size < expected * 2.5, key
         connection.close()
+
+
+@needs_server
+def test_an_element_whose_size_just_fits_two_bytes_does_not_end_its_list():
+    store, items = Store(), [b"first", b"x" * 16_378, b"last"]
+    with running_server() as server, closing(Connection(server.port)) as connection:
+        connection.call([b"CONFIG", b"SET", b"list-max-listpack-size", b"-5"])
+        connection.call([b"RPUSH", b"list", *items])
+        store.call([b"RESTORE", b"list", b"0", connection.call([b"DUMP", b"list"])[1]], 2)
+    assert store.call([b"LRANGE", b"list", b"0", b"-1"], 2) == ("*", [("$", item) for item in items])
 
 
 def test_damaged_texts_are_refused():

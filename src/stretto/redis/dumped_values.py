@@ -69,11 +69,11 @@ def is_whole(data: bytes) -> bool:
     return _FOOTER_BYTES < len(data) <= MOST_BYTES + _FOOTER_BYTES and version <= _NEWEST and checksum(data[:-8]) == data[-8:]
 
 
-def restore(data: bytes, record: Record) -> Value:
-    """The value in a text that `is_whole`. Raises Unreadable."""
+def restore(data: bytes, record: Record, version: int) -> Value:
+    """The value in a text that `is_whole`, as this version of the store reads it. Raises Unreadable."""
     reader = Reader(data[1:-_FOOTER_BYTES])
     try:
-        value = _read(data[0], reader, record)
+        value = _read(data[0], reader, record, version)
     except (ValueError, IndexError, OverflowError) as error:
         raise Unreadable(str(error)) from None
     if reader.rest or (not isinstance(value, bytes) and not len(value)):
@@ -81,18 +81,20 @@ def restore(data: bytes, record: Record) -> Value:
     return value
 
 
-def _read(kind: int, reader: Reader, record: Record) -> Value:
+def _read(kind: int, reader: Reader, record: Record, version: int) -> Value:
     if kind == _STRING:
         return reader.string()
     if kind in _PACKED:
         make, unpacked = _PACKED[kind]
         return make(list(unpacked(reader.string())), record)
+    if kind in _IN_LISTPACKS:
+        return _IN_LISTPACKS[kind](list(_of_listpack(reader.string(), version)), record)
     if kind in (14, 18):  # a list of packed texts
         items: list[bytes] = []
         for _ in range(reader.length()):
             is_plain = kind == 18 and reader.length() == 1
             piece = reader.string()
-            items += [piece] if is_plain else _of_ziplist(piece) if kind == 14 else _of_listpack(piece)
+            items += [piece] if is_plain else _of_ziplist(piece) if kind == 14 else _of_listpack(piece, version)
         return _list(items, record)
     count = reader.length()
     if kind == _SORTED_SET:
@@ -159,7 +161,7 @@ def _of_ziplist(data: bytes) -> Iterator[bytes]:
 _ZIPLIST_INTEGERS: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
 
 
-def _of_listpack(data: bytes) -> Iterator[bytes]:
+def _of_listpack(data: bytes, version: int) -> Iterator[bytes]:
     reader = Reader(data[6:])
     while (code := reader.take(1)[0]) != 0xFF:
         left = len(reader.rest) + 1
@@ -179,21 +181,21 @@ def _of_listpack(data: bytes) -> Iterator[bytes]:
         else:
             raise Unreadable("its listpack is damaged")
         size = left - len(reader.rest)
-        reader.take(1 if size < 1 << 7 else 2 if size < 1 << 14 else 3 if size < 1 << 21 else 4 if size < 1 << 28 else 5)
+        back = reader.take(1 if size < 1 << 7 else 2 if size < 1 << 14 else 3 if size < 1 << 21 else 4 if size < 1 << 28 else 5)
+        if not back[0] and version > 2:  # Redis puts a zero before the greatest size that fits
+            reader.take(1)
         yield item
 
 
 _MAKERS: Final[dict[int, Callable[[Sequence[Any], Record], Value]]] = {_LIST: _list, _SET: _set, _HASH: _hash}
+_IN_LISTPACKS: Final[dict[int, Callable[[Sequence[Any], Record], Value]]] = {16: _hash, 17: _sorted_set, 20: _set}
 _PACKED: Final[dict[int, tuple[Callable[[Sequence[Any], Record], Value], Callable[[bytes], Iterator[bytes]]]]] = {
     10: (_list, _of_ziplist),
     11: (_set, _of_integers),
     12: (_sorted_set, _of_ziplist),
     13: (_hash, _of_ziplist),
-    16: (_hash, _of_listpack),
-    17: (_sorted_set, _of_listpack),
-    20: (_set, _of_listpack),
 }
-"""What is made of the types whose elements are one text, and what reads that."""
+"""What is made of the other types whose elements are one text, and what reads that."""
 
 
 def weight(key: bytes, value: Value) -> int:

@@ -39,7 +39,7 @@ def restore(database: Database, key: bytes, ttl: bytes, data: bytes, *options: b
     if not dumped_values.is_whole(data):
         fail("ERR DUMP payload version or checksum are wrong")
     try:
-        value = dumped_values.restore(data, database.record)
+        value = dumped_values.restore(data, database.record, database.space.version)
     except dumped_values.Unreadable:
         fail("ERR Bad data format")
     now_ms = database.space.now_ms
