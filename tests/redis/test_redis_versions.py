@@ -125,3 +125,10 @@ def test_no_handler_hides_that_the_kept_state_is_full():
 
 def test_errors_of_version_2_name_the_same_lines_of_the_sandbox():
     assert b"sandbox:290:" in answer_of(2, b"xpcall()")
+
+
+@pytest.mark.parametrize(("version", "length", "expected"), [(2, 100, 9), (3, 100, 2), (3, 10, 9)])
+def test_a_scan_gives_no_more_long_values_than_it_is_asked_for(version, length, expected):
+    """Else a hash of large values could not be scanned at all."""
+    filling = [f"HSET hash {field} {'x' * length}" for field in range(9)]
+    assert answers_of(version, filling, ["HSCAN hash 0 COUNT 2"])[0].count(b"x" * length) == expected

@@ -133,5 +133,5 @@ def hrandfield(database: Database, key: bytes, *options: bytes) -> Reply:
 def hscan(database: Database, key: bytes, cursor: bytes, *options: bytes) -> Reply:
     """Returns the next cursor, and some fields of a hash with their values."""
     table = database.read(key, Hash)
-    following, found = scan_table(table, cursor, options)
+    following, found = scan_table(database, table, cursor, options)
     return [following, [item for name in found for item in (name, table.items[name])]]

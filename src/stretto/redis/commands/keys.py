@@ -12,7 +12,7 @@ from stretto.redis.values import Hash, List, Set, SortedSet, Table, Value
 _GROUP = "generic"
 _TYPES = {bytes: b"string", bytearray: b"string", Hash: b"hash", List: b"list", Set: b"set", SortedSet: b"zset", Stream: b"stream"}
 _WHOLE = 128
-"""Hashes and sets with no more members than this are scanned at once."""
+"""Hashes and sets with no more members than this are scanned at once, unless the members are long and COUNT asks for fewer."""
 _MOST_DRAWN = 1_000_000
 _TRIES = 8
 """The number of keys that RANDOMKEY draws, in case that some have expired, before it looks at all."""
@@ -84,13 +84,16 @@ def scan(database: Database, cursor: bytes, *options: bytes) -> Reply:
     ]
 
 
-def scan_table(table: Table[Value], cursor: bytes, options: tuple[bytes, ...]) -> tuple[bytes, list[bytes]]:
+def scan_table(database: Database, table: Table[Value], cursor: bytes, options: tuple[bytes, ...]) -> tuple[bytes, list[bytes]]:
     """The next cursor and some names of a hash or set, as the options of HSCAN, SSCAN and ZSCAN ask for."""
     if not table:
         _cursor(cursor)
         return b"0", []
     place, pattern, count, _ = _scan_options(cursor, options)
-    following, found = table.page(place, max(count, _WHOLE))
+    is_counted = database.space.version > 2 and b"COUNT" in map(bytes.upper, options[::2])
+    if not is_counted or (count < _WHOLE and _encoding(table) in (b"listpack", b"intset")):
+        count = max(count, _WHOLE)
+    following, found = table.page(place, count)
     matches = matcher(pattern).fullmatch
     return b"%d" % following, [name for name in found if matches(name)]
 

@@ -98,7 +98,7 @@ def srandmember(database: Database, key: bytes, count: bytes | None = None) -> R
 @command("SSCAN key cursor [MATCH pattern] [COUNT count]", _GROUP, "readonly")
 def sscan(database: Database, key: bytes, cursor: bytes, *options: bytes) -> Reply:
     """Returns the next cursor, and some members of a set."""
-    return list(scan_table(database.read(key, Set), cursor, options))
+    return list(scan_table(database, database.read(key, Set), cursor, options))
 
 
 def _union(database: Database, keys: tuple[bytes, ...]) -> set[bytes]:

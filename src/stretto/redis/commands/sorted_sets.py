@@ -436,7 +436,7 @@ def zrandmember(database: Database, key: bytes, *options: bytes) -> Reply:
 def zscan(database: Database, key: bytes, cursor: bytes, *options: bytes) -> Reply:
     """Returns the next cursor, and some members of a sorted set with their scores."""
     table = database.read(key, SortedSet)
-    following, found = scan_table(table, cursor, options)
+    following, found = scan_table(database, table, cursor, options)
     return [following, [item for name in found for item in (name, database.space.number_text(table.items[name]))]]
 
 
