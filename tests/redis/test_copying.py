@@ -15,13 +15,17 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+import hiredis
+import msgspec
 import pytest
 from gateways import Server, config_of, serving
-from oracle import running_server
+from oracle import Store, running_server
 
 import redis
 from forks import forked
-from stretto.redis.copying import Copying, connect
+from stretto.core.state_machine import encode
+from stretto.redis.copying import Connection, Copying, connect
+from stretto.redis.store import Answer
 
 pytestmark = [
     pytest.mark.xdist_group("redis copying"),
@@ -239,3 +243,74 @@ def test_what_an_interrupted_copy_has_left_is_not_part_of_the_next(cluster: Serv
     cluster.client().rpush("stretto draft: jobs", "a")
     assert stretto(cluster.cluster.folder, "import", url_of(real), "--replace")[0] == 0
     assert cluster.client().lrange("jobs", 0, -1) == [b"a", b"b"]
+
+
+def test_what_the_source_does_not_show_is_named(cluster, real):
+    real.function_load(FUNCTION)
+    real.xgroup_create("jobs", "workers", "$", mkstream=True)
+    real.set("plain", 1)
+    for hidden in ("xinfo|groups", "xinfo|stream", "xinfo|consumers", "xpending"):
+        real.execute_command("ACL", "SETUSER", "ada", "on", ">secret", "~*", "+@all", "-function", f"-{hidden}")
+        status, output, errors = stretto(cluster.cluster.folder, "import", url_of(real).replace("//", "//ada:secret@"), "--replace")
+        assert (status, output) == (2, "1 key copied"), hidden
+        assert re.fullmatch(r"functions refused: NOPERM .*: all\nrefused: NOPERM .*: jobs", errors)
+        assert cluster.client().keys() == [b"plain"]
+
+
+@pytest.mark.parametrize("kind", ["RPUSH", "SADD"])
+@pytest.mark.parametrize("pages", [1, 2])
+def test_a_value_that_the_target_loses_meanwhile_is_named(cluster, real, kind, pages):
+    """Drafts expire, so a Redis that is full evicts them first."""
+    cluster.client().execute_command(kind, "jobs", *range(600))
+    real.set("jobs", "former")
+    written = count(1)
+
+    async def copy():
+        (source, _), (target, _) = [await connect(url_of(end)) for end in (cluster.client(), real)]
+        attempt = target.attempt
+
+        async def evicting(commands):
+            answers = await attempt(commands)
+            if commands and commands[0][0] == kind and next(written) == pages:
+                real.delete("stretto draft: jobs")
+            return answers
+
+        target.attempt = evicting
+        with closing(source), closing(target):
+            copying = Copying(source, target, True, lambda: None)
+            await copying.copy(0)
+        return copying
+
+    copying = asyncio.run(copy())
+    assert (copying.copied, list(copying.left_out.values())) == (0, [[b"jobs"]])
+    assert (real.keys(), real.get("jobs")) == ([b"jobs"], b"former")
+
+
+def test_values_whose_pages_are_too_large_for_an_answer_are_exported(real, monkeypatch):
+    monkeypatch.setattr("stretto.redis.store.LARGEST_REPLY_BYTES", 10_000)
+    store, texts = Store(), [b"%01000d" % number for number in range(100)]
+    for text in texts:
+        for command in ([b"RPUSH", b"l"], [b"SADD", b"s"], [b"ZADD", b"z", b"1"], [b"HSET", b"h", text[-3:]], [b"XADD", b"x", b"*", b"f"]):
+            store.call([*command, text], 2)
+
+    async def serve(reader, writer):
+        commands = hiredis.Reader()
+        with closing(writer):
+            while data := await reader.read(1 << 16):
+                commands.feed(data)
+                while command := commands.gets():
+                    result, _ = store.machine.execute(encode(("run", [(0, 2, [command])])), time.time_ns(), 1)
+                    writer.write(msgspec.msgpack.decode(result, type=list[Answer])[0].reply)
+
+    async def copy():
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+            source = Connection("the store", *await asyncio.open_connection(*server.sockets[0].getsockname()))
+            target, _ = await connect(url_of(real))
+            with closing(source), closing(target):
+                copying = Copying(source, target, False, lambda: None)
+                await copying.copy(0)
+        return copying.left_out
+
+    assert asyncio.run(copy()) == {}
+    found = [real.lrange("l", 0, -1), real.smembers("s"), real.zrange("z", 0, -1), real.hvals("h")]
+    assert [*map(sorted, found), [fields[b"f"] for _, fields in real.xrange("x")]] == [texts] * 5

@@ -26,6 +26,8 @@ OLDEST: Final = 5
 _KEYS = 100
 _PAGE = 500
 """The number of elements of a value that are read at once."""
+_TOO_LARGE = "ask for less at once"
+"""How the error ends with which a gateway refuses too large a page."""
 _PIECE_BYTES = 1 << 20
 """The bytes of elements that one command writes; the one that reaches them is its last."""
 _READ_BYTES = 1 << 18
@@ -154,7 +156,9 @@ class Copying:
         """Copy the libraries of functions. Those of the source replace those of the same names, if keys do so too."""
         [libraries] = await self._source.attempt([("FUNCTION", "LIST", "WITHCODE")])
         if isinstance(libraries, ReplyError):
-            return  # it is older than Redis 7, or knows no scripts
+            if not str(libraries).startswith("ERR unknown command"):  # as it is before Redis 7
+                self._leave_out(f"functions refused: {libraries}", b"all")
+            return
         known = [dict(zip(facts[::2], facts[1::2], strict=True)) for facts in libraries]
         options = ("REPLACE",) if self._replaces else ()
         answers = await self._target.attempt([("FUNCTION", "LOAD", *options, facts[b"library_code"]) for facts in known])
@@ -168,24 +172,35 @@ class Copying:
         kinds: dict[bytes, bytes] = {}
         lives: dict[bytes, int] = {}
         for key, kind, life_ms in zip(keys, facts[::2], facts[1::2], strict=True):
-            if kind in _KINDS:
+            if kind in _SIZES:
                 kinds[key], lives[key] = kind, life_ms
             elif kind != b"none":  # which it is if it has gone meanwhile
                 self._leave_out(f"of the type {kind.decode()}, which cannot be copied", key)
         dropping = [("DEL", _draft(key)) for key in kinds]
         await self._target.ask(dropping)  # what an interrupted copy has left
-        failed = await self._copy_values(kinds)
+        sizes, failed = await self._copy_values(kinds)
+        for key in kinds:
+            if kinds[key] == b"stream" and key not in failed:
+                try:
+                    await self._copy_groups(key)
+                    await self._copy_counters(key)
+                except ReplyError as error:
+                    failed[key] = error
         for key, reason in failed.items():
             self._leave_out(f"refused: {reason}", key)
-        written = [key for key in kinds if key not in failed]
-        for key in written:
-            if kinds[key] == b"stream":
-                await self._copy_groups(key)
-                await self._copy_counters(key)
         passed_ms = round((monotonic() - asked_s) * 1_000)
-        await self._target.ask(
-            [("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIRE", _draft(key), lives[key] - passed_ms) for key in written]
-        )
+        ending = {
+            key: ("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIRE", _draft(key), lives[key] - passed_ms)
+            for key in kinds
+            if key not in failed
+        }
+        answers = await self._target.ask([each for key, end in ending.items() for each in ((_SIZES[kinds[key]], _draft(key)), end)])
+        written = []
+        for key, size, is_there in zip(ending, answers[::2], answers[1::2], strict=True):
+            if size == sizes[key] and (is_there or not size):
+                written.append(key)
+            else:
+                self._leave_out(f"evicted or removed by {self._target.name} during the copy", key)
         renaming = "RENAME" if self._replaces else "RENAMENX"
         answers = await self._target.attempt([(renaming, _draft(key), key) for key in written])
         await self._target.ask(dropping)  # what could not be renamed
@@ -198,18 +213,14 @@ class Copying:
     async def _copy_groups(self, stream: bytes) -> None:
         """Copy the consumer groups of a stream to its draft: how far each has read, and what its consumers have not acknowledged."""
         draft = _draft(stream)
-        [groups] = await self._source.attempt([("XINFO", "GROUPS", stream)])
-        for facts in () if isinstance(groups, ReplyError) else groups:  # the stream may have gone meanwhile
+        for facts in await self._about_stream("XINFO", "GROUPS", stream):
             known = dict(zip(facts[::2], facts[1::2], strict=True))
             name = known[b"name"]
             read = known.get(b"entries-read")
             creating = ("XGROUP", "CREATE", draft, name, known[b"last-delivered-id"])
             await self._attempt_first((*creating, *(() if read is None else ("ENTRIESREAD", read))), creating)
             place = b"-"
-            while True:
-                [pending] = await self._source.attempt([("XPENDING", stream, name, place, "+", _PAGE)])
-                if isinstance(pending, ReplyError) or not pending:
-                    break
+            while pending := await self._about_stream("XPENDING", stream, name, place, "+", _PAGE):
                 claims = [
                     ("XCLAIM", draft, name, consumer, 0, entry_id, "IDLE", idle_ms, "RETRYCOUNT", times, "FORCE", "JUSTID")
                     for entry_id, consumer, idle_ms, times in pending
@@ -217,16 +228,16 @@ class Copying:
                 if not all(await self._target.ask(claims)):
                     self._leave_out("copied, but without the pending entries whose messages are deleted", stream)
                 place = _after(pending[-1][0])
-            [consumers] = await self._source.attempt([("XINFO", "CONSUMERS", stream, name)])
-            if not isinstance(consumers, ReplyError):  # an older Redis makes a consumer when it gets something
-                names = [dict(zip(facts[::2], facts[1::2], strict=True))[b"name"] for facts in consumers]
-                await self._target.attempt([("XGROUP", "CREATECONSUMER", draft, name, consumer) for consumer in names])
+            consumers = await self._about_stream("XINFO", "CONSUMERS", stream, name)
+            names = [dict(zip(facts[::2], facts[1::2], strict=True))[b"name"] for facts in consumers]
+            # An older Redis refuses this, and makes a consumer when it gets something.
+            await self._target.attempt([("XGROUP", "CREATECONSUMER", draft, name, consumer) for consumer in names])
 
     async def _copy_counters(self, stream: bytes) -> None:
         """Let the draft of a stream go on where the stream does. Else an ID could be given again, and a group would not get that entry."""
-        [facts] = await self._source.attempt([("XINFO", "STREAM", stream)])
-        if isinstance(facts, ReplyError):
-            return  # it has gone meanwhile
+        facts = await self._about_stream("XINFO", "STREAM", stream)
+        if not facts:
+            return
         known = dict(zip(facts[::2], facts[1::2], strict=True))
         setting = ("XSETID", _draft(stream), known[b"last-generated-id"])
         if b"entries-added" in known:
@@ -234,6 +245,16 @@ class Copying:
             await self._attempt_first((*setting, *counts), setting)
         else:
             await self._target.ask([setting])
+
+    async def _about_stream(self, *command: Any) -> list[Any]:
+        """What the source answers; nothing if the stream or group has gone meanwhile. Raises ReplyError if it refuses."""
+        answer: list[Any] | ReplyError
+        [answer] = await self._source.attempt([command])
+        if not isinstance(answer, ReplyError):
+            return answer
+        if str(answer).startswith(("ERR no such key", "NOGROUP")):
+            return []
+        raise answer
 
     async def _attempt_first(self, command: Command, otherwise: Command) -> None:
         """Let the target execute a command, or another one if it is too old for that."""
@@ -249,29 +270,36 @@ class Copying:
             if self._fields_expire and lives and max(lives) >= 0:
                 self._leave_out("copied, but their fields will not expire", key)
 
-    async def _copy_values(self, kinds: dict[bytes, bytes]) -> dict[bytes, ReplyError]:
-        """Copy the values of these keys, by their types, into drafts. Returns errors, by the keys that have them."""
+    async def _copy_values(self, kinds: dict[bytes, bytes]) -> tuple[dict[bytes, int], dict[bytes, ReplyError]]:
+        """Copy the values of these keys, by their types, into drafts. Returns how many elements each has got, and errors, by the keys."""
+        sizes, counts = dict.fromkeys(kinds, 0), dict.fromkeys(kinds, _PAGE)
         failed: dict[bytes, ReplyError] = {}
         places: dict[bytes, Any] = dict.fromkeys(kinds, 0)
         while places:
-            pages = await self._source.attempt([_reading(kinds[key], key, place) for key, place in places.items()])
+            pages = await self._source.attempt([_reading(kinds[key], key, place, counts[key]) for key, place in places.items()])
             commands: list[Command] = []
             following = {}
             for (key, place), page in zip(places.items(), pages, strict=True):
                 if isinstance(page, ReplyError):
-                    failed[key] = page
+                    if str(page).endswith(_TOO_LARGE) and counts[key] > 1:
+                        following[key], counts[key] = place, max(counts[key] // 4, 1)
+                    else:
+                        failed[key] = page
                     continue
                 if kinds[key] == b"hash":
                     await self._find_expiring(key, page[1][::2])
-                writing, next_place = _writing(kinds[key], _draft(key), place, page)
+                writing, next_place = _writing(kinds[key], _draft(key), place, counts[key], page)
                 commands += [*writing, ("PEXPIRE", _draft(key), _DRAFT_MS)]
                 if next_place is not None:
                     following[key] = next_place
             for command, answer in zip(commands, await self._target.attempt(commands), strict=True):
+                key = command[2 if command[0] == "XGROUP" else 1].removeprefix(_DRAFT)
                 if isinstance(answer, ReplyError):
-                    failed[command[2 if command[0] == "XGROUP" else 1].removeprefix(_DRAFT)] = answer
+                    failed[key] = answer
+                else:
+                    sizes[key] += _added(command, answer)
             places = {key: place for key, place in following.items() if key not in failed}
-        return failed
+        return sizes, failed
 
     def _leave_out(self, reason: str, key: bytes) -> None:
         keys = self.left_out.setdefault(reason, [])
@@ -287,26 +315,27 @@ def _draft(key: bytes) -> bytes:
 # Types. A place is where the next page of a value begins: an index, a cursor or an ID; 0 is the first.
 
 _SCANS = {b"hash": ("HSCAN", "HSET"), b"set": ("SSCAN", "SADD"), b"zset": ("ZSCAN", "ZADD")}
-_KINDS = {b"string", b"list", b"stream", *_SCANS}
+_SIZES = {b"string": "EXISTS", b"list": "LLEN", b"stream": "XLEN", b"hash": "HLEN", b"set": "SCARD", b"zset": "ZCARD"}
+"""The types that can be copied, with the commands that count their elements."""
 
 
-def _reading(kind: bytes, key: bytes, place: Any) -> Command:
-    """The command that reads a page."""
+def _reading(kind: bytes, key: bytes, place: Any, count: int) -> Command:
+    """The command that reads a page of about `count` elements."""
     if kind == b"string":
         return ("GET", key)
     if kind == b"list":
-        return ("LRANGE", key, place, place + _PAGE - 1)
+        return ("LRANGE", key, place, place + count - 1)
     if kind == b"stream":
-        return ("XRANGE", key, place, "+", "COUNT", _PAGE)
-    return (_SCANS[kind][0], key, place, "COUNT", _PAGE)
+        return ("XRANGE", key, place, "+", "COUNT", count)
+    return (_SCANS[kind][0], key, place, "COUNT", count)
 
 
-def _writing(kind: bytes, key: bytes, place: Any, page: Any) -> tuple[list[Command], Any]:
+def _writing(kind: bytes, key: bytes, place: Any, count: int, page: Any) -> tuple[list[Command], Any]:
     """The commands that write a page, and the place of the next one; None if there is none."""
     if kind == b"string":
         return [] if page is None else [("SET", key, page)], None
     if kind == b"list":
-        return list(_filling("RPUSH", key, page, 1)), place + _PAGE if len(page) == _PAGE else None
+        return list(_filling("RPUSH", key, page, 1)), place + count if len(page) == count else None
     if kind == b"stream":
         if not page:  # a stream may be empty; an entry that made it would raise its last ID
             return [] if place else [("XGROUP", "CREATE", key, _DRAFT, "0", "MKSTREAM"), ("XGROUP", "DESTROY", key, _DRAFT)], None
@@ -315,6 +344,13 @@ def _writing(kind: bytes, key: bytes, place: Any, page: Any) -> tuple[list[Comma
     if kind == b"zset":
         items = [item for member, score in zip(items[::2], items[1::2], strict=True) for item in (score, member)]
     return list(_filling(_SCANS[kind][1], key, items, 1 if kind == b"set" else 2)), None if cursor == b"0" else cursor
+
+
+def _added(command: Command, answer: Any) -> int:
+    """How many elements a command has added to a draft."""
+    if command[0] in ("HSET", "SADD", "ZADD"):  # a scan may give an element twice
+        return int(answer)
+    return len(command) - 2 if command[0] == "RPUSH" else int(command[0] in ("SET", "XADD"))
 
 
 def _after(entry_id: bytes) -> bytes:
