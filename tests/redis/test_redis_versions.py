@@ -132,3 +132,16 @@ def test_a_scan_gives_no_more_long_values_than_it_is_asked_for(version, length, 
     """Else a hash of large values could not be scanned at all."""
     filling = [f"HSET hash {field} {'x' * length}" for field in range(9)]
     assert answers_of(version, filling, ["HSCAN hash 0 COUNT 2"])[0].count(b"x" * length) == expected
+
+
+@pytest.mark.parametrize(
+    ("command", "second", "third"),
+    [
+        ("SINTERSTORE list none", b"sinterstore del", b"del"),
+        ("RPOPLPUSH list list", b"rpop", b"lpush rpop"),
+        ("LMOVE list list LEFT right", b"lpop", b"rpush lpop"),
+    ],
+)
+def test_notifications_tell_what_has_happened(command, second, third):
+    found = [answers_of(version, ["RPUSH list a b", "CONFIG SET notify-keyspace-events KA", command])[1] for version in (2, 3)]
+    assert [b" ".join(text for _, text in messages) for messages in found] == [second, third]

@@ -63,6 +63,8 @@ _GENERIC: Final = frozenset(("del", "expire", "persist", "rename_from", "rename_
 _BACKWARD: Final = frozenset(("RENAME", "RENAMENX", "MOVE"))
 """Commands that change their second key first."""
 _REMOVING: Final = frozenset(("DEL", "UNLINK", "GETDEL"))
+_ROTATING: Final = frozenset(("LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH"))
+"""Commands that push to the list that they pop from, if both keys are the same."""
 _SILENT: Final = frozenset(("FLUSHALL", "FLUSHDB", "SWAPDB"))
 
 
@@ -77,9 +79,13 @@ def normal(flags: bytes) -> bytes:
 
 
 class Space(Protocol):
-    """The databases whose changes are told. `selected`: the number of the one that the running command has selected."""
+    """The databases whose changes are told. `selected`: the number of the one that the running command has selected.
+
+    `version`: that of the store that is active.
+    """
 
     selected: int
+    version: int
 
     def holds(self, database: int, key: bytes) -> bool:
         """Whether a database has a key now."""
@@ -111,7 +117,10 @@ class Notifications:
             is_there = self._space.holds(database, key)
             events = self._events(name, words, database, key)
             if not is_there and events[0] not in ("rename_from", "move_from"):
-                events = ["del"] if name in _REMOVING or "expire" in events or "set" in events else [*events, "del"]
+                stores_nothing = events[0].endswith("store") and self._space.version > 2
+                events = ["del"] if name in _REMOVING or "expire" in events or "set" in events or stores_nothing else [*events, "del"]
+            if name in _ROTATING and words[1] == words[2] and self._space.version > 2:
+                events.insert(0, "rpush" if name.endswith("MOVE") and words[4].upper() == b"RIGHT" else "lpush")
             for event in events:
                 self._tell(database, key, event, "g" if event in _GENERIC else _CLASSES.get(group, "g"))
 
