@@ -28,6 +28,7 @@ from stretto.core.config import Epoch, Member, load_config, parse
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.replication.messages import ReconfigureReply
+from stretto.runtime.inquiry import was_begun_anew
 from stretto.runtime.local_cluster import loopback_config
 from stretto.runtime.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.ports import free_ports
@@ -223,6 +224,46 @@ def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) 
         machines.run("backup", "rescue", third.replace(":", "-"), "rescued", "--config", "cluster.toml")
     places = [(member.host, member.port) for member in load_config(machines.folder / "cluster.toml").replicas]
     assert [f"{host}:{port}" for host, port in places] == [fourth, fifth, third]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("memory", False), ("memory", True)], ids=["open", "sealed"], indirect=True)
+def test_a_program_that_has_followed_the_members_goes_on_after_a_restore(machines):
+    first, *new = places = machines.places[:3]
+    machines.start(first, "--bootstrap")
+    for place in (*new, observer := machines.places[3]):
+        machines.start(place)
+    wait_for(machines.serving, "the first replica does not serve")
+    wait_for(lambda: len(machines.joining()) == 3, "a process does not wait to become a member")
+    with stretto.connect(machines.folder / "first.toml") as cluster, cluster.subscribe() as events:
+        machines.member("add", *new)
+        assert cluster.call(Counters.add_to_counter, "calls", 7) == 7
+        machines.run("backup", "make", "kept", "--from", observer)
+        assert cluster.call(Counters.add_to_counter, "calls", 1) == 8
+        for place in places:
+            machines.processes[place].kill()
+            machines.processes[place].wait()
+            shutil.rmtree(machines.folder / place.replace(":", "-"))
+        text = (machines.folder / "cluster.toml").read_text()
+        (machines.folder / "first.toml").write_text(text.partition("[epoch]")[0])
+        for place in places:
+            machines.start(place, "--bootstrap", "--restore", "kept")
+        with pytest.raises(stretto.ClusterReset):
+            cluster.call(Counters.add_to_counter, "calls", 100)
+        assert cluster.call(Counters.add_to_counter, "calls", 2) == 9
+        with pytest.raises((stretto.ClusterReset, stretto.ClusterUnavailable)):
+            list(events)
+        cluster.subscribe().close()
+    assert machines.processes[observer].wait(60) == 1
+
+
+@pytest.mark.parametrize(("statuses", "has_begun_anew"), [("normal normal", True), ("normal sealed", False), ("normal", False)])
+def test_a_client_goes_back_only_with_a_majority_that_serves_in_an_earlier_epoch(monkeypatch, statuses, has_begun_anew):
+    """Members that have not yet seen the end of their epoch do not count."""
+    answers = {index: {"status": status, "epoch": 0} for index, status in enumerate(statuses.split())}
+    monkeypatch.setattr("stretto.runtime.inquiry.metrics_or_none", lambda config, index, timeout_s: answers.get(index))
+    config = msgspec.structs.replace(parse(tomllib.loads(TABLES)), epoch=Epoch(1, "0123456789abcdef"))
+    assert was_begun_anew(config) == has_begun_anew
 
 
 @pytest.mark.thorough

@@ -209,7 +209,19 @@ class NodeHost:
         """Switch a client to these members. It keeps its sockets and its address."""
         if self._closed:
             return
-        config = self._config.with_members(membership)
+        self._switch(self._config.with_members(membership))
+        if isinstance(self.node, Follower):
+            self.call_node(self.node.follow, membership)
+
+    def go_back(self, asked: ClusterConfig) -> None:
+        """Switch a client to the first epoch of the new cluster at the addresses in `asked`, unless it has other members by now.
+
+        The number of members stays, so the node learns of the new cluster as one that has never followed a change does.
+        """
+        if not self._closed and asked is self._config:
+            self._switch(msgspec.structs.replace(asked, epoch=None))
+
+    def _switch(self, config: ClusterConfig) -> None:
         names = Names(config)
         names.look_up()
         former, self._config = self._config, config
@@ -224,8 +236,6 @@ class NodeHost:
         self.place(names.known())
         self.upkeep.close()
         self.upkeep = Upkeep(self, config)
-        if isinstance(self.node, Follower):
-            self.call_node(self.node.follow, membership)
 
     @property
     def config(self) -> ClusterConfig:

@@ -20,7 +20,7 @@ from stretto.core.errors import ClusterUnavailable, StrettoError
 from stretto.core.http import host_and_port
 from stretto.core.membership import Membership, Place
 from stretto.runtime.addresses import endpoint_of
-from stretto.runtime.metrics import ask, metrics_or_none
+from stretto.runtime.metrics import ask, is_normal, metrics_or_none
 from stretto.runtime.sealing import keys_of
 from stretto.runtime.threads import side_by_side
 
@@ -34,16 +34,23 @@ def _nobody(membership: Membership) -> None:
 class Inquiry:
     """Asks the members of `config`, in a thread of its own. `succeed(membership)` is called in `loop` if there are others now.
 
-    `place`: the address of the replica that asks; None for any other node.
+    `place`: the address of the replica that asks; None for any other node. Such a node gets a call of `go_back` if a new cluster has begun
+    at the addresses of its members, since that counts its epochs from the start.
     """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, config: ClusterConfig, succeed: Callable[[Membership], None], place: Place | None = None
+        self,
+        loop: asyncio.AbstractEventLoop,
+        config: ClusterConfig,
+        succeed: Callable[[Membership], None],
+        go_back: Callable[[], None],
+        place: Place | None,
     ) -> None:
         self._place = place
         self._loop = loop
         self._config = config
         self._succeed = succeed
+        self._go_back = go_back
         self._thread: threading.Thread | None = None
 
     def begin(self, endpoints: Collection[int], strangers: Collection[int] = ()) -> None:
@@ -60,18 +67,33 @@ class Inquiry:
                 self._thread.start()
 
     def _ask(self, endpoints: Collection[int], strangers: Collection[int]) -> None:
-        epoch = 0 if self._config.epoch is None else self._config.epoch.number
+        epoch, is_confirmed = 0 if self._config.epoch is None else self._config.epoch.number, False
         for endpoint in endpoints:
             with suppress(StrettoError, msgspec.ValidationError):
                 membership = members_in(ask(self._config, "a member", endpoint_of(endpoint), _PATIENCE_S))
-                if (
-                    membership is not None
-                    and membership.epoch > epoch
-                    and (endpoint not in strangers or self._place in membership.replicas)
-                ):
-                    with suppress(RuntimeError):  # the loop has ended
-                        self._loop.call_soon_threadsafe(self._succeed, membership)
-                    return
+                if membership is None:
+                    continue
+                if membership.epoch > epoch and (endpoint not in strangers or self._place in membership.replicas):
+                    return self._tell(partial(self._succeed, membership))
+                is_confirmed |= membership.epoch == epoch
+        if epoch and self._place is None and not is_confirmed and was_begun_anew(self._config):
+            self._tell(self._go_back)
+        return None
+
+    def _tell(self, news: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # the loop has ended
+            self._loop.call_soon_threadsafe(news)
+
+
+def was_begun_anew(config: ClusterConfig) -> bool:
+    """Whether a new cluster runs at the addresses of these members, which are those of an epoch after the first.
+
+    It does if a majority of them serves in an earlier epoch: within one life, at most a minority has not seen that epoch's last entry.
+    """
+    assert config.epoch is not None
+    first, epoch = msgspec.structs.replace(config, epoch=None), config.epoch.number
+    answers = side_by_side(lambda index: metrics_or_none(first, index, _PATIENCE_S), range(config.n))
+    return sum(metrics is not None and is_normal(metrics) and metrics.get("epoch", 0) < epoch for metrics in answers) > config.n // 2
 
 
 def why_not_to_follow(metrics: dict[str, Any], place: Place, membership: Membership) -> str:

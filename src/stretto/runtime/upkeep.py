@@ -7,7 +7,7 @@
   stays its name, and the members are told where it is now.
 - A path carries less than the interfaces say, which probes show.
 - The key file has other keys.
-- The members have changed, so the former ones no longer answer.
+- The members have changed, so the former ones no longer answer; or a new cluster has begun at their addresses.
 
 Upkeep has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an idle
 client does nothing. A member's upkeep runs at least once a second, since its node may have no timers. It waits for nothing but
@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from functools import partial
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any
 
@@ -74,7 +75,7 @@ class Upkeep:
         self._repeated = 0  # a client's retransmissions at the last round of probes
         self._looked_up_ns = monotonic_ns()
         place = config.places[host.address] if host.address < config.n else None
-        self._inquiry = Inquiry(host.loop, config, host.succeed, place)
+        self._inquiry = Inquiry(host.loop, config, host.succeed, partial(host.go_back, config), place)
         self._to_ask: dict[int, None] = {}
         self._inquired_ns = 0
         self._latest: asyncio.TimerHandle | None = None  # a member's next check, if no timer of its node fires before
