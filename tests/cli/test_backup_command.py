@@ -236,3 +236,37 @@ def test_no_backup_is_made_from_an_observer_of_another_life(monkeypatch):
     monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda config, index: {"life": "bb", "committed": 500})
     with pytest.raises(stretto.StrettoError, match="the observer has the state of another life"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), ("127.0.0.1", 1))
+
+
+FRAIL = """
+import os
+from stretto.apps.kv import KeyValueStore
+
+class Frail(KeyValueStore):
+    def restored(self) -> None:
+        if os.path.exists({fault!r}):
+            os._exit(9)
+"""
+
+
+@pytest.mark.thorough
+def test_a_restore_that_was_interrupted_goes_on_at_the_next_start(tmp_path, monkeypatch):
+    """The replicas have agreed on their first start, and die while they load the backup."""
+    (fault := tmp_path / "fault").touch()
+    (tmp_path / "frail.py").write_text(FRAIL.format(fault=str(fault)))
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    former, new = (
+        LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", "frail:Frail", durability="disk"))) for n in (1, 3)
+    )
+    with ExitStack() as ending:
+        ending.callback(former.stop)
+        ending.callback(new.stop)
+        former.start()
+        assert run(["kv", "put", "a", "1", "--config", str(former.file)]) == 0
+        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 0
+        assert run(["cluster", "up", str(new.directory), "--restore", str(tmp_path / "kept")]) == 1
+        fault.unlink()
+        assert run(["cluster", "up", str(new.directory)]) == 0
+        assert run(["kv", "get", "a", "--config", str(new.file)]) == 0
+    assert not (new.directory / "restoring").is_symlink()

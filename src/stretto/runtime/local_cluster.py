@@ -49,6 +49,8 @@ datagrams save work. The limit stays lower because a socket's receive buffer mus
 """
 
 _LOST_STATE = "lost state"
+_RESTORING = "restoring"
+"""The name of a link to the backup, from the start of a restore until all replicas serve."""
 
 MOST_REPLICAS = 99
 TELL_SECONDS = 5.0
@@ -208,6 +210,7 @@ class LocalCluster:
                     f" failed, run stretto cluster down and move {self.directory}/replica-*.data away"
                 )
                 raise ConfigurationError(reason, file=self.file)
+            restore = self._note_restore(restore) if is_first else self._unfinished_restore()
             starts: dict[int, Start] = {}
             waiting: list[int] = []
             try:
@@ -221,7 +224,20 @@ class LocalCluster:
                     self._end([self.pid_files[address] for address in waiting])
             if ended:
                 raise self._failure(starts, ended)
+            self._note_restore(None)
             return addresses
+
+    def _note_restore(self, backup: Path | None) -> Path | None:
+        """Note the backup that is being restored, and return it. Without it, replicas that ended while they loaded it would begin empty."""
+        link = self.directory / _RESTORING
+        link.unlink(missing_ok=True)
+        if backup is not None:
+            link.symlink_to(backup.absolute())
+        return backup
+
+    def _unfinished_restore(self) -> Path | None:
+        link = self.directory / _RESTORING
+        return link.readlink() if link.is_symlink() else None
 
     def await_running(self) -> None:
         """Wait some seconds for processes that run and do not serve. Raises ClusterFailure if some still do not."""
