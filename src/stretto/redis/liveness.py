@@ -2,6 +2,7 @@
 
 A blocking pop that was sent cannot be taken back. If it were sent to a cluster that hangs, its client might give up, and the element would
 be lost when the cluster goes on. So it leaves only right after an operation was answered, and only if its client is still there then.
+This belongs to the gateway, and runs on no replica.
 """
 
 from __future__ import annotations
