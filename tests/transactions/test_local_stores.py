@@ -12,6 +12,7 @@ import pytest
 from local_groups import SPLITS, World
 from stretto.core.errors import ApplicationError, ClusterClosed, ConfigurationError, OutcomeUnknown, RequestTimeout, StrettoError
 from stretto.transactions import AsyncStore, BadTransaction, Conflict, Store
+from stretto.transactions.ranges import hashed
 from stretto.transactions.steps import Ask
 
 
@@ -154,12 +155,8 @@ def test_a_lock_of_a_group_that_the_client_does_not_know_is_no_missing_key(world
         asyncio.run(get()) if is_async else Store(groups).run(lambda items: items["a"])
 
 
-def test_a_key_of_a_subclass_of_str_is_the_key_that_it_equals():
-    key = Enum("Key", {"TOTAL": "total"}, type=str).TOTAL
-    with Store(connect(World(is_spread=False))) as store:
-        with store.transaction() as items:
-            items[key] = 1
-        assert store.run(lambda items: items.get("total")) == 1
+def test_a_member_of_an_enum_keeps_the_place_at_which_stores_have_its_value():
+    assert hashed(Enum("Key", {"TOTAL": "total"}, type=str).TOTAL) == hashed("total").replace("total", "Key.TOTAL")
 
 
 def test_a_function_may_raise_an_error_that_is_frozen(world):

@@ -9,7 +9,7 @@ from stretto.services.containers import SortedMap
 
 def hashed(key: str) -> str:
     """The place of a key in a store that is spread by hashes."""
-    return f"{crc32(key.encode()):08x}{key.encode().decode()}"  # a member of an enum would be formatted as its name
+    return f"{crc32(key.encode()):08x}{key}"
 
 
 def is_within(key: str, start: str, stop: str | None) -> bool:
