@@ -22,7 +22,7 @@ from oracle import Connection, read_reply
 from test_protocol import wire
 
 import redis
-from stretto.core.config import Timeouts
+from stretto.core.config import Limits, Timeouts
 from stretto.core.errors import ConfigurationError
 from stretto.redis.connection import UNPARSED_BYTES
 from stretto.redis.gateway import MOST_CLIENTS
@@ -592,3 +592,22 @@ def test_a_client_that_sends_without_end_and_never_reads_is_closed(server):
     with socket.create_connection(("127.0.0.1", server.port), 50) as raw, pytest.raises(ConnectionError):
         send(raw)
     assert server.client().ping()
+
+
+def test_only_the_command_that_the_cluster_refuses_fails(tmp_path):
+    """Each command of a pipeline gets one answer, also if the pipeline or its answers are too large for one request."""
+    limits = Limits(max_request_bytes=20_000, max_result_bytes=30_000)
+    with serving(config_of(1, protocol="unreplicated", limits=limits), tmp_path) as server:
+        client = server.client(retry=None)
+        for _ in range(4):
+            client.rpush("l", b"x" * 10_000)
+        before, refused, after = client.pipeline(transaction=False).incr("n").lpop("l", 4).incr("n").execute(raise_on_error=False)
+        assert (before, after, client.llen("l")) == (1, 2, 4)
+        assert "max_result_bytes" in str(refused)
+        with socket.create_connection(("127.0.0.1", server.port), 30) as raw, raw.makefile("rb") as answers:
+            large = wire(b"SET", b"a", b"x" * 19_000)
+            raw.sendall(wire(b"PING") + large[:-10])
+            assert read_reply(answers) == ("+", b"PONG")
+            raw.sendall(large[-10:] + wire(b"SET", b"b", b"x" * 5_000) + wire(b"STRLEN", b"b"))
+            assert read_reply(answers) == ("+", b"OK")
+            assert [read_reply(answers) for _ in range(2)] == [("+", b"OK"), (":", b"5000")]

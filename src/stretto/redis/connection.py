@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
-from stretto.core.errors import RequestTooLarge, StrettoError
+from stretto.core.errors import ApplicationError, RequestTooLarge, StrettoError
 from stretto.redis import own_commands
 from stretto.redis.commands.descriptions import may_wait
 from stretto.redis.commands.table import find
@@ -58,6 +58,8 @@ _decode = msgspec.msgpack.Decoder(Answer).decode
 _QUEUED = Status(b"QUEUED")
 _OF_HTTP = {b"POST", b"HOST:"}
 """Words with which lines of HTTP requests begin. Any web page may send one to this port, with commands in its body."""
+_REFUSED = (ApplicationError, RequestTooLarge)
+"""Errors of calls that have changed nothing."""
 _ELSEWHERE = OWN.keys() | BLOCKING | _OF_HTTP
 """Commands that do not go to the cluster as they are."""
 _AFTER_MESSAGES = {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE", b"RESET", b"QUIT", b"PING"}
@@ -106,7 +108,7 @@ class Client(asyncio.Protocol):
         *("_ahead", "_asked", "_close_unread", "_has_ended", "_has_left", "_is_busy", "_is_changing", "_is_closing", "_is_paused"),
         *("_is_unread", "_parser", "_queue", "_skips", "_transport", "address", "began", "collect", "database", "gateway", "is_muted"),
         *("last_name", "library", "local_address", "name", "number", "protocol", "subscriptions", "tracking", "transaction", "user"),
-        *("_has_caught_up", "_unparsed", "held", "waiter", "watched"),
+        *("_alone", "_has_caught_up", "_unparsed", "held", "waiter", "watched"),
     )
 
     def __init__(self, gateway: Gateway) -> None:
@@ -120,6 +122,7 @@ class Client(asyncio.Protocol):
         self._has_caught_up = False  # whether it has the messages that were published before its next command
         self._has_left = False  # whether it is among the gateway's unanswered
         self._skips = self._ahead = 0
+        self._alone = 0  # how many commands travel one by one, since they were refused together
         self._close_unread: asyncio.TimerHandle | None = None
         self.waiter: Waiter | None = None
         self.held: list[Reply] = []  # messages that follow the answer to EXEC
@@ -304,12 +307,13 @@ class Client(asyncio.Protocol):
             self._has_caught_up = False
             while self._queue and self._goes_to_cluster(command := self._queue[0]) and not pause.holds(command):
                 size += _size(command)
-                if plain and (size > self.gateway.largest_command or self._skips or self._follows_messages(command)):
+                if plain and (size > self.gateway.largest_command or self._skips or self._alone or self._follows_messages(command)):
                     break
                 plain.append(self._queue.popleft())
                 if waiting.count and waiting.next_for(self.database, command):
                     break  # they are served before the commands that follow
             if plain:
+                self._alone = max(0, self._alone - 1)
                 self.submit(plain)
             else:
                 self._answer(self._queue.popleft())
@@ -398,14 +402,17 @@ class Client(asyncio.Protocol):
             return
         if isinstance(outcome, bytes):
             done(outcome)
+        elif isinstance(outcome, _REFUSED) and call[0] in ("run", "read") and len(call[-1]) > 1:
+            self._queue.extendleft(reversed(call[-1]))
+            self._alone = len(call[-1])
         else:
             self._fail(outcome)
         self.go_on()
 
     def _fail(self, error: StrettoError) -> None:
         """A call was refused, which is an answer; or it may have been executed or not, and the client must not believe either."""
-        if isinstance(error, RequestTooLarge):
-            self.send(Failure(f"ERR {error}".encode()))
+        if isinstance(error, _REFUSED):
+            self.send(CommandError(f"ERR {error}").reply)
         else:
             self.drop(f"its commands have no answer: {error}")
 
