@@ -343,6 +343,26 @@ def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, i
         member_command.command.main(["remove", *leaving, "--timeout", "0.05", "--config", str(tmp_path)], standalone_mode=False)
 
 
+def test_the_only_member_that_an_old_file_names_is_replaced(monkeypatch, tmp_path):
+    """It ends as soon as the change is complete, so the others have to be asked."""
+    (file := tmp_path / "cluster.toml").write_text(TABLES.partition("\n\n")[0])
+    first = Membership(1, load_config(file).cluster_digest(), b"life", (("a", 1), ("b", 2), ("c", 3)), (1, 2, 3), 0, 0, b"")
+    known = [first]
+
+    def metrics_of(config, index):
+        return {"membership": msgspec.to_builtins(known[-1])} if config.places[index] in known[-1].replicas else None
+
+    async def begins(*_):
+        known.append(msgspec.structs.replace(first, epoch=2, replicas=(("d", 4), *first.replicas[1:])))
+        return ReconfigureReply(0, "", None)
+
+    monkeypatch.setattr("stretto.runtime.inquiry.metrics_or_none", metrics_of)
+    monkeypatch.setattr(member_command, "ask_leader", begins)
+    monkeypatch.setattr(member_command, "_await_state", lambda *_: "")
+    member_command.command.main(["replace", "a:1", "d:4", "--timeout", "1", "--config", str(file)], standalone_mode=False)
+    assert load_config(file).places == known[-1].replicas
+
+
 def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reordered():
     first = parse(tomllib.loads(TABLES))
     membership = Membership(1, first.cluster_digest(), b"life", first.places, (1, 2, 3), 0, 0, b"")

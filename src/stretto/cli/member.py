@@ -162,6 +162,7 @@ def _change(
     import msgspec
 
     from stretto.core.config import Member
+    from stretto.runtime.inquiry import present_members
 
     places = tuple(dict.fromkeys(wanted))
     if len(places) % 2 == 0:
@@ -184,7 +185,7 @@ def _change(
         while _epoch(config) == epoch and time.monotonic() < asks_again:
             time.sleep(_PAUSE_SECONDS)
             with suppress(ClusterUnavailable):  # they are busy with the change
-                config, _ = _present(config_file)
+                config, _ = present_members(config)  # the file may name only members that leave
     _write(config_file, config)
     if reason := _await_state(config, list(map(_text, new)), timeout_s):
         raise StrettoError(
