@@ -93,7 +93,8 @@ def was_begun_anew(config: ClusterConfig) -> bool:
     assert config.epoch is not None
     first, epoch = msgspec.structs.replace(config, epoch=None), config.epoch.number
     answers = side_by_side(lambda index: metrics_or_none(first, index, _PATIENCE_S), range(config.n))
-    return sum(metrics is not None and is_normal(metrics) and metrics.get("epoch", 0) < epoch for metrics in answers) > config.n // 2
+    earlier = [metrics for metrics in answers if metrics is not None and is_normal(metrics) and metrics.get("epoch", 0) < epoch]
+    return len(earlier) > config.n // 2
 
 
 def why_not_to_follow(metrics: dict[str, Any], place: Place, membership: Membership) -> str:
