@@ -8,7 +8,7 @@ import logging
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from stretto.core.config import ClusterConfig, Epoch, Member
+from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address, Node, SucceedingReplica
@@ -37,26 +37,22 @@ from stretto.runtime.host import NodeHost
 from stretto.runtime.identity import IdentityFile, refuse_stored_log
 from stretto.runtime.inspection import work_of
 from stretto.runtime.leaving import Leaving
+from stretto.runtime.lifetime import Show, ended_by_signals, fail, logger, report, resolve, stop, tell_of_waiting
 from stretto.runtime.logs import JsonLine, logging_to
 from stretto.runtime.loop import DatagramLoop
-from stretto.runtime.renumbering import confirmed, present_config
+from stretto.runtime.observer import Observer
+from stretto.runtime.renumbering import present_config
 from stretto.runtime.sealing import holding_keys
-from stretto.runtime.sockets import NodeSockets, await_network, check_is_ours, open_client_sockets, open_member_sockets
+from stretto.runtime.sockets import NodeSockets, await_network, check_is_ours, open_member_sockets
 from stretto.runtime.status import ask_members
 from stretto.runtime.streams import MOST_CONNECTIONS
 from stretto.runtime.supervisor import tell_supervisor
 from stretto.runtime.threads import notice_failed_starts
 from stretto.runtime.tripwires import Tripwires
 from stretto.runtime.watchdog import Watchdog
-from stretto.runtime.while_busy import answering_on_a_full_disk
-from stretto.security.keys import read_ring
 from stretto.storage.files import NoRoom, StorageFailure
 
-logger = logging.getLogger("stretto.replica")
-
 _T = TypeVar("_T")
-_Show = Callable[[NodeHost, ClusterConfig], AbstractContextManager[None]]
-"""Shows a host's node over HTTP while the context lasts."""
 
 _PATIENCE_S = 30.0
 """The longest wait for files or threads when the members change, in seconds. Then the process ends, so that its supervisor restarts it."""
@@ -146,7 +142,7 @@ class _Member:
         file: Path | None,
         known: LastEpoch | None,
         failures: Failures,
-        show: _Show,
+        show: Show,
     ) -> None:
         self._show = show
         self._definition = definition
@@ -158,6 +154,7 @@ class _Member:
         self._failures = failures
         self._owner = None if known is None else known.owner
         self._tripwires = Tripwires(place)
+        self._observer = Observer(definition, machine_factory, place, failures, self._tripwires, show)
         self._sockets: NodeSockets | None = None  # between two epochs: a closed port would look like the end of the process
         self._disk: Disk | None = None
         self._opened: Disk | IdentityFile | DirectoryFiles | None = None
@@ -166,14 +163,8 @@ class _Member:
         """If necessary, observe the cluster until this process is a member and knows how its epoch began. Returns as `run` does."""
         if self._place in config.places and (config.epoch is None or start.membership is not None):
             return config, start
-        await_network(partial(_check_member, config, self._place), _tell_of_waiting)
-        disk = self._disk_for_observer(start)
-        observing = partial(_observe, self._definition, config, self._place, self._machine_factory)
-        joined = runner.run(observing(self._failures, disk, self._tripwires, self._show))
-        if joined is None:
-            return config, None
-        assert joined.membership is not None
-        return config.with_members(joined.membership), joined if joined.observed is not None else replace(joined, records=start.records)
+        has_data = bool(start.records) or self._known is not None  # a member's data may still be needed
+        return self._observer.join(runner, config, start, None if has_data else self._disk)
 
     def run(self, runner: asyncio.Runner, config: ClusterConfig, start: Start) -> tuple[ClusterConfig, Start | None]:
         """Run the replica for one epoch. Returns the configuration of the next one, and how the replica starts there; None if it ends."""
@@ -200,7 +191,7 @@ class _Member:
         config = config.with_members(membership)
         if self._place not in membership.replicas:
             self._keep(membership, 0, self._place)
-            _report("left", {"epoch": membership.epoch, "members": len(config.places)})
+            report("left", {"epoch": membership.epoch, "members": len(config.places)})
             return config, None
         incarnation = node.remembered
         # A replica that has not yet learned whether its data is the newest asks again in the next epoch.
@@ -223,7 +214,7 @@ class _Member:
             self._opened = self._disk = disk
             self._owner = disk.owner
             if aside is not None:
-                _report("damaged data set aside", {"replica": index, "directory": str(aside)})
+                report("damaged data set aside", {"replica": index, "directory": str(aside)})
             records = disk.take_records()
             if not records:  # the epoch file's incarnation refers to data that is gone
                 return start
@@ -236,13 +227,6 @@ class _Member:
             return start
         self._opened = identity = IdentityFile(data, index, config.n)
         return replace(start, first=identity.first)
-
-    def _disk_for_observer(self, start: Start) -> Disk | None:
-        """The disk on which an observer persists its state. None if the disk has a member's data, which may still be needed."""
-        if self._disk is None or start.records or self._known is not None:
-            return None
-        self._disk.begin_observing()
-        return self._disk
 
     def _keep(self, membership: Membership, incarnation: int, place: Place) -> None:
         """Write the epoch file. Without a disk, no promise depends on it, and a failure must not cost the state that is in memory."""
@@ -266,95 +250,13 @@ class _Member:
             self._opened.close()
 
 
-async def _observe(
-    definition: ProtocolDefinition,
-    config: ClusterConfig,
-    place: Place,
-    machine_factory: Callable[[], StateMachine],
-    failures: Failures,
-    disk: Disk | None,
-    tripwires: Tripwires,
-    show: _Show,
-) -> Start | None:
-    """Observe the cluster, until a process at this place is a member, and it is known how the epoch began.
-
-    Returns how the replica starts; None if a signal has ended the process before.
-    """
-    loop = asyncio.get_running_loop()
-    assert isinstance(loop, DatagramLoop)
-    ended: asyncio.Future[tuple[Membership, int | None] | None] = loop.create_future()
-    observer = definition.observer
-    if observer is None:
-        raise ConfigurationError(f"the members of a cluster with the protocol {config.protocol} cannot change", key="protocol")
-    written = config
-    if config.epoch is not None and place in config.places:  # the file may have been edited by hand: ask a member about this epoch
-        config = msgspec.structs.replace(config, epoch=Epoch(config.epoch.number - 1, config.epoch.cluster))
-    own, stopped, failed = config.observed_at(place), partial(_stop, ended), partial(_fail, ended)
-
-    def end(number: int) -> None:
-        if disk is not None:
-            disk.ballast.end()
-        loop.call_soon_threadsafe(_resolve, ended, None)
-
-    async def recover_if_moved(endpoint: str) -> None:
-        _resolve(ended, (await confirmed(written, place, endpoint), None))
-
-    with ExitStack() as opened, _ended_by_signals(end):
-        new_host = partial(NodeHost, loop, report=_report, stopped=stopped, failed=failed, failures=failures)
-        host = new_host(config, definition.message_types, open_client_sockets(config), member=None, disk=disk)
-        opened.callback(host.close)
-        answering = new_host(own, observer.message_types, open_member_sockets(own, 0), member=0)
-        opened.callback(answering.close)
-        answering.disk_metrics = host.disk_metrics
-        client = ClientHost(definition, config, loop, failed=failed)
-        opened.callback(client.close)
-        failures.take_from(loop)
-        node, answers = observer.observe(
-            host, answering, config, place, machine_factory(), client.node, lambda *joined: _resolve(ended, joined)
-        )
-        answering.start(answers)
-        host.start(node)
-        tripwires.follow(host)
-        if place in written.places:
-            opened.callback(loop.create_task(recover_if_moved(text_of(answering.sockets.endpoint))).cancel)
-        opened.enter_context(show(answering, own))
-        if disk is not None:
-            opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
-        opened.enter_context(collected_between_turns(loop))
-        _report("waits to become a member", {"place": f"{place[0]}:{place[1]}"})
-        tell_supervisor()
-        joined = await ended
-    if joined is None:
-        return None
-    membership, incarnation = joined
-    is_named = incarnation in membership.incarnations and node.state.committed > 0  # else it recovers, or has nothing to keep
-    return Start(membership=membership, incarnation=incarnation or 0, observed=node.state if is_named else None)
-
-
-def _check_member(config: ClusterConfig, place: Place) -> None:
-    """Raise ConfigurationError if no replica could run here. This must be known before the process becomes a member."""
-    if config.keys:
-        read_ring(Path(config.keys))
-    own = msgspec.structs.replace(config, replicas=(Member(*place),), sequencers=())
-    try:
-        open_member_sockets(own, 0).close()
-    except ConfigurationError as error:
-        if place in config.places or not (error.key or "").startswith("replicas"):
-            raise
-        raise type(error)(error.reason, key="--at") from None
-
-
 def _await_network(config: ClusterConfig, role: _Role) -> None:
     def attempt() -> None:
         open_member_sockets(config, role.address, role.file).close()
         if config.http is not None:
             check_is_ours(config.http.place(config.members[role.address].port)[0], "http.listen")
 
-    await_network(attempt, _tell_of_waiting)
-
-
-def _tell_of_waiting(reason: str) -> None:
-    logger.warning("waits for the network", extra={"details": {"reason": reason}})
+    await_network(attempt, tell_of_waiting)
 
 
 def run_sequencer(
@@ -382,7 +284,7 @@ class _Role(NamedTuple):
     number: int
     address: Address
     file: Path | None
-    show: _Show
+    show: Show
     tripwires: Tripwires | None = None
     sockets: NodeSockets | None = None
 
@@ -412,17 +314,17 @@ async def _serve(
             definition.message_types,
             open_member_sockets(config, role.address, role.file, role.sockets),
             member=role.address,
-            report=_report,
+            report=report,
             disk=disk,
             identify=(lambda first: None) if identity is None else identity.keep,
-            stopped=partial(_stop, ended),
-            failed=partial(_fail, ended),
+            stopped=partial(stop, ended),
+            failed=partial(fail, ended),
             failures=failures,
             succeeded=succession.begin,
         )
         host = opened.enter_context(closing(patiently(new_host)))
-        leaving = Leaving(host, partial(_resolve, ended))
-        opened.enter_context(_ended_by_signals(partial(_begin_to_leave, loop, leaving, disk or identity)))
+        leaving = Leaving(host, partial(resolve, ended))
+        opened.enter_context(ended_by_signals(partial(_begin_to_leave, loop, leaving, disk or identity)))
         failures.take_from(loop)
         opened.enter_context(role.show(host, config))
         host.start(node := build(host))
@@ -432,7 +334,7 @@ async def _serve(
             _report_start(host, definition, role)
         with collected_between_turns(loop, partial(work_of, host)), ExitStack() as threads:
             if role.kind == "replica":
-                patiently(partial(threads.enter_context, Watchdog(host, config, _report)))
+                patiently(partial(threads.enter_context, Watchdog(host, config, report)))
             tell_supervisor()
             reason = await ended
         if disk is not None:
@@ -440,7 +342,7 @@ async def _serve(
                 disk.sync(loop, with_hints=True)
         if isinstance(reason, Membership) and leaving.signal is None:
             return node, reason, _patiently(failures, _PATIENCE_S, host.sockets.duplicate)
-        _report(f"{role.kind} ends", {role.kind: role.number, "signal": leaving.signal})
+        report(f"{role.kind} ends", {role.kind: role.number, "signal": leaving.signal})
         return None
 
 
@@ -481,10 +383,10 @@ class _Succession:
     def begin(self, membership: Membership) -> None:
         """Go to the epoch of `membership`; or, if this replica is not in it, begin the call after which the replica may end."""
         if self._config.places[self._role.number] in membership.replicas:
-            _resolve(self._ended, membership)
+            resolve(self._ended, membership)
         elif self._client is None:
             config, loop = self._config.with_members(membership), asyncio.get_running_loop()
-            self._client = ClientHost(self._definition, config, loop, failed=partial(_fail, self._ended))
+            self._client = ClientHost(self._definition, config, loop, failed=partial(fail, self._ended))
             self._call(membership)
 
     def _call(self, membership: Membership) -> None:
@@ -496,7 +398,7 @@ class _Succession:
         if isinstance(outcome, StrettoError):
             self._call(membership)
         else:
-            _resolve(self._ended, membership)
+            resolve(self._ended, membership)
 
     def close(self) -> None:
         """Stop calling the next epoch."""
@@ -506,13 +408,13 @@ class _Succession:
 
 def _report_start(host: NodeHost, definition: ProtocolDefinition, role: _Role) -> None:
     runs = {"protocol": definition.name, "durability": host.config.durability, "batched_sockets": BATCHED}
-    _report(f"{role.kind} started", {role.kind: role.number, "endpoint": text_of(host.sockets.endpoint), **runs})
+    report(f"{role.kind} started", {role.kind: role.number, "endpoint": text_of(host.sockets.endpoint), **runs})
     for text in host.upkeep.exposures():
         logger.warning(text)
 
 
 @contextmanager
-def _pages(config: ClusterConfig, port: int) -> Iterator[_Show]:
+def _pages(config: ClusterConfig, port: int) -> Iterator[Show]:
     """Run the HTTP server of the member with this port, if the configuration has one."""
     if config.http is None:
         yield lambda host, config: nullcontext()
@@ -521,55 +423,6 @@ def _pages(config: ClusterConfig, port: int) -> Iterator[_Show]:
 
     with closing(Pages(config, port)) as pages:
         yield pages.showing
-
-
-@contextmanager
-def _ended_by_signals(end: Callable[[int], object]) -> Iterator[None]:
-    """While the context lasts, SIGTERM and SIGINT call `end` with their number.
-
-    (The loop's own handlers need room in a pipe, which the alarms of a busy node's watchdog would fill.)
-    """
-
-    def handle(number: int, frame: object) -> None:
-        with suppress(RuntimeError):  # the loop has ended; an exception here would hit the node in the middle of its work
-            end(number)
-
-    formerly = {number: signal.signal(number, handle) for number in (signal.SIGTERM, signal.SIGINT)}
-    try:
-        yield
-    finally:
-        for number, handler in formerly.items():
-            signal.signal(number, handler)
-
-
-def _resolve(ended: asyncio.Future[Any], reason: Any) -> None:
-    if not ended.done():
-        ended.set_result(reason)
-
-
-def _stop(ended: asyncio.Future[Any], reason: str) -> None:
-    logger.error("replica stopped", extra={"details": {"reason": reason}})
-    if not ended.done():
-        ended.set_exception(StrettoError(reason))
-
-
-def _fail(ended: asyncio.Future[Any], error: BaseException) -> None:
-    """End the process because the node or its disk has failed. No further message leaves, since it could be wrong."""
-    if ended.done():
-        return
-    if isinstance(error, StorageFailure):
-        logger.critical("disk failed", extra={"details": {"reason": str(error)}})
-        ended.set_exception(error)
-    elif isinstance(error, MemoryError):  # there may be no room for a traceback
-        logger.critical("out of memory")
-        ended.set_exception(StrettoError("the process ran out of memory; raise its limit, or store less"))
-    else:
-        logger.critical("replica failed", exc_info=error)
-        ended.set_exception(StrettoError(f"the process stopped because of a bug: {error!r}; the log has the traceback"))
-
-
-def _report(event: str, details: dict[str, Any]) -> None:
-    logger.info(event, extra={"details": details})
 
 
 @contextmanager
