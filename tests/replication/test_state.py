@@ -984,3 +984,14 @@ def test_a_state_that_is_passed_on_tells_the_former_watcher_of_no_checkpoint():
         opened(state, nonce)
     state.commit_up_to(4)
     assert (state.take_news().checkpoint, told) == (True, [])
+
+
+def test_any_protocol_begins_with_a_backup_whose_log_repeats_a_request():
+    former = ReplicatedState(Tape(), 9, NEVER, repeats=True)
+    former.begin_life(b"former life")
+    once = Request(CLIENT, opened(former, 1), 1, 0, 0, (b"once",))
+    former.append_all([once, once])
+    restored = ReplicatedState(Tape(), 9, NEVER)
+    restored.begin_life(b"new life")
+    restored.begin_with(b"former life", former.records())
+    assert restored.machine.cells == [b"once"]

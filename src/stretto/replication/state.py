@@ -513,6 +513,7 @@ class ReplicatedState:
         """
         assert self.log.last == 0
         former = ReplicatedState(self.machine, *self._parameters)
+        former._repeats = True  # the backup may be of another protocol
         former.begin_life(life)
         for record in records:
             former.replay(record)
