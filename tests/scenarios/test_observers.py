@@ -14,13 +14,14 @@ from test_reconfiguration_under_faults import CODEC, PLANS, WALKS, Sum, Walk
 
 from kinds import all_if_thorough
 from publishing_services import Shop
-from stretto import Service
+from stretto import Service, operation
 from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.errors import ResultTooLarge
 from stretto.core.roles import Role, address_for
 from stretto.core.state_machine import QueryableMachine
 from stretto.replication.messages import (
+    CONFIGURATION,
     CheckpointChunk,
     Entries,
     Fetch,
@@ -35,7 +36,7 @@ from stretto.replication.messages import (
 )
 from stretto.replication.observing import Observer
 from stretto.replication.replica import Replica
-from stretto.services.service import newest
+from stretto.services.service import ServiceMachine, newest
 from stretto.testing.port import RecordingPort
 from stretto.testing.stage import InFlight, Stage, StagePort
 
@@ -151,13 +152,31 @@ def test_what_an_observer_says_was_committed_and_is_as_new_as_it_says(name: str,
             raise
 
 
-class Observed:
-    """Three members in order, and an observer of them."""
+class Announced(Sum):
+    @operation
+    def add(self) -> int:
+        self.publish("sums", super().add())
+        return self.number.value
 
-    def __init__(self, limits: Limits = Limits()) -> None:  # noqa: B008 (it is frozen)
-        self.stage = stage = Stage(protocol("adaptive"), 3, lambda: newest(Sum), limits=limits)
+
+class Multiplied(Announced):
+    version = 2
+
+    def upgrade(self, old: int) -> None:
+        self.number.value *= 10
+
+
+Multiplied.__name__ = "Announced"
+
+
+class Observed:
+    """Three members in order, and an observer of them. `code`: what a member has when it starts."""
+
+    def __init__(self, limits: Limits = Limits(), code: type[Service] = Sum) -> None:  # noqa: B008 (it is frozen)
+        self.code = code
+        self.stage = stage = Stage(protocol("adaptive"), 3, lambda: ServiceMachine(self.code), limits=limits)
         self.calling = stage.client()
-        self.observe()
+        self.observe(code)
 
     def observe(self, service: type[Service] = Sum) -> None:
         """Start the observer, without any state."""
@@ -290,6 +309,34 @@ def test_an_observer_with_other_code_stops() -> None:
     observed.observe(Shop)
     observed.stage.run(500 * MS)
     assert "run the same code as the members" in str(observed.port.stopped)
+
+
+def test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade():
+    """The upgrade, a call after it and the observer's mark come in one message. Its process takes a moment to end."""
+    observed = Observed(code=Announced)
+    stage, reads = observed.stage, observed.observer.reads
+    observed.add(1)
+    reads.on_message(PROGRAM, Subscribe(1, None, ()))
+    observed.own.take_sent()
+
+    def is_before(flight):
+        entries = flight.message.entries if flight.destination == FOLLOWER and isinstance(flight.message, Entries) else ()
+        return all(entry.session != CONFIGURATION for entry in entries)
+
+    observed.code = Multiplied
+    for index in range(3):
+        stage.crash(index)
+        stage.restart(index)
+        stage.run(300 * MS, is_before)
+    call = stage.call(observed.calling, CODEC.encode("add", ()))
+    stage.run(100 * MS, is_before)
+    assert CODEC.decode("add", stage.results[call]) == 11
+    reads.on_message(PROGRAM, LateQuery(2, 0, READ))
+    stage.run(100 * MS, is_before)
+    stage.run(500 * MS)
+    assert "version 2 of the service is active" in observed.port.stopped
+    reads.on_message(PROGRAM, LateQuery(3, 10_000 * MS, READ))
+    assert observed.own.take_sent() == []
 
 
 def test_an_observer_stops_when_the_cluster_is_started_anew() -> None:

@@ -168,16 +168,23 @@ class Observer:
             self._port.succeed(message.membership)
         if self.state.has_news:
             self._tell(self.state.take_news())
+        self._look_for_mark()
+
+    def _stop(self, reason: str) -> None:
+        """End the process. Programs ask at another port, which stays open until then: they get no more answers."""
+        self.reads.end()
+        self._port.stop(reason)
 
     def _tell(self, news: News) -> None:
         """Act on the news of the latest commits."""
-        if news.newer_version:
-            self._port.stop(f"version {news.newer_version} of the service is active; update the code here")
+        if news.newer_version:  # the entries after the upgrade were executed without it
+            return self._stop(f"version {news.newer_version} of the service is active; update the code here")
         if self.state.membership is not None and (news.configured or news.installed):
             self._port.succeed(self.state.membership)
         self.reads.tell(news)
         if news.checkpoint and self._port.durable:
             self._reader.begin()
+        return None
 
     def _compact(self, pieces: Sequence[CheckpointChunk]) -> None:
         """Replace the persisted records by this checkpoint and the records after it."""
@@ -194,7 +201,7 @@ class Observer:
     def _begin(self, life: bytes) -> None:
         """Adopt the cluster's life. Stop if we have entries already: they are not in the cluster's log."""
         if self.state.log.last:
-            self._port.stop("the cluster was started anew, or has lost what this observer has; start it again")
+            self._stop("the cluster was started anew, or has lost what this observer has; start it again")
         elif life != self._life:
             self._life = life
             self.state.begin_life(life)
@@ -216,7 +223,7 @@ class Observer:
             if chunk.following is None:
                 self.state.install(chunk)
         except msgspec.DecodeError as error:
-            return self._port.stop(f"the state of replica {source} is not one of this service ({error}): run the same code as the members")
+            return self._stop(f"the state of replica {source} is not one of this service ({error}): run the same code as the members")
         going_on = chunk.following is not None
         self._next = FetchCheckpoint(chunk.position, chunk.hash, chunk.following or b"", _CHUNK_BYTES) if going_on else None
         return self._go_on(source)
@@ -224,7 +231,6 @@ class Observer:
     def _go_on(self, source: Address) -> None:
         self._source = source
         self._ask()
-        self._look_for_mark()
 
     def follow(self, membership: Membership) -> None:
         """See `stretto.core.node.Follower`. This process is a member now, or others have become members."""
@@ -310,6 +316,11 @@ class Reads:
     def begin(self, life: bytes) -> None:
         """The life of the cluster is known."""
         self._group.begin_life(life)
+
+    def end(self) -> None:
+        """The state is not the cluster's any more: answer nobody."""
+        self._group.begin_life(b"")
+        self.waiting.clear()
 
     def on_message(self, source: Address, message: Any) -> None:
         """Answer, if it is a question for an observer."""

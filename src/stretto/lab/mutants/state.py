@@ -119,4 +119,12 @@ MUTANTS = (
         "0 < oldest_use",
         scenario("test_dropped_sessions.py::test_an_operation_whose_answer_was_lost_before_its_session_was_dropped_is_not_sent_again"),
     ),
+    Mutant(
+        "stopped-observer-answers",
+        "An observer whose code lacks the active version answers nobody",
+        "stretto.replication.observing",
+        "        self.reads.end()\n",
+        "",
+        scenario("test_observers.py::test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade"),
+    ),
 )
