@@ -335,6 +335,20 @@ def test_who_waits_where_a_checkpoint_arrives_is_sent_elsewhere() -> None:
     assert log.events.subscribers == {}
 
 
+def test_who_waits_beyond_a_checkpoint_gets_the_events_that_are_committed_with_its_arrival():
+    """The replica ends a repair, and at once takes over the entries that it has kept meanwhile."""
+    ahead, behind = Log(), Teller()
+    ahead.order("tea")
+    ahead.state.take_checkpoint()
+    ahead.order("milk")
+    ahead.commit(3)
+    assert behind.ask(2).last == 2
+    for record in ahead.state.records():
+        behind.state.replay(record)
+    behind.events.tell(behind.state.take_news())
+    assert [position for position, _ in behind.heard_by_subscriber().events] == [3]
+
+
 def subscriber_of(n: int, after: int | None) -> tuple[Subscriber, RecordingPort, list[StrettoError]]:
     """A subscriber that wants no more than one answer at a time, its port, and how it has ended."""
     config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)), timeouts=Timeouts(request_timeout_ms=1_000))

@@ -61,8 +61,8 @@ class Events(Part):
     def tell(self, news: News) -> None:
         """Keep and send newly committed events. If there are subscribers, hasten the commit of the other events."""
         if news.installed:
-            self.forget(news.installed)
-        if news.events:
+            self.forget(news.installed, news.events)
+        elif news.events:
             self.take(news.events)
         if self.state.events and self.subscribers and not self._hastens:
             self._hastens = True
@@ -91,12 +91,18 @@ class Events(Part):
         self.start = self.history[dropped - 1][0]
         del self.history[:dropped]
 
-    def forget(self, position: int) -> None:
-        """The state up to `position` came as a checkpoint, which has no events. A subscriber that needs them has to ask another replica."""
+    def forget(self, position: int, later: Sequence[tuple[int, MadeEvents]] = ()) -> None:
+        """The state up to `position` came as a checkpoint, which has no events. A subscriber that needs them has to ask another replica.
+
+        `later`: the events that were committed since. They come first, since an answer covers all that is committed.
+        """
+        waiting = list(self.subscribers.items())
+        self.subscribers.clear()
         self.start = position
         self.history = []
         self._bytes = 0
-        for subscriber, wanted in list(self.subscribers.items()):
+        self.take(later)
+        for subscriber, wanted in waiting:
             self.on_subscribe(subscriber, wanted)
 
     def on_subscribe(self, source: Address, message: Subscribe) -> None:
