@@ -285,6 +285,23 @@ def test_an_upgrade_that_fails_leaves_the_old_version_and_is_not_tried_again(nam
     assert [replica.view for replica in cluster.replicas] == views
 
 
+@pytest.mark.parametrize("durable", [False, True])
+@pytest.mark.parametrize("code", [First, Second])
+def test_a_replica_that_starts_after_a_failed_upgrade_does_not_execute_it_again(code, durable):
+    """The former code does not know its version, and with mended code it would succeed here alone."""
+    cluster = Cluster("adaptive", durable=durable)
+    assert cluster.call("add", 1) == 1
+    for index in (2, 1, 0):
+        cluster.restart(index, Failing)
+    cluster.stage.run(1_000 * MS)
+    assert cluster.call("add", 1) == 2
+    for index in (2, 1, 0):
+        cluster.restart(index, code)
+        assert cluster.stage.ports[index].stopped is None
+    assert cluster.call("add", 1) == 3
+    assert cluster.versions() == [1, 1, 1]
+
+
 def test_code_that_changed_without_its_version_stops() -> None:
     cluster = Cluster("adaptive", durable=True)
     cluster.restart(1, Careless)

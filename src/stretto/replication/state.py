@@ -253,8 +253,8 @@ class ReplicatedState:
     def _configure(self, former: int) -> None:
         """Execute the configuration that is the last entry. It is committed, so this is not undone.
 
-        After an upgrade, the checkpoint here replaces the earlier log, for all replicas and on disk: later code may be unable to execute
-        those entries. `former`: the previous committed position; clients may still wait for the answers to later entries.
+        After an upgrade, even one that has failed, the checkpoint here replaces the earlier log, for all replicas and on disk: other code
+        may not execute it alike. `former`: the previous committed position; clients may still wait for the answers to later entries.
         """
         request = self.log.entry_at(self.log.last)
         self.is_sealed = False
@@ -273,7 +273,7 @@ class ReplicatedState:
                 self._commit_events()
         self._news.configured.append(result)
         self.attempted = max(self.attempted, wanted.version)
-        is_upgrade = version != self.configuration.version
+        is_upgrade = wanted.version > self.configuration.version
         if is_upgrade:
             self.checkpoints.droppable = max(self.checkpoints.droppable, former)
         self.configuration = msgspec.structs.replace(wanted, version=version, skipped=None, membership=None)

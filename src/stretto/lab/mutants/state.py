@@ -127,4 +127,12 @@ MUTANTS = (
         "",
         scenario("test_observers.py::test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade"),
     ),
+    Mutant(
+        "failed-upgrade-replayed",
+        "A checkpoint replaces the log after a failed upgrade too",
+        _STATE,
+        "is_upgrade = wanted.version > self.configuration.version",
+        "is_upgrade = version > self.configuration.version",
+        scenario("test_versions.py::test_a_replica_that_starts_after_a_failed_upgrade_does_not_execute_it_again"),
+    ),
 )
