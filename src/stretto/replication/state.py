@@ -512,8 +512,8 @@ class ReplicatedState:
         Raises msgspec.DecodeError if the state machine does not accept the state, or if its code is older.
         """
         assert self.log.last == 0
-        former = ReplicatedState(self.machine, *self._parameters)
-        former._repeats = True  # the backup may be of another protocol
+        sessions, operations, _, result_bytes = self._parameters
+        former = ReplicatedState(self.machine, sessions, operations, True, result_bytes)  # the log of another protocol may have repeats
         former.begin_life(life)
         for record in records:
             former.replay(record)
