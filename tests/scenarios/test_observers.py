@@ -444,6 +444,20 @@ def test_an_observer_answers_nobody_before_it_knows_the_cluster() -> None:
     assert answer.life == observed.life
 
 
+def test_an_observer_that_still_fetches_the_state_does_not_take_its_position_for_now():
+    """The subscriber would get the events of the whole log, or hear that it has missed them."""
+    observed = Observed(code=Announced)
+    observed.add(3)
+    observed.observe(Announced)
+    observed.stage.run(50 * MS, lambda flight: not isinstance(flight.message, Entries))
+    assert observed.observer.reads.metrics()["life"]
+    for number in (1, 2):
+        observed.observer.reads.on_message(PROGRAM, Subscribe(number, None, ()))
+        observed.stage.run(500 * MS)
+    observed.add(1)
+    assert [value for _, answer in observed.own.take_sent() for _, made in answer.events for _, _, value in made] == [b"\x04"]
+
+
 def test_an_observer_goes_on_when_its_source_dies() -> None:
     observed = Observed()
     observed.add(5)

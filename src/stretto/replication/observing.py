@@ -310,7 +310,7 @@ class Reads:
         self._events = Events(shared, ignore_event)
         self._transfer = StateTransfer(shared, Forgetting(shared), ignore_event)
         self._timers = self._events.timers | self._transfer.timers
-        self._handlers: dict[type[Message], Handler] = {LateQuery: self.on_late_query, Subscribe: self._events.on_subscribe}
+        self._handlers: dict[type[Message], Handler] = {LateQuery: self.on_late_query, Subscribe: self.on_subscribe}
         self._admins: dict[type[Message], Handler] = {Fetch: self._transfer.on_fetch, FetchCheckpoint: self._transfer.on_fetch_checkpoint}
 
     def begin(self, life: bytes) -> None:
@@ -339,6 +339,13 @@ class Reads:
     def on_timer(self, name: str) -> None:
         """Give a timer to its part."""
         self._timers[name]()
+
+    def on_subscribe(self, source: Address, message: Subscribe) -> None:
+        """Send events. A subscription from now on begins only when the state has caught up: the sender asks again."""
+        if message.after is None and self._observer.fresh_ns is None:
+            self._group.ignore("subscription before the state is fetched")
+        else:
+            self._events.on_subscribe(source, message)
 
     def on_late_query(self, source: Address, message: LateQuery) -> None:
         """Answer as soon as the state is fresh enough."""
