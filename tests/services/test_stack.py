@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
 import threading
+from typing import Any
 
 import msgspec
 import pytest
 
 from stretto.core.errors import ApplicationError, OperationFailed
-from stretto.services.containers import Cell, Map
+from stretto.services import containers, parted
+from stretto.services.containers import Cell, Map, SortedMap, SortedSet
+from stretto.services.journal import roll_back
 from stretto.services.service import Service, ServiceCodec, ServiceMachine, operation
 from stretto.services.threads import DEPTH, on_own_stack
+from stretto.testing import local
 
 
 class Node(msgspec.Struct, frozen=True, array_like=True):
@@ -138,3 +143,75 @@ def test_the_limits_of_the_process_stay() -> None:
     with pytest.raises(ZeroDivisionError):
         on_own_stack(divmod, 1, 0)
     assert (sys.getrecursionlimit(), threading.stack_size()) == before
+
+
+class Marks(Service):
+    def __init__(self) -> None:
+        self.seen = SortedSet[int]()
+        self.open = SortedMap[int, int]()
+
+    @operation
+    def visit(self, number: int) -> None:
+        if number:
+            self.seen.add(number)
+            self.visit(number - 1)
+
+    @operation
+    def close(self, number: int) -> None:
+        if number:
+            self.open.pop(number)
+            self.close(number - 1)
+
+    @operation
+    def begin(self, count: int) -> None:
+        for number in range(1, count + 1):
+            self.open[number] = 0
+
+    @operation
+    def keys(self) -> tuple[list[int], list[int]]:
+        return list(self.seen), self.open.keys()
+
+
+def test_a_deep_operation_may_change_sorted_containers() -> None:
+    marks, count = local(Marks), 2 * sys.getrecursionlimit()
+    marks.begin(count)
+    marks.close(count)
+    assert marks.keys() == ([], [])
+    marks.visit(count)
+    assert marks.keys() == (list(range(1, count + 1)), [])
+
+
+CHANGES: list[tuple[Any, str, tuple[Any, ...]]] = [
+    *((kind[bytes, bytes], "__setitem__", (b"b", b"")) for kind in (Map, SortedMap)),
+    *((kind[bytes, bytes], name, (b"a",)) for kind in (Map, SortedMap) for name in ("pop", "__delitem__")),
+    *((kind, "clear", ()) for kind in (Map[bytes, bytes], SortedMap[bytes, bytes], SortedSet[bytes])),
+    (SortedSet[bytes], "add", (b"b",)),
+    (SortedSet[bytes], "discard", (b"a",)),
+]
+
+
+@pytest.mark.parametrize("large", [1, 2, 100])
+@pytest.mark.parametrize(("kind", "name", "arguments"), CHANGES)
+def test_a_change_is_undone_wherever_the_stack_ends(
+    kind: Any, name: str, arguments: tuple[Any, ...], large: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (containers, parted):
+        monkeypatch.setattr(module, "LARGE", large)
+    container, journal = kind(), list[Any]()
+    container.attach("Test.it", journal)
+    state = [b"a", b"c"] if isinstance(container, SortedSet) else [(b"a", b"1"), (b"c", b"2")]
+    container.restore(state)
+
+    def change_below(levels: int) -> None:
+        return change_below(levels - 1) if levels else getattr(container, name)(*arguments)
+
+    room = sys.getrecursionlimit() - len(inspect.stack(0))
+    for levels in range(room, 0, -1):
+        try:
+            change_below(levels)
+        except RecursionError:
+            roll_back(reversed(journal))
+            journal.clear()
+            assert (container.state(), len(container)) == (state, 2)
+        else:
+            break

@@ -7,6 +7,8 @@ A replica that rolled back and a replica that did not have equal contents but di
 may depend on history. A plain dict iterates in the order of insertion, which undo does not restore. So a `Map` refuses iteration, since
 sorting it in every loop would hide the cost; a `SortedMap` iterates in the order of its keys. Methods that read many items return a new
 list: an iterator over an index that changes meanwhile would show how the index is divided.
+
+A change may stop half done, when the stack ends. So it is recorded first, and its undo (`_insert`, `_take_back`) works at any point of it.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ def _overwrite(container: Any, key: Any, value: Any) -> None:
 
 
 def _remove(container: Any, key: Any) -> None:
-    container._remove(key)
+    container._take_back(key)
 
 
 class Map(Container, Generic[K, V]):
@@ -104,6 +106,10 @@ class Map(Container, Generic[K, V]):
 
     def _insert(self, key: K, value: V) -> None:
         self._items[key] = value
+
+    def _take_back(self, key: K) -> None:
+        if key in self._items:
+            del self._items[key]
 
     def _remove(self, key: K) -> None:
         del self._items[key]
@@ -189,7 +195,13 @@ class SortedMap(Map[K, V], Generic[K, V]):
 
     def _insert(self, key: K, value: V) -> None:
         self._items[key] = value
-        self._order.add(key)
+        if key not in self._order:
+            self._order.add(key)
+
+    def _take_back(self, key: K) -> None:
+        super()._take_back(key)
+        if key in self._order:
+            self._order.remove(key)
 
     def _remove(self, key: K) -> None:
         del self._items[key]
@@ -298,7 +310,10 @@ class SortedSet(Container, Generic[K]):
         member = self._type.accept(member)
         if member not in self._items:
             self._record((_remove, self, member))
-            self._insert(member)
+            if type(self._items) is dict and len(self._items) >= LARGE:
+                self._items = PartedDict(self._items)
+            self._items[member] = None
+            self._order.add(member)
 
     def discard(self, member: K) -> None:
         """Remove `member` if it is there."""
@@ -307,11 +322,16 @@ class SortedSet(Container, Generic[K]):
             self._record((insert, self, member, None))
             self._remove(member)
 
-    def _insert(self, member: K, value: None = None) -> None:
-        if type(self._items) is dict and len(self._items) >= LARGE:
-            self._items = PartedDict(self._items)
+    def _insert(self, member: K, value: None) -> None:
         self._items[member] = value
-        self._order.add(member)
+        if member not in self._order:
+            self._order.add(member)
+
+    def _take_back(self, member: K) -> None:
+        if member in self._items:
+            del self._items[member]
+        if member in self._order:
+            self._order.remove(member)
 
     def _remove(self, member: K) -> None:
         del self._items[member]
