@@ -162,3 +162,33 @@ def test_a_full_subscription_gives_all_its_events_after_its_cluster_was_closed(m
     assert next(events) == event
     with pytest.raises(ClusterClosed):
         next(events)
+
+
+def test_in_asyncio_no_call_overtakes_a_subscription_that_was_made_before_it(processes: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first question is lost, as if it had gone to a dead replica."""
+    config = config_of("unreplicated", 1)
+    processes(config)
+
+    async def main() -> str:
+        async with stretto.connect_async(config) as cluster:
+            await cluster.call(Shop.order, "before")
+            with monkeypatch.context() as patch:
+                patch.setattr("stretto.replication.subscribing.Subscriber._ask", lambda self: self._port.set_timer("ask", 200_000_000))
+                orders = cluster.subscribe("orders")
+            await cluster.call(Shop.order, "first")
+            async with orders:
+                await cluster.call(Shop.order, "second")
+                return (await anext(orders)).value["what"]
+
+    assert asyncio.run(main()) == "first"
+
+
+def test_a_subscription_that_cannot_begin_lets_calls_end_by_their_timeout() -> None:
+    async def main() -> None:
+        async with stretto.connect_async(config_of()) as cluster:
+            orders = cluster.subscribe("orders")
+            with pytest.raises(stretto.ClusterUnavailable):
+                await cluster.within(50).call(Shop.order, "tea")
+            assert not orders.has_begun.is_set()
+
+    asyncio.run(main())

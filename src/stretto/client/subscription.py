@@ -234,15 +234,18 @@ class Subscription:
 
 
 class AsyncSubscription:
-    """A subscription for asyncio: `async for event in cluster.subscribe("orders")`. `AsyncCluster.subscribe` makes it."""
+    """A subscription for asyncio: `async for event in cluster.subscribe("orders")`. `AsyncCluster.subscribe` makes it.
+
+    `has_begun`: set once it is sure to deliver all later commits, or has ended. `is_entered`: whether `async with` waits for that.
+    """
 
     def __init__(self, make: MakeFeed) -> None:
         self._events: deque[Event] = deque()
         self._changed = asyncio.Event()
         self._error: StrettoError | None = None
-        self.is_closed = self._is_full = False
-        self._begun = asyncio.Event()
-        self._feed = make(self._begun.set, self._take, self.fail)
+        self.is_closed = self.is_entered = self._is_full = False
+        self.has_begun = asyncio.Event()
+        self._feed = make(self.has_begun.set, self._take, self.fail)
 
     def _take(self, events: list[Event]) -> bool:
         self._events += events
@@ -253,7 +256,7 @@ class AsyncSubscription:
     def fail(self, error: StrettoError) -> None:
         """Make iteration raise `error` after the queued events."""
         self._error = error
-        self._begun.set()
+        self.has_begun.set()
         self._changed.set()
 
     def __aiter__(self) -> AsyncSubscription:
@@ -277,13 +280,14 @@ class AsyncSubscription:
         """End the subscription."""
         if not self.is_closed:
             self.is_closed = True
-            self._begun.set()
+            self.has_begun.set()
             self._changed.set()
             self._feed.close()
 
     async def __aenter__(self) -> AsyncSubscription:
         """Wait until the subscription is sure to deliver all later commits."""
-        await self._begun.wait()
+        self.is_entered = True
+        await self.has_begun.wait()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
