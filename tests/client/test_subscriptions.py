@@ -192,3 +192,15 @@ def test_a_subscription_that_cannot_begin_lets_calls_end_by_their_timeout() -> N
             assert not orders.has_begun.is_set()
 
     asyncio.run(main())
+
+
+def test_a_subscription_is_closed_if_its_caller_is_cancelled_before_the_block() -> None:
+    async def main() -> bool:
+        async with stretto.connect_async(config_of()) as cluster:
+            orders = cluster.subscribe("orders")
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0), orders:
+                    pass
+            return orders.is_closed
+
+    assert asyncio.run(main())

@@ -287,7 +287,11 @@ class AsyncSubscription:
     async def __aenter__(self) -> AsyncSubscription:
         """Wait until the subscription is sure to deliver all later commits."""
         self.is_entered = True
-        await self.has_begun.wait()
+        try:
+            await self.has_begun.wait()
+        except asyncio.CancelledError:  # then `__aexit__` is not called
+            self.close()
+            raise
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
