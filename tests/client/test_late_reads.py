@@ -210,3 +210,24 @@ def test_late_reads_keep_to_the_timeout_of_their_client(monkeypatch: pytest.Monk
     config = local_config(3, timeouts=Timeouts(request_timeout_ms=3_600_000))
     with stretto.connect(config, request_timeout_ms=50) as cluster, pytest.raises(ClusterUnavailable):
         cluster.late().call(KeyValueStore.get, b"key")
+
+
+def test_a_late_read_ends_in_a_thread_that_outlives_the_main_one() -> None:
+    """Executors take no work any more then."""
+    program = """if True:
+        import threading, stretto
+        from hosting import local_config
+        from stretto.apps.kv import KeyValueStore
+
+        def work():
+            threading.main_thread().join()
+            try:
+                cluster.late().call(KeyValueStore.get, b"key")
+            except stretto.ClusterUnavailable:
+                print("ended")
+
+        cluster = stretto.connect(local_config(1), request_timeout_ms=50)
+        threading.Thread(target=work).start()
+    """
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    assert subprocess.check_output([sys.executable, "-c", program], env=environment, timeout=60) == b"ended\n"
