@@ -120,6 +120,8 @@ def test_a_part_that_calls_super_calls_no_other_part() -> None:
 class Numbers:
     """Stands for a cluster."""
 
+    life = 1
+
     def __init__(self) -> None:
         self.taken = 0
 

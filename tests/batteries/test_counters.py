@@ -69,3 +69,28 @@ def test_a_counter_changes_only_as_it_was_expected() -> None:
 @pytest.mark.thorough
 def test_counters_can_be_replicated() -> None:
     check_service(Counters, max_examples=25)
+
+
+@pytest.mark.parametrize("kind", [Ids, AsyncIds])
+def test_ids_of_an_earlier_life_are_not_used_in_the_present_one(kind) -> None:
+    """The new life has given the same ones to another client."""
+
+    class Cluster:
+        life, counters = 1, local(Counters)
+
+        def call(self, method, *arguments):
+            first = self.counters.take_ids(*arguments)
+            return first if kind is Ids else asyncio.sleep(0, first)
+
+    async def main() -> list[int]:
+        cluster = Cluster()
+        ids = kind(cluster, "orders", block=10)
+        taken = []
+        for count in range(4):
+            if count == 2:
+                cluster.life, cluster.counters = 2, local(Counters)
+                cluster.counters.take_ids("orders", 10)
+            taken.append(next(ids) if kind is Ids else await anext(ids))
+        return taken
+
+    assert asyncio.run(main()) == [1, 2, 11, 12]

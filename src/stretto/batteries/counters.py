@@ -93,7 +93,8 @@ class Ids:
     """Unique numbers: `next(ids)`, from any thread, returns a number that no other caller gets for this name.
 
     `block`: how many are taken with one call of the cluster. They increase in each client, but not from one client to another; those that
-    are left when the program ends are never used. `next` raises what `cluster.call` raises, and can be tried again.
+    are left when the program ends, or when `cluster.life` changes, are never used. `next` raises what `cluster.call` raises, and can be
+    tried again.
     """
 
     def __init__(self, cluster: Cluster, name: str, block: int = 1_000) -> None:
@@ -101,6 +102,7 @@ class Ids:
         self._name = name
         self._block = block
         self._left = iter(range(0))
+        self._life = 0  # of the cluster that gave the block
         self._process = os.getpid()
         self._lock = threading.Lock()
 
@@ -111,9 +113,9 @@ class Ids:
         if self._process != os.getpid():  # the process that forked this one has the same block, and may have held the lock just then
             self._left, self._lock, self._process = iter(range(0)), threading.Lock(), os.getpid()
         with self._lock:
-            if (number := next(self._left, None)) is None:
+            if self._life != self._cluster.life or (number := next(self._left, None)) is None:
                 number = self._cluster.call(Counters.take_ids, self._name, self._block)
-                self._left = iter(range(number + 1, number + self._block))
+                self._left, self._life = iter(range(number + 1, number + self._block)), self._cluster.life
             return number
 
 
@@ -125,6 +127,7 @@ class AsyncIds:
         self._name = name
         self._block = block
         self._left = iter(range(0))
+        self._life = 0  # of the cluster that gave the block
         self._process = os.getpid()
         self._lock = asyncio.Lock()
 
@@ -135,7 +138,7 @@ class AsyncIds:
         if self._process != os.getpid():  # see `Ids.__next__`
             self._left, self._lock, self._process = iter(range(0)), asyncio.Lock(), os.getpid()
         async with self._lock:
-            if (number := next(self._left, None)) is None:
+            if self._life != self._cluster.life or (number := next(self._left, None)) is None:
                 number = await self._cluster.call(Counters.take_ids, self._name, self._block)
-                self._left = iter(range(number + 1, number + self._block))
+                self._left, self._life = iter(range(number + 1, number + self._block)), self._cluster.life
             return number
