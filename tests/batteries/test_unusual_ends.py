@@ -390,3 +390,22 @@ def test_a_watcher_may_change_what_it_gets(watch_it, monkeypatch):
         return next(seen) if watch_it is watch else await anext(seen)
 
     assert asyncio.run(main()) == []
+
+
+@pytest.mark.parametrize("take_it", [hold, hold_async])
+def test_the_end_of_a_block_tells_that_another_client_has_broken_the_lock(take_it, monkeypatch):
+    cluster = Simulated(monkeypatch)
+    with pytest.raises(LockLost):
+        inside(take_it, cluster, lambda lock: cluster.service.release_lock("report", lock.token))
+
+
+@pytest.mark.parametrize("take_it", [hold, hold_async])
+def test_a_lease_that_ends_after_its_block_was_not_lost(take_it, monkeypatch):
+    cluster = Simulated(monkeypatch)
+    call = cluster.call
+
+    def slow_call(*arguments):
+        cluster.wait(11)
+        return call(*arguments)
+
+    inside(take_it, cluster, lambda lock: setattr(cluster, "call", slow_call))

@@ -224,15 +224,19 @@ def hold(
             yield lock
             lock.check()
     finally:
+        until, is_gone = _now() + lock.left_s, False
         lock.renewed(0)
         with suppress(StrettoError):  # then the lease ends by itself
-            same().call(Locks.release_lock, name, lock.token)
-    if cluster.life != life:
-        raise _forgotten(name)
+            is_gone = not same().call(Locks.release_lock, name, lock.token)
+    _check_end(name, is_forgotten=cluster.life != life, ended_early=is_gone and _now() < until)
 
 
-def _forgotten(name: str) -> LockLost:
-    return LockLost(f"the cluster was started anew and has forgotten the lease of the lock {name!r}, so somebody else may hold it")
+def _check_end(name: str, is_forgotten: bool, ended_early: bool) -> None:
+    """Raise LockLost if giving the lock back has shown that its holder has counted on a lease that was gone."""
+    if is_forgotten:
+        raise LockLost(f"the cluster was started anew and has forgotten the lease of the lock {name!r}, so somebody else may hold it")
+    if ended_early:
+        raise LockLost(f"the lease of the lock {name!r} was released or has ended early, so somebody else may hold it")
 
 
 def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> HeldLock:
@@ -298,11 +302,11 @@ async def hold_async(
             yield lock
             lock.check()
     finally:
+        until, is_gone = _now() + lock.left_s, False
         lock.renewed(0)
         with suppress(StrettoError):
-            await same().call(Locks.release_lock, name, lock.token)
-    if cluster.life != life:
-        raise _forgotten(name)
+            is_gone = not await same().call(Locks.release_lock, name, lock.token)
+    _check_end(name, is_forgotten=cluster.life != life, ended_early=is_gone and _now() < until)
 
 
 async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> HeldLock:
