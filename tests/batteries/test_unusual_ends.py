@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack, nullcontext
@@ -409,3 +410,41 @@ def test_a_lease_that_ends_after_its_block_was_not_lost(take_it, monkeypatch):
         return call(*arguments)
 
     inside(take_it, cluster, lambda lock: setattr(cluster, "call", slow_call))
+
+
+def test_a_renewal_that_is_answered_after_an_interrupted_end_revives_no_lock(monkeypatch):
+    renews, released = threading.Event(), threading.Event()
+    join, threads = threading.Thread.join, []
+
+    class Cluster(Granting):
+        def call(self, method, *arguments):
+            if method is Locks.renew_lock:
+                renews.set()
+                return released.wait()
+            return super().call(method, *arguments)
+
+    def interrupted_join(thread):
+        threads.append(thread)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("stretto.batteries.renewing._RENEWALS", 10_000)
+    monkeypatch.setattr(threading.Thread, "join", interrupted_join)
+    with pytest.raises(KeyboardInterrupt), hold(Cluster(), "report", ttl=60) as lock:
+        renews.wait()
+    released.set()
+    join(threads[0])
+    assert not lock.is_held
+
+
+def test_a_job_is_not_renewed_after_an_interrupted_beginning(monkeypatch):
+    start, threads = threading.Thread.start, []
+
+    def interrupted_start(thread):
+        threads.append(thread)
+        start(thread)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(threading.Thread, "start", interrupted_start)
+    with pytest.raises(KeyboardInterrupt), take(Worked(), "report"):
+        pass
+    assert not threads[0].is_alive()

@@ -191,8 +191,8 @@ class HeldLock:
             raise LockLost(f"the lease of the lock {self.name!r} has ended, so somebody else may hold it")
 
     def renewed(self, until: float) -> None:
-        """Set the end of the lease after a renewal; 0 if the lease has ended."""
-        self._until = until
+        """Set the end of the lease after a renewal; 0 if the lease has ended, which no later answer undoes."""
+        self._until = until if self._until else 0
 
 
 @contextmanager

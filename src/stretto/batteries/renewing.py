@@ -67,12 +67,13 @@ def renewing(renew: Callable[[], bool], lease: float, used_s: float) -> Iterator
                     return
 
     thread = threading.Thread(target=run, name="renews a lease", daemon=True)
-    thread.start()
     try:
+        thread.start()  # Ctrl-C may interrupt this when the thread runs already
         yield
     finally:
         ends.set()
-        thread.join()
+        if thread.is_alive():
+            thread.join()
 
 
 @asynccontextmanager
