@@ -64,6 +64,22 @@ def test_a_call_of_an_earlier_life_ends_so_and_the_next_one_works(name: str) -> 
     assert all(b"lost" not in executed(replica) for replica in stage.replicas)
 
 
+@pytest.mark.parametrize("name", PROTOCOLS)
+def test_a_client_that_reads_what_it_wrote_in_an_earlier_life_is_told(name):
+    stage = Stage(catalog.protocol(name), 3, lambda: ServiceMachine(KeyValueStore))
+    client = stage.client()
+    add(stage, client, 1)
+    stage.run(50 * MS)
+    start_anew(stage)
+    outcomes = []
+    for _ in range(2):
+        read = stage.call(client, CODEC.encode("get", (b"n",)), reads=True)
+        stage.run(1_000 * MS)
+        outcomes.append(stage.results[read])
+    assert isinstance(outcomes[0], ClusterReset)
+    assert CODEC.decode("get", outcomes[1]) is None
+
+
 def test_the_client_knows_another_life_from_the_first_sign_on():
     stage = Stage(SPECULATIVE, 3, NullMachine)
     client = stage.client()

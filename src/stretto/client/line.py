@@ -32,6 +32,7 @@ from stretto.replication.client import SessionClient
 from stretto.replication.lending import Loan
 from stretto.replication.messages import Query, QueryReply, Request
 from stretto.replication.query_calls import IN_A_ROW
+from stretto.replication.sessions import life_in
 from stretto.runtime.addresses import endpoint_to_int
 from stretto.runtime.batching import Datagram
 from stretto.runtime.client_host import ClientHost
@@ -89,6 +90,7 @@ class Line:
         """Datagrams for the node: `received` as they arrived, `opened` with the seal already removed. Their bytes do not tell them apart.
         """
         self._loan = loan
+        self._life = life_in(loan.session)
         self.exchange = exchange
         self._plain_results = loan.plain_results
         self._header, self._decode = framing.header_of_one, framing.decoder_of_one()
@@ -162,7 +164,7 @@ class Line:
         """Make the next `question`: a query if the call only reads (see `stretto.replication.queries`), else a request."""
         if reads and self.queries % IN_A_ROW != IN_A_ROW - 1:
             self._query = number = self._query + 1
-            self.question, mark, shared = Query(number, (operation,)), _encode(number), _SHARED_BYTES
+            self.question, mark, shared = Query(number, (operation,), self._life), _encode(number), _SHARED_BYTES
         else:
             self.queries += reads
             self.number = number = self.number + 1

@@ -419,7 +419,7 @@ class SessionClient(ABC):
 
     def _note_life(self, life: int) -> None:
         """Note the cluster's life. Calls that have waited since a former one end: they may be about its leases or its values."""
-        former, self.life = self.life, life
+        former, self.life, self._queries.life = self.life, life, life
         if former not in (0, life):
             waiting, self._waiting = self._waiting, deque()
             self._reset(waiting)

@@ -494,10 +494,14 @@ class ResultReply(Message, frozen=True, array_like=True, tag=82, gc=False):
 
 
 class Query(Message, frozen=True, array_like=True, tag=83, gc=False):
-    """A client to all replicas: what are the results of these operations, which should change nothing, after your log as it is now?"""
+    """A client to all replicas: what are the results of these operations, which should change nothing, after your log as it is now?
+
+    `life`: the life of the cluster that the names of the client's sessions show; 0 if it has none.
+    """
 
     number: Annotated[int, Meta(ge=0)]
     operations: Annotated[tuple[bytes, ...], Meta(max_length=MAX_OPERATIONS)]
+    life: int = 0
 
 
 class QueryReply(Message, frozen=True, array_like=True, tag=84, gc=False):

@@ -22,6 +22,7 @@ from stretto.core.node import Address
 from stretto.core.state_machine import Interrupted
 from stretto.replication.messages import Query, QueryReply
 from stretto.replication.part import Part, Shared
+from stretto.replication.sessions import short_life
 
 REPLY_BYTES = HEADER_BYTES + 64
 """The size of a datagram with an answer, without results."""
@@ -47,14 +48,19 @@ class Queries(Part):
         self.handlers = {Query: self.on_query}
 
     def on_query(self, source: Address, message: Query) -> None:
-        """Execute the operations on our present state, and answer."""
+        """Execute the operations on our present state, and answer.
+
+        A client of another life of the cluster gets no results. It sends the operations in a session then, and so learns of the new life.
+        """
         log = self.state.log
-        self.answering = message.operations
-        try:
-            results = self._results(message.operations)
-        except Interrupted:
-            results = (None,) * len(message.operations)
-        self.answering = ()
+        results: tuple[bytes | None, ...] = (None,) * len(message.operations)
+        if message.life in (0, short_life(self.group.life)):
+            self.answering = message.operations
+            try:  # noqa: SIM105 (`suppress` is slow)
+                results = self._results(message.operations)
+            except Interrupted:
+                pass
+            self.answering = ()
         self.answered += len(results)
         self.port.send(source, QueryReply(self.group.view, message.number, log.last, log.last_hash, results))
 

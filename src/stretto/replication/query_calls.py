@@ -38,7 +38,7 @@ class QueryCalls:
     - `completes(votes, has_leader)`: whether `votes` equal answers, with or without the leader's, complete a query;
     - `place(calls)` sends calls as operations, because they need a place in the log.
 
-    `on_answered`: for observers; see `stretto.core.node.Client`.
+    `on_answered`: for observers; see `stretto.core.node.Client`. `life`: as in `Query`; the client sets it.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class QueryCalls:
     ) -> None:
         limits = config.limits
         self.on_answered: OnAnswered | None = None
-        self.completed = 0
+        self.life = self.completed = 0
         self.timers = {"queries": self._send, "late queries": self._give_up_late}
         self._port = port
         self._n = config.n
@@ -87,7 +87,7 @@ class QueryCalls:
         while self._waiting and len(self._sent) < self._most_sent:
             calls = self._next()
             self._number += 1
-            query = Query(self._number, tuple([call.operation for call in calls]))
+            query = Query(self._number, tuple([call.operation for call in calls]), self.life)
             if not self._sent:
                 self._port.set_timer("late queries", self._patience_ns)
             self._sent[query.number] = SentQuery(query, calls, self._port.now_ns + self._patience_ns)
@@ -172,4 +172,5 @@ class QueryCalls:
         """The fields as canonical plain data."""
         now_ns = self._port.now_ns
         sent = [[sent.query, now_ns >= sent.late_ns, sorted(sent.answers.items())] for _, sent in sorted(self._sent.items())]
-        return [[call.operation for call in self._waiting], sent, self._failures, now_ns >= self._resumes_ns, self._since_operation]
+        counts = self._since_operation, self.life
+        return [[call.operation for call in self._waiting], sent, self._failures, now_ns >= self._resumes_ns, *counts]

@@ -44,9 +44,12 @@ _LIFE_BITS = 14
 
 def session_name(life: bytes, summary: bytes) -> int:
     """The name of the session that is opened at the position with this hash, in this life of the cluster. It has 63 bits."""
-    of_life = int.from_bytes(life[:2]) >> 16 - _LIFE_BITS
-    of_place = int.from_bytes(summary[: _HASH_BITS // 8])
-    return (1 << _LIFE_BITS | of_life) << _HASH_BITS | of_place
+    return short_life(life) << _HASH_BITS | int.from_bytes(summary[: _HASH_BITS // 8])
+
+
+def short_life(life: bytes) -> int:
+    """A life of the cluster as the names of its sessions show it."""
+    return 1 << _LIFE_BITS | int.from_bytes(life[:2]) >> 16 - _LIFE_BITS
 
 
 def life_in(session: int) -> int:
@@ -56,7 +59,7 @@ def life_in(session: int) -> int:
 
 def is_of_life(session: int, life: bytes) -> bool:
     """Whether a session, by its name, was opened in this life of the cluster. Names of other lives are mostly recognised, not always."""
-    return life_in(session) == life_in(session_name(life, b""))
+    return life_in(session) == short_life(life)
 
 
 def share_life(session: int, other: int) -> bool:

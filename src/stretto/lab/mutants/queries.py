@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import swarm
+from stretto.lab.mutants.hunters import scenario, swarm
 from stretto.lab.mutants.mutant import Mutant
 
 _CALLS = "stretto.replication.query_calls"
@@ -26,5 +26,13 @@ MUTANTS = (
         "return has_leader and votes >= self._quorums.superquorum",
         "return votes >= self._quorums.majority",
         swarm("--protocol", "adaptive", *_READS, *_FAULTS),
+    ),
+    Mutant(
+        "query-of-another-life-answered",
+        "A client whose sessions are of an earlier life of the cluster gets no answer to a query",
+        "stretto.replication.queries",
+        "if message.life in (0, short_life(self.group.life)):",
+        "if True:",
+        scenario("test_cluster_started_anew.py::test_a_client_that_reads_what_it_wrote_in_an_earlier_life_is_told"),
     ),
 )
