@@ -10,6 +10,7 @@ import pytest
 from stretto.core.state_machine import encode
 from stretto.redis.first import scripting
 from stretto.redis.keyspace import MOST_EXPIRED
+from stretto.redis.lua import runtime
 from stretto.redis.store import Answer, RedisStore
 from stretto.services.service import ServiceMachine
 
@@ -145,3 +146,15 @@ def test_a_scan_gives_no_more_long_values_than_it_is_asked_for(version, length, 
 def test_notifications_tell_what_has_happened(command, second, third):
     found = [answers_of(version, ["RPUSH list a b", "CONFIG SET notify-keyspace-events KA", command])[1] for version in (2, 3)]
     assert [b" ".join(text for _, text in messages) for messages in found] == [second, third]
+
+
+@pytest.mark.parametrize("earlier", [b"deep()", b"pcall(deep)", b"xpcall(deep, function() end)"])
+def test_a_stack_that_has_overflowed_leaves_nothing_behind(earlier):
+    """A replica that has started since then has not seen it."""
+    start = b"local depth = 0 local function deep() depth = depth + 1 deep() end "
+    runtime._kept.clear()
+    expected = answer_of(3, start + b"pcall(deep) return depth")
+    runtime._kept.clear()
+    answer_of(3, start + earlier)
+    assert answer_of(3, start + b"pcall(deep) return depth") == expected
+    assert answer_of(3, start + b"deep()").startswith(b"-ERR user_script:1: stack overflow")

@@ -76,7 +76,8 @@ def functions_of(version: int, library: bytes) -> list[tuple[bytes, bytes, list[
 class _State:
     """A state of Lua. `host` belongs to the running script. `failure`: an error of ours, which no script may catch."""
 
-    def __init__(self, version: int, most_bytes: int) -> None:
+    def __init__(self, version: int, is_kept: bool) -> None:
+        most_bytes = KEPT_BYTES if is_kept else MOST_BYTES
         self.version = version
         self.host = _NOWHERE
         self.failure: BaseException | None = None
@@ -100,7 +101,9 @@ class _State:
             b"limit": partial(lua.set_max_memory, most_bytes),
             b"unlimit": partial(lua.set_max_memory, 0),
         }
-        self.begin = lua.execute(_sandbox(), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, version)
+        self.begin = lua.execute(
+            _sandbox(), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, version, is_kept
+        )
 
     def run(self, host: Host, kind: int, code: bytes, *arguments: Any) -> tuple[bytes, Any]:
         """How a script has ended, and with what. Raises LuaError if it takes too long."""
@@ -160,11 +163,11 @@ def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name
     try:
         state = _kept.pop() if _kept else None
         if state is None or state.version != version:
-            state = _State(version, KEPT_BYTES)
+            state = _State(version, is_kept=True)
         status, result = state.run(host, kind, code, *arguments)
         if status == b"memory":
             host.take_back()
-            status, result = _State(version, MOST_BYTES).run(host, kind, code, *arguments)
+            status, result = _State(version, is_kept=False).run(host, kind, code, *arguments)
         elif state.lua.get_memory_used() < KEPT_BYTES:  # compiling has no limit
             _kept.append(state)
     except lua51.LuaError:  # all others are caught in Lua, where this one stops everything

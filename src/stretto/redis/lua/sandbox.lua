@@ -1,7 +1,7 @@
 -- What scripts see. Everything is the same on all replicas: no clock, no addresses, no order of tables that depends on their history.
 -- It is given functions of the host, and returns the functions that run a script or a library. One state runs many of them, so nothing that
 -- a script can change may outlive its run: each has tables of its own, which show the shared ones and cannot be written through.
-local host, most, step, cost_of_call, most_bytes, version = ...
+local host, most, step, cost_of_call, most_bytes, version, is_kept = ...
 
 local null = newproxy()
 local exhausted = "not enough memory" -- as Lua calls it
@@ -467,13 +467,25 @@ if version > 2 then
     return found, t[found]
   end
 
-  -- No handler can hide that the memory has ended.
-  base.xpcall = function(run, handler)
-    return past(xpcall(run, function(problem)
-      if problem == exhausted then return problem end
-      return handler(problem)
-    end))
+  -- A stack that has overflowed gets room for more calls than before. So the kept state ends with that, as it does with its memory.
+  local function is_exhausted(problem)
+    return problem == exhausted or (type(problem) == "string" and problem:sub(-14) == "stack overflow" and is_kept)
   end
+
+  past = function(ok, ...)
+    if not ok and is_exhausted((...)) then error(exhausted, 0) end
+    return ok, ...
+  end
+
+  -- No handler can hide that.
+  local function unless_exhausted(handler)
+    return function(problem)
+      if is_exhausted(problem) then return exhausted end
+      return handler(problem)
+    end
+  end
+  located = unless_exhausted(located)
+  base.xpcall = function(run, handler) return past(xpcall(run, unless_exhausted(handler))) end
 end
 
 return run_script, run_library
