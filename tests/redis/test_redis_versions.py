@@ -158,3 +158,22 @@ def test_a_stack_that_has_overflowed_leaves_nothing_behind(earlier):
     answer_of(3, start + earlier)
     assert answer_of(3, start + b"pcall(deep) return depth") == expected
     assert answer_of(3, start + b"deep()").startswith(b"-ERR user_script:1: stack overflow")
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        (b"math.random('1')", b"1"),
+        (b"math.random('9', '10') > 8", b"true"),
+        (b"math.random(2.5, 2.7)", b"2"),
+        (b"math.random() < 1", b"true"),
+        (b"bit.tohex('0xff', '4')", b"00ff"),
+        (b"select(2, cmsgpack.unpack_one(cmsgpack.pack(7, 8), '1'))", b"8"),
+        (b"select(3, cmsgpack.unpack_limit('123', '2'))", b"50"),
+        (b"math.mod(7, 3)", b"1"),
+        (b"string.gfind('a b', '%a')()", b"a"),
+        (b"table.foreachi({5}, math.max)", b"5"),
+    ],
+)
+def test_libraries_take_what_those_of_redis_take(expression, expected):
+    assert answer_of(3, b"return tostring(%b)" % expression).split()[1] == expected

@@ -486,6 +486,20 @@ if version > 2 then
   end
   located = unless_exhausted(located)
   base.xpcall = function(run, handler) return past(xpcall(run, unless_exhausted(handler))) end
+
+  -- Numbers may be given as texts, as those of ARGV are.
+  local function taking_numbers(run, first)
+    return function(...)
+      local given, count = { ... }, select("#", ...)
+      for place = first, count do given[place] = tonumber(given[place]) or given[place] end
+      return run(unpack(given, 1, count))
+    end
+  end
+  for _, name in ipairs(names.bit) do libraries.bit[name] = taking_numbers(libraries.bit[name], 1) end
+  for _, name in ipairs({ "unpack_one", "unpack_limit" }) do libraries.cmsgpack[name] = taking_numbers(libraries.cmsgpack[name], 2) end
+  libraries.math.random = function(low, high) return random(low and math.modf(low), high and (math.modf(high))) end
+
+  libraries.math.mod, libraries.string.gfind, libraries.table.foreachi = math.fmod, string.gmatch, table.foreachi
 end
 
 return run_script, run_library
