@@ -177,3 +177,23 @@ def test_a_stack_that_has_overflowed_leaves_nothing_behind(earlier):
 )
 def test_libraries_take_what_those_of_redis_take(expression, expected):
     assert answer_of(3, b"return tostring(%b)" % expression).split()[1] == expected
+
+
+def test_a_loop_by_next_goes_through_a_large_table():
+    script = b"""
+    local t, sum, pairs_of_keys = {}, 0, 0
+    for i = 1, 5000 do t[i] = i end
+    for key, value in next, t do sum, t[key], t[key + 1] = sum + value, nil, nil end
+    t = {1, 2, x = 3, [false] = 4}
+    for _ in next, t do for _ in next, t do pairs_of_keys = pairs_of_keys + 1 end end
+    for i = 1, 5000 do t[i] = i end
+    for _ in next, t do sum = sum + 1 end
+    return {sum, pairs_of_keys}
+    """
+    assert answer_of(3, script) == b"*2\r\n:%d\r\n:16\r\n" % (2_500**2 + 5_002)
+
+
+def test_two_tables_have_different_texts():
+    script = b"local t = {} return table.concat({tostring(t), tostring({}), tostring(t), tostring(type), tostring(nil)}, ' ')"
+    for _ in range(2):
+        assert b"\ntable: 0x00000001 table: 0x00000002 table: 0x00000001 function: 0x00000003 nil\r" in answer_of(3, script)

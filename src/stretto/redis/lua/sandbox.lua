@@ -455,16 +455,44 @@ end
 -- What later versions of the store change. It stands here, since errors name the lines above, and instructions are counted.
 
 if version > 2 then
-  -- The value false stays false.
+  -- What a run has noted about its objects: how far `next` has come in a table, and the numbers that stand for addresses.
+  local weak, loops, numbers, last_number = { __mode = "k" }
+  local confined_anew = confined
+  confined = function(box, run)
+    loops, numbers, last_number = setmetatable({}, weak), setmetatable({}, weak), 0
+    return confined_anew(box, run)
+  end
+
+  -- A loop sorts the keys once, at its second step: the first is often only a test for emptiness. The value false stays false.
   base.next = function(t, last)
-    if last ~= nil and not order[type(last)] then error(unordered, 2) end
     local found
-    for key in next, t do
-      if not order[type(key)] then error(unordered, 2) end
-      if (last == nil or before(last, key)) and (found == nil or before(key, found)) then found = key end
+    if last == nil then
+      for key in next, t do
+        if not order[type(key)] then error(unordered, 2) end
+        if found == nil or before(key, found) then found = key end
+      end
+      loops[t] = nil
+    else
+      if not order[type(last)] then error(unordered, 2) end
+      local keys = loops[t]
+      if not keys or keys[keys.place] ~= last then
+        keys = sorted_keys(t)
+        keys.place, loops[t] = 0, keys
+      end
+      repeat
+        keys.place = keys.place + 1
+        found = keys[keys.place]
+      until found == nil or (before(last, found) and rawget(t, found) ~= nil)
     end
     if found == nil then return nil end
     return found, t[found]
+  end
+
+  base.tostring = function(value)
+    local shown_as = text(value)
+    if shown_as ~= type(value) or shown_as == "string" or shown_as == "nil" then return shown_as end
+    if not numbers[value] then numbers[value], last_number = last_number + 1, last_number + 1 end
+    return ("%s: 0x%08x"):format(shown_as, numbers[value])
   end
 
   -- A stack that has overflowed gets room for more calls than before. So the kept state ends with that, as it does with its memory.
