@@ -197,3 +197,8 @@ def test_two_tables_have_different_texts():
     script = b"local t = {} return table.concat({tostring(t), tostring({}), tostring(t), tostring(type), tostring(nil)}, ' ')"
     for _ in range(2):
         assert b"\ntable: 0x00000001 table: 0x00000002 table: 0x00000001 function: 0x00000003 nil\r" in answer_of(3, script)
+
+
+@pytest.mark.parametrize("table", [b"{big_number = '123'}", b"{verbatim_string = {format = 'txt', string = '123'}}"])
+def test_a_script_may_answer_with_a_big_number_or_a_verbatim_string(table):
+    assert [answer_of(version, b"return " + table) for version in (2, 3)] == [b"*0\r\n", b"$3\r\n123\r\n"]

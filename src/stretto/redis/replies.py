@@ -6,6 +6,7 @@
 | NO_LIST | null array | null |
 | int, bytes, list | integer, bulk string, array | the same |
 | float, Decimal | bulk string | double |
+| BigNumber | bulk string | big number |
 | Status, Failure | simple string, error | the same |
 | dict, Fields | array of keys and values | map |
 | Distinct | array | set |
@@ -66,6 +67,10 @@ class Text(bytes):
 
 class Decimal(bytes):
     """A floating-point number in the digits that it is to have."""
+
+
+class BigNumber(bytes):
+    """An integer of any size, in its digits."""
 
 
 class Push(list[Any]):
@@ -236,6 +241,10 @@ def _write_decimal(reply: Decimal, protocol: int, out: Out) -> None:
     out(b"$%d\r\n%b\r\n" % (len(reply), reply) if protocol == 2 else b",%b\r\n" % reply)
 
 
+def _write_big_number(reply: BigNumber, protocol: int, out: Out) -> None:
+    out(b"$%d\r\n%b\r\n" % (len(reply), reply) if protocol == 2 else b"(%b\r\n" % reply)
+
+
 def _write_push(reply: Push, protocol: int, out: Out) -> None:
     out((b"*%d\r\n" if protocol == 2 else b">%d\r\n") % len(reply))
     _write_all(reply, protocol, out)
@@ -257,6 +266,7 @@ _WRITERS: dict[type, Callable[[Any, int, Out], None]] = {
     Streams: _write_streams,
     Text: _write_text,
     Decimal: _write_decimal,
+    BigNumber: _write_big_number,
     Push: _write_push,
     NoList: _write_no_list,
 }

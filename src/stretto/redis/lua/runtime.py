@@ -21,7 +21,7 @@ from lupa import lua51
 from stretto.redis.lua.functions import compute
 from stretto.redis.lua.libraries import LIBRARY, LibraryError
 from stretto.redis.lua.structs import STRUCT
-from stretto.redis.replies import NO_LIST, CommandError, Distinct, Failure, Fields, Reply, Scored, Status, number_text
+from stretto.redis.replies import NO_LIST, BigNumber, CommandError, Distinct, Failure, Fields, Reply, Scored, Status, Text, number_text
 
 MOST_INSTRUCTIONS: Final = 100_000_000
 """The most instructions of a script."""
@@ -117,7 +117,7 @@ class _State:
             return status, None
         if self.failure is not None:
             raise self.failure
-        return status, _from_lua(result, [0]) if status == b"ok" else _error(result)
+        return status, _from_lua(self.version, result, [0]) if status == b"ok" else _error(result)
 
     def _boxed(self, code: bytes) -> Any:
         """A table of Lua that holds this code and, later, what it is compiled to. Passing the code itself would copy it each time."""
@@ -259,7 +259,7 @@ def _to_lua(lua: Any, reply: Reply) -> Any:
     return lua.table_from([part if type(part) is bytes else _to_lua(lua, part) for part in reply])
 
 
-def _from_lua(value: Any, count: list[int], depth: int = 0) -> Reply:
+def _from_lua(version: int, value: Any, count: list[int], depth: int = 0) -> Reply:
     """What a script returns as an answer. A table is an array up to its first nil, or says what it is. `count`: of the parts so far."""
     if value is None or value is False or isinstance(value, bytes):
         return None if value is False else value
@@ -275,16 +275,20 @@ def _from_lua(value: Any, count: list[int], depth: int = 0) -> Reply:
             return kind(text.replace(b"\r", b" ").replace(b"\n", b" "))
     if isinstance(number := value[b"double"], int | float):
         return float(number)
+    if version > 2 and isinstance(text := value[b"big_number"], bytes):
+        return BigNumber(text.replace(b"\r", b" ").replace(b"\n", b" "))
+    if version > 2 and _is_table(verbatim := value[b"verbatim_string"]) and isinstance(text := verbatim[b"string"], bytes):
+        return Text(text)
     if _is_table(pairs := value[b"map"]):
-        found_pairs = [(key, _from_lua(item, count, depth + 1)) for key, item in pairs.items() if type(key) in (bytes, int)]
+        found_pairs = [(key, _from_lua(version, item, count, depth + 1)) for key, item in pairs.items() if type(key) in (bytes, int)]
         return dict(sorted(found_pairs, key=repr))
     if _is_table(members := value[b"set"]):
-        return Distinct(sorted((_from_lua(member, count, depth + 1) for member in members), key=repr))
+        return Distinct(sorted((_from_lua(version, member, count, depth + 1) for member in members), key=repr))
     found: list[Reply] = []
     while (item := value[len(found) + 1]) is not None:
         if isinstance(item, bytes):
             found.append(item)
         else:
-            found.append(_from_lua(item, count, depth + 1))
+            found.append(_from_lua(version, item, count, depth + 1))
     count[0] += len(found)
     return found
