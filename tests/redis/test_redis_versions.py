@@ -202,3 +202,14 @@ def test_two_tables_have_different_texts():
 @pytest.mark.parametrize("table", [b"{big_number = '123'}", b"{verbatim_string = {format = 'txt', string = '123'}}"])
 def test_a_script_may_answer_with_a_big_number_or_a_verbatim_string(table):
     assert [answer_of(version, b"return " + table) for version in (2, 3)] == [b"*0\r\n", b"$3\r\n123\r\n"]
+
+
+@pytest.mark.parametrize("command", ["INCRBYFLOAT key", "HINCRBYFLOAT key field"])
+def test_a_sum_may_have_as_many_digits_as_in_redis(command):
+    assert answers_of(3, [f"{command} 1e4500"], [f"{command} 1"])[0].startswith(b"$4500\r\n9999999999999999999955925785")
+    assert answers_of(3, [f"{command} 0.{'1' * 6_000}"])[0] == b"-ERR value is not a valid float\r\n"
+
+
+@pytest.mark.parametrize("version", [1, 3])
+def test_many_digits_before_a_letter_do_not_stop_a_replica(version):
+    assert answers_of(version, [f"ZADD key {'1' * 300_000}x member"])[0] == b"-ERR value is not a valid float\r\n"

@@ -16,7 +16,7 @@ LEAST, MOST = -(1 << 63), (1 << 63) - 1
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 NOT_A_FLOAT: Final = "ERR value is not a valid float"
 
-_FLOAT = re.compile(rb"[+-]?(\d+\.?\d*([eE][+-]?\d+)?|\.\d+([eE][+-]?\d+)?|inf(inity)?)", re.IGNORECASE).fullmatch
+_FLOAT = re.compile(rb"[+-]?(\d++\.?\d*+([eE][+-]?\d+)?|\.\d+([eE][+-]?\d+)?|inf(inity)?)", re.IGNORECASE).fullmatch
 
 
 def fail(text: str) -> NoReturn:

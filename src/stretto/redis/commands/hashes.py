@@ -108,8 +108,8 @@ def hincrby(database: Database, key: bytes, field: bytes, increment: bytes) -> R
 @command("HINCRBYFLOAT key field increment", _GROUP, "write", "denyoom", "fast")
 def hincrbyfloat(database: Database, key: bytes, field: bytes, increment: bytes) -> Reply:
     """Adds a floating-point number to the value of a field."""
-    add_floats(None, increment, "")  # a wrong increment is told before a wrong type
-    total = add_floats(database.read(key, Hash).items.get(field), increment, "ERR hash value is not a float")
+    add_floats(database.space.version, None, increment, "")  # a wrong increment is told before a wrong type
+    total = add_floats(database.space.version, database.read(key, Hash).items.get(field), increment, "ERR hash value is not a float")
     hset(database, key, field, total)
     return total
 

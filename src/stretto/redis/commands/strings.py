@@ -229,29 +229,34 @@ def add_integers(value: bytes | None, amount: int, complaint: str) -> int:
 def incrbyfloat(database: Database, key: bytes, increment: bytes) -> Reply:
     """Adds a floating-point number to the value of a key."""
     value = database.string(key)
-    total = add_floats(value, increment, NOT_A_FLOAT)
+    total = add_floats(database.space.version, value, increment, NOT_A_FLOAT)
     database.put(key, total, keep_expiry=True)
     return total
 
 
-def add_floats(value: bytes | None, amount: bytes, complaint: str) -> bytes:
+def add_floats(version: int, value: bytes | None, amount: bytes, complaint: str) -> bytes:
     """The sum of two texts, as a text without an exponent. Raises CommandError, with `complaint` if the first is no number."""
-    added = _number(amount, NOT_A_FLOAT)
-    former = _number(b"0" if value is None else value, complaint)
+    added = _number(version, amount, NOT_A_FLOAT)
+    former = _number(version, b"0" if value is None else value, complaint)
     if former is None or added is None or abs(total := _rounded(former + added)) >= _INFINITE:
         fail("ERR increment would produce NaN or Infinity")
     whole, fraction = divmod(abs(round(total * 10**_DIGITS)), 10**_DIGITS)
-    text = f"{whole}.{fraction:0{_DIGITS}}".rstrip("0").rstrip(".")
+    digits = Decimal(whole) if version > 2 else whole  # Python writes no integer of more than 4,300 digits
+    text = f"{digits}.{fraction:0{_DIGITS}}".rstrip("0").rstrip(".")
     return (text if total >= 0 or text == "0" else f"-{text}").encode()
 
 
 _MANTISSA_BITS, _DIGITS = 64, 17
 _LARGEST_EXPONENT = 4_932
 _INFINITE = 1 << 16_384
+_LONGEST_NUMBER = 5_119
+"""In bytes, as in Redis. The time to read a number grows with the square of its length."""
 
 
-def _number(text: bytes, complaint: str) -> Fraction | None:
+def _number(version: int, text: bytes, complaint: str) -> Fraction | None:
     """A floating-point number as Redis keeps it while it calculates, which is longer than a float; None if it is infinite."""
+    if version > 2 and len(text) > _LONGEST_NUMBER:
+        fail(complaint)
     try:
         number = Decimal(text.decode("ascii"))
     except (InvalidOperation, UnicodeDecodeError):
