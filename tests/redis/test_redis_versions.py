@@ -213,3 +213,9 @@ def test_a_sum_may_have_as_many_digits_as_in_redis(command):
 @pytest.mark.parametrize("version", [1, 3])
 def test_many_digits_before_a_letter_do_not_stop_a_replica(version):
     assert answers_of(version, [f"ZADD key {'1' * 300_000}x member"])[0] == b"-ERR value is not a valid float\r\n"
+
+
+@pytest.mark.parametrize(("version", "expected"), [(2, b"0.6000000000000001"), (3, b"0.6")])
+def test_scores_are_added_in_the_order_of_redis(version, expected):
+    filling = ["ZADD a 0.1 x 1 y 1 z", "ZADD b 0.2 x 1 y", "ZADD c 0.3 x", "ZUNIONSTORE sum 3 a b c"]
+    assert answers_of(version, filling, ["ZSCORE sum x"])[0].split()[1] == expected

@@ -501,7 +501,10 @@ def _combine(database: Database, name: str, count: bytes, arguments: tuple[bytes
         first, *others = sources
         return {member: score for member, score in first.items() if not any(member in other for other in others)}, with_scores
     found: Scores = {}
-    for source, weight in zip(sources, weights, strict=True):
+    weighed = list(zip(sources, weights, strict=True))
+    if database.space.version > 2:
+        weighed.sort(key=lambda pair: len(pair[0]))  # a sum depends on the order, and Redis begins with the smallest set
+    for source, weight in weighed:
         for member, score in source.items():
             weighted = _number(score * weight)
             found[member] = aggregate(found[member], weighted) if member in found else weighted
