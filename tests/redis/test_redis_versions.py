@@ -219,3 +219,10 @@ def test_many_digits_before_a_letter_do_not_stop_a_replica(version):
 def test_scores_are_added_in_the_order_of_redis(version, expected):
     filling = ["ZADD a 0.1 x 1 y 1 z", "ZADD b 0.2 x 1 y", "ZADD c 0.3 x", "ZUNIONSTORE sum 3 a b c"]
     assert answers_of(version, filling, ["ZSCORE sum x"])[0].split()[1] == expected
+
+
+@pytest.mark.parametrize(("version", "limit", "expected"), [(2, 2, 1), (3, 2, 3), (3, 0, 1), (3, 9, 1)])
+@pytest.mark.parametrize("kept", ["MAXLEN ~ 1", "MINID ~ 5"])
+def test_trimming_removes_no_more_than_its_limit(version, limit, expected, kept):
+    filling = [f"XADD key {time} a b" for time in range(1, 6)]
+    assert answers_of(version, [*filling, f"XTRIM key {kept} LIMIT {limit}"], ["XLEN key"])[0] == b":%d\r\n" % expected

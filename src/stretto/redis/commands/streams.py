@@ -71,6 +71,7 @@ class _Limit:
     def __init__(self, arguments: list[bytes]) -> None:
         self._kind = arguments[0].upper()
         self._is_wrong = False
+        self._most_removed: int | None = None
         at = 1
         is_rough = arguments[at : at + 1] == [b"~"]
         at += len(arguments) > at + 1 and arguments[at] in (b"~", b"=")
@@ -84,8 +85,9 @@ class _Limit:
             self._first = parse_id(arguments[at])
         at += 1
         if [word.upper() for word in arguments[at : at + 1]] == [b"LIMIT"] and at + 1 < len(arguments):
-            if integer(arguments[at + 1]) < 0:
+            if (most_removed := integer(arguments[at + 1])) < 0:
                 fail("ERR The LIMIT argument must be >= 0.")
+            self._most_removed = most_removed or None
             self._is_wrong = not is_rough
             at += 2
         self.rest = arguments[at:]
@@ -95,13 +97,14 @@ class _Limit:
         if self._is_wrong:
             fail("ERR syntax error, LIMIT cannot be used without the special ~ option")
 
-    def apply(self, stream: Stream) -> int:
-        """Remove the other entries, and return how many there were."""
+    def apply(self, stream: Stream, version: int) -> int:
+        """Remove the other entries, as far as LIMIT allows, and return how many there were."""
+        most = self._most_removed if version > 2 else None
         if self._kind == b"MAXLEN":
             surplus = len(stream) - self._most
-            removed = stream.entries.range(NO_ID, LAST_ID, surplus) if surplus > 0 else []
+            removed = stream.entries.range(NO_ID, LAST_ID, min(surplus, most or surplus)) if surplus > 0 else []
         else:
-            removed = [entry_id for entry_id in stream.entries.range(NO_ID, self._first) if entry_id < self._first]
+            removed = [entry_id for entry_id in stream.entries.range(NO_ID, self._first, most) if entry_id < self._first]
         for entry_id in removed:
             stream.entries.remove(entry_id)
         return len(removed)
@@ -142,7 +145,7 @@ def xadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
     stream = database.open(key, Stream)
     stream.add(entry_id, tuple(fields))
     if limit is not None:
-        limit.apply(stream)
+        limit.apply(stream, database.space.version)
     database.changed(key)
     return id_text(entry_id)
 
@@ -158,7 +161,7 @@ def xtrim(database: Database, key: bytes, *arguments: bytes) -> Reply:
     limit.check()
     if not len(database.read(key, Stream)):
         return 0
-    removed = limit.apply(database.open(key, Stream))
+    removed = limit.apply(database.open(key, Stream), database.space.version)
     if removed:
         database.changed(key)
     return removed
