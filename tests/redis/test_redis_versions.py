@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from stretto.core.state_machine import encode
+from stretto.redis import dumped_libraries
 from stretto.redis.first import scripting
 from stretto.redis.keyspace import MOST_EXPIRED
 from stretto.redis.lua import runtime
@@ -226,3 +227,11 @@ def test_scores_are_added_in_the_order_of_redis(version, expected):
 def test_trimming_removes_no_more_than_its_limit(version, limit, expected, kept):
     filling = [f"XADD key {time} a b" for time in range(1, 6)]
     assert answers_of(version, [*filling, f"XTRIM key {kept} LIMIT {limit}"], ["XLEN key"])[0] == b":%d\r\n" % expected
+
+
+@pytest.mark.parametrize(
+    ("version", "dump_version", "expected"), [(2, 11, b"-ERR"), (3, 11, b"+OK\r"), (3, 12, b"+OK\r"), (3, 13, b"-ERR")]
+)
+def test_functions_of_a_newer_redis_are_restored(version, dump_version, expected):
+    data = dumped_libraries.dump([b"#!lua name=l\nredis.register_function('f', function() end)"])[:-10] + bytes([dump_version, 0])
+    assert answers_of(version, [[b"FUNCTION", b"RESTORE", data + dumped_libraries.checksum(data)]])[0][:4] == expected

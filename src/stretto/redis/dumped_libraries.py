@@ -12,6 +12,8 @@ from typing import Final
 
 _LIBRARY: Final = 0xF5
 _VERSION: Final = 10
+_NEWEST: Final = 12
+"""The last version that we read, which is that of Redis 7.4."""
 _FOOTER_BYTES: Final = 10
 _IS_64_BITS: Final = 0x81
 _IS_COMPRESSED: Final = 0xC3
@@ -44,10 +46,10 @@ def dump(libraries: Iterable[bytes]) -> bytes:
     return data + checksum(data)
 
 
-def is_whole(data: bytes) -> bool:
-    """Whether this was dumped by a version of Redis that we know, and is not damaged."""
+def is_whole(data: bytes, store_version: int) -> bool:
+    """Whether this was dumped by a version of Redis that this version of the store knows, and is not damaged."""
     version = int.from_bytes(data[-_FOOTER_BYTES:-8], "little")
-    return len(data) >= _FOOTER_BYTES and version <= _VERSION and checksum(data[:-8]) == data[-8:]
+    return len(data) >= _FOOTER_BYTES and version <= (_NEWEST if store_version > 2 else _VERSION) and checksum(data[:-8]) == data[-8:]
 
 
 def restore(data: bytes) -> list[bytes]:

@@ -124,7 +124,7 @@ def _restore(database: Database, data: bytes, policy: bytes = b"APPEND") -> Repl
     policy, libraries = policy.upper(), dict[bytes, bytes]()
     if policy not in (b"APPEND", b"REPLACE", b"FLUSH"):
         fail("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
-    if not dumped_libraries.is_whole(data):
+    if not dumped_libraries.is_whole(data, database.space.version):
         fail("ERR DUMP payload version or checksum are wrong")
     try:
         codes = dumped_libraries.restore(data)
