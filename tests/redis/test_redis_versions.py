@@ -235,3 +235,19 @@ def test_trimming_removes_no_more_than_its_limit(version, limit, expected, kept)
 def test_functions_of_a_newer_redis_are_restored(version, dump_version, expected):
     data = dumped_libraries.dump([b"#!lua name=l\nredis.register_function('f', function() end)"])[:-10] + bytes([dump_version, 0])
     assert answers_of(version, [[b"FUNCTION", b"RESTORE", data + dumped_libraries.checksum(data)]])[0][:4] == expected
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("SET key px", b"set"),
+        ("SET key px PX 5", b"set expire"),
+        ("ZADD key 1 incr", b"zadd"),
+        ("ZADD key NX incr 1 a", b"zincr"),
+        ("LMPOP 1 left RIGHT", b"rpop"),
+        ("BLMPOP 0 1 left LEFT", b"lpop"),
+    ],
+)
+def test_a_value_that_looks_like_an_option_changes_no_notification(command, expected):
+    _, messages = answers_of(3, ["RPUSH left a b", "CONFIG SET notify-keyspace-events KA", command])
+    assert b" ".join(text for _, text in messages) == expected

@@ -5,7 +5,8 @@ The databases note the keys that a command touches. From these, the command and 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from itertools import takewhile
 from typing import Final, Protocol
 
 from stretto.redis.replies import CommandError
@@ -78,6 +79,16 @@ def normal(flags: bytes) -> bytes:
     return ("A" + found.translate({ord(letter): None for letter in _ALL}) if set(_ALL) <= set(found) else found).encode()
 
 
+def _options(name: str, words: Sequence[bytes]) -> Iterable[bytes]:
+    """The words of a command that decide its event, without the keys, values and members that may look like them."""
+    if name == "ZADD":
+        return takewhile(lambda word: word.upper() in (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"), words[2:])
+    if name.endswith("MPOP"):
+        at = 2 if name.startswith("B") else 1
+        return words[at + 1 + int(words[at]) :]
+    return words[3 if name == "SET" else 2 :]
+
+
 class Space(Protocol):
     """The databases whose changes are told. `selected`: the number of the one that the running command has selected.
 
@@ -127,7 +138,7 @@ class Notifications:
     def _events(self, name: str, words: Sequence[bytes], database: int, key: bytes) -> list[str]:
         if name in _PAIRS:
             return [_PAIRS[name][key != words[1] or (name == "MOVE" and database != self._space.selected)]]
-        options = {word.upper() for word in words[2:]}
+        options = {word.upper() for word in (_options(name, words) if self._space.version > 2 else words[2:])}
         if name in ("LMOVE", "BLMOVE"):
             is_source = key == words[1]
             side = words[3 if is_source else 4].upper()
