@@ -314,3 +314,13 @@ def test_values_whose_pages_are_too_large_for_an_answer_are_exported(real, monke
     assert asyncio.run(copy()) == {}
     found = [real.lrange("l", 0, -1), real.smembers("s"), real.zrange("z", 0, -1), real.hvals("h")]
     assert [*map(sorted, found), [fields[b"f"] for _, fields in real.xrange("x")]] == [texts] * 5
+
+
+@pytest.mark.thorough
+def test_a_draft_in_the_source_replaces_no_value(cluster: Server, real: redis.Redis) -> None:
+    names = [f"jobs {number}" for number in range(20)]
+    for name in names:
+        real.rpush(name, "a", "b")
+        real.rpush(f"stretto draft: {name}", "a")
+    assert stretto(cluster.cluster.folder, "import", url_of(real), "--replace")[0] == 0
+    assert [cluster.client().llen(name) for name in names] == [2] * 20

@@ -34,7 +34,7 @@ _READ_BYTES = 1 << 18
 _DEFAULT_PORT = 6379
 _DRAFT = b"stretto draft: "
 _DRAFT_MS = 3_600_000
-"""A draft that was left behind is gone after this time."""
+"""A draft that was left behind is gone after this time. It is not copied: it would replace the draft of its key."""
 
 
 class Connection:
@@ -143,7 +143,7 @@ class Copying:
         cursor = b"0"
         while True:
             [(cursor, keys)] = await self._source.ask([("SCAN", cursor, "COUNT", _KEYS)])
-            new = [key for key in dict.fromkeys(keys) if key not in seen]
+            new = [key for key in dict.fromkeys(keys) if key not in seen and not key.startswith(_DRAFT)]
             seen.update(new)
             if new:
                 await self._copy(new)
