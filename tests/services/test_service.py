@@ -529,3 +529,16 @@ def test_a_mistake_names_its_line(method, caplog):
     with pytest.raises(OperationFailed) as caught:
         getattr(local(Clumsy), method)()
     assert type(caught.value.__cause__) is TypeError
+
+
+def test_a_container_may_be_called_errors() -> None:
+    class Counting(Service):
+        def __init__(self) -> None:
+            self.errors = Cell[int](0)  # type: ignore[assignment, misc]
+
+        @operation
+        def refuse(self) -> None:
+            raise Undeclared("not now")
+
+    with pytest.raises(ApplicationError, match="not now"):
+        local(Counting).refuse()

@@ -209,9 +209,9 @@ class Service:
     def publish(self, topic: str, value: Any = None) -> None:
         """Send an event to the subscribers of `topic` once the running operation is committed; see `Cluster.subscribe`.
 
-        `value` is plain data: None, numbers, text, bytes, and lists, tuples and dicts of these. Raises RuntimeError outside an operation,
-        TypeError for other data, and ValueError if topic and value together exceed 64 KiB or hold invalid Unicode. If the operation fails,
-        nothing is published.
+        `value` is plain data: None, numbers, text, bytes, and lists, tuples and dicts of these, with text as keys. Raises RuntimeError
+        outside an operation, TypeError for other data, and ValueError if topic and value together exceed 64 KiB or hold invalid Unicode. If
+        the operation fails, nothing is published.
         """
         context = self.__stretto_context__
         if context.time_ns is None:
@@ -335,7 +335,8 @@ class ServiceMachine:
     def _failed(self, error: BaseException, method: CodeType | None) -> bytes:
         """Return the failure for an `error` that `method` has raised. Raises RecursionError if the text needs a deeper stack."""
         if isinstance(error, ApplicationError):
-            return failure_of(error, self.service.errors)
+            declared = self.service.errors  # a container may have that name
+            return failure_of(error, declared if isinstance(declared, tuple) else type(self.service).errors)
         place = place_of(error, method)
         result = failure_of(error, (), place)
         if self._context.time_ns is not None or not self._context.asked_for_more:  # else the query goes through the log, and succeeds there
