@@ -542,3 +542,13 @@ def test_a_container_may_be_called_errors() -> None:
 
     with pytest.raises(ApplicationError, match="not now"):
         local(Counting).refuse()
+
+
+def test_a_parameter_may_be_called_type() -> None:
+    class Typed(Service):
+        @operation
+        def echo(self, type: str) -> str:
+            return type
+
+    assert ServiceCodec(Typed).encode("echo", ["a"]) == msgspec.msgpack.encode(["echo", "a"])
+    assert local(Typed).echo(type="a") == "a"

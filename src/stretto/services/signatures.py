@@ -110,7 +110,9 @@ def _method(where: str, name: str, mark: Mark, function: Callable[..., Any]) -> 
     fields = [(field, declared, *defaults.get(field, ())) for field, declared in parameters.items()]
     tag = tag_of(name, mark.since)
     try:
-        call_type = msgspec.defstruct(name, fields, frozen=True, array_like=True, tag=tag, gc=False, forbid_unknown_fields=True)
+        call_type = msgspec.defstruct(
+            name, fields, frozen=True, array_like=True, tag=tag, tag_field="the method", gc=False, forbid_unknown_fields=True
+        )
         decode_call = msgspec.msgpack.Decoder(call_type).decode
         decode_result = msgspec.msgpack.Decoder(result_type).decode
     except TypeError as error:
