@@ -418,3 +418,20 @@ def test_a_container_belongs_to_one_service():
 
         class Shared(Service):
             it = Cell[int](0)
+
+
+@pytest.mark.parametrize("count", [3, 4, 5])
+def test_a_huge_limit_has_one_outcome_whatever_led_to_the_keys(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ordered, "_MOST", 4)
+    grown, _ = attached(SortedSet[int]())
+    for member in range(count):
+        grown.add(member)
+    restored, _ = attached(SortedSet[int]())
+    restored.restore(grown.state())
+    for members in (grown, restored):
+        if count <= 4:
+            assert members.range(limit=2**63) == list(range(count))
+        else:
+            with pytest.raises(ValueError, match="maxsize"):
+                members.range(limit=2**63)
+        assert members.range(count - 1, limit=2**63) == [count - 1]

@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
+from sys import maxsize
 from typing import Any
 
 _MOST = 512
@@ -82,6 +83,8 @@ class OrderedKeys:
         most = len(chunk) if limit is None else min(low + limit, len(chunk))
         high = most if stop is None or most < low else bisect_left(chunk, stop, low, most)
         if high < low or (high == len(chunk) and place + 1 < len(self._chunks) and high - low != limit):
+            if limit is not None and limit > maxsize and len(keys := list(islice(self.span(start, stop), _MOST + 1))) <= _MOST:
+                return keys  # `islice` refuses such a limit, but another replica may have these keys in one chunk
             return list(islice(self.span(start, stop), limit))
         return chunk[low:high]
 
