@@ -435,3 +435,12 @@ def test_a_huge_limit_has_one_outcome_whatever_led_to_the_keys(count: int, monke
             with pytest.raises(ValueError, match="maxsize"):
                 members.range(limit=2**63)
         assert members.range(count - 1, limit=2**63) == [count - 1]
+
+
+def test_a_list_may_be_extended_by_itself() -> None:
+    items, _ = attached(List[int]())
+    items.extend([1, 2])
+    room = [None] * 10
+    items._record = lambda step: room.pop()  # an endless loop fails
+    items.extend(items)
+    assert items[:] == [1, 2, 1, 2]

@@ -439,7 +439,7 @@ class List(Container, Generic[V]):
 
     def extend(self, values: Iterable[V]) -> None:
         """Add all of `values` at the end."""
-        for value in values:
+        for value in self[:] if values is self else values:
             self.append(value)
 
     def insert(self, index: int, value: V) -> None:
