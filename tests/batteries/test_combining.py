@@ -155,7 +155,7 @@ def test_so_does_one_with_asyncio(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("step", [1, -1])
-def test_an_attribute_of_one_part_hides_no_constant_of_another(step: int) -> None:
+def test_an_attribute_of_one_part_that_hides_a_constant_of_another_gives_a_warning(step: int) -> None:
     class Limited(Service):
         limit = 5
 
@@ -163,5 +163,5 @@ def test_an_attribute_of_one_part_hides_no_constant_of_another(step: int) -> Non
         def __init__(self) -> None:
             self.limit = 9
 
-    with pytest.raises(TypeError, match="several of these services have 'limit'"):
+    with pytest.warns(UserWarning, match="Unlimited assigns 'limit', which hides the constant of Limited"):
         stretto.combine(*(Limited, Unlimited)[::step])()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from typing import Any
 
 from stretto.services.service import Service
@@ -31,9 +32,7 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
             service.__init__(self)
             _refuse_common({name for name, value in before.items() if vars(self).get(name) is not value})
             _refuse_own(service, vars(self).keys() & _OWN)
-            added = {name: value for name, value in vars(self).items() if name not in before and name not in _attributes_of(service)}
-            for other in map(_attributes_of, services):  # a hidden method fails when it is called; a hidden constant would go unnoticed
-                _refuse_common({name for name in added.keys() & other.keys() if not callable(other[name]) and other[name] != added[name]})
+            _warn_of_hidden(service, {name: value for name, value in vars(self).items() if name not in before}, services)
 
     def upgrade(self: Any, old: int) -> None:
         for service in services:
@@ -88,6 +87,15 @@ def _attributes_of(service: type[Service]) -> dict[str, Any]:
     classes = [base for base in reversed(service.__mro__) if base not in Service.__mro__]
     own = _OWN if restored_of(service) is None else {*_OWN, "restored"}
     return {name: value for base in classes for name, value in vars(base).items() if not name.startswith("__") and name not in own}
+
+
+def _warn_of_hidden(service: type[Service], assigned: dict[str, Any], services: tuple[type[Service], ...]) -> None:
+    """Warn if `service` has `assigned` over a constant of another service. It is no error, since the other may not read it by `self`."""
+    for other in services:
+        constants = {name: value for name, value in _attributes_of(other).items() if not callable(value)}
+        for name in sorted((assigned.keys() & constants.keys()) - _attributes_of(service).keys()):
+            if constants[name] is not assigned[name]:
+                warnings.warn(f"{service.__name__} assigns {name!r}, which hides the constant of {other.__name__}; rename it", stacklevel=1)
 
 
 def _refuse_own(service: type[Service], names: set[str]) -> None:
