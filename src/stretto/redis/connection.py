@@ -343,6 +343,18 @@ class Client(asyncio.Protocol):
         method = "read" if READING.issuperset(names or _names(commands)) else "run"
         self.ask((method, self.database, self.protocol, commands), partial(self._on_answer, commands))
 
+    def execute(self, command: Command, done: Callable[[Answer], None]) -> None:
+        """Let the cluster execute a command whose answer, in RESP2, is for `done`."""
+
+        def take(result: bytes) -> None:
+            answer = _decode(result)
+            if answer.executed:
+                done(answer)
+            else:  # large answers to others have left no room
+                self.execute(command, done)
+
+        self.ask(("run", self.database, 2, [command]), take)
+
     def _on_answer(self, commands: list[Command], result: bytes) -> None:
         answer = _decode(result)
         self.database = answer.selected

@@ -15,20 +15,18 @@ from stretto.redis.store import Answer
 if TYPE_CHECKING:
     from stretto.redis.connection import Client
 
-_decode_answer: Final = msgspec.msgpack.Decoder(Answer).decode
 _decode_number: Final = msgspec.msgpack.Decoder(int).decode
 
 
 def _publish(client: Client, name: bytes, channel: bytes, message: bytes, prefix: bytes = b"") -> Reply:
-    def answer(result: bytes) -> None:
-        done = _decode_answer(result)
+    def answer(done: Answer) -> None:
         if done.reply.startswith(b"-"):  # the cluster has an older version, which does not know the command
             client.write(done.reply)
         else:
             client.send(sum(since < done.last_event for _, since, _ in client.gateway.subscriptions.receivers(prefix + channel)))
         client.gateway.events.note(done.last_event)
 
-    client.ask(("run", client.database, client.protocol, [(name, channel, message)]), answer)
+    client.execute((name, channel, message), answer)
     return LATER
 
 

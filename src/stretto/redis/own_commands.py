@@ -30,7 +30,6 @@ WITH_SUBSCRIPTIONS: Final = frozenset(
 """What a client with subscriptions may send in RESP2, besides PING."""
 
 _decode_numbers = msgspec.msgpack.Decoder(list[int]).decode
-_decode_answer = msgspec.msgpack.Decoder(Answer).decode
 _decode_number = msgspec.msgpack.Decoder(int).decode
 _decode_sizes = msgspec.msgpack.Decoder(list[tuple[int, int]]).decode
 
@@ -252,11 +251,11 @@ def _get_settings(client: Client, *patterns: bytes) -> Reply:
     if SETTING not in found:
         return found
 
-    def add(result: bytes) -> None:
-        _, _, value = _decode_answer(result).reply.partition(SETTING + b"\r\n$")
+    def add(answer: Answer) -> None:
+        _, _, value = answer.reply.partition(SETTING + b"\r\n$")
         client.send(found | {SETTING: value.partition(b"\r\n")[2].removesuffix(b"\r\n")})
 
-    client.ask(("run", 0, 2, [(b"CONFIG", b"GET", SETTING)]), add)
+    client.execute((b"CONFIG", b"GET", SETTING), add)
     return LATER
 
 

@@ -1,0 +1,53 @@
+"""What other clients do at the same moment takes nothing from a client."""
+
+from contextlib import closing
+
+import pytest
+from gateways import config_of, serving
+from oracle import Connection
+
+from stretto.redis.store import ENOUGH_REPLY_BYTES
+
+pytestmark = pytest.mark.xdist_group("redis busy gateway")
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with serving(config_of(1, protocol="unreplicated"), tmp_path_factory.mktemp("redis")) as made:
+        yield made
+
+
+@pytest.fixture
+def client(server):
+    made = server.client(retry=None)
+    made.flushall()
+    made.config_set("notify-keyspace-events", "Ex")
+    return made
+
+
+def behind_a_large_answer(server, client, command):
+    """The answer to a command that shares its request with one whose answer leaves no room."""
+    client.set("large", bytes(ENOUGH_REPLY_BYTES))
+    with closing(Connection(server.port)) as first, closing(Connection(server.port)) as second:
+        first.call([b"PING"])
+        second.call([b"PING"])
+        client.client_pause(60_000)
+        first.send([b"GETDEL", b"large"])
+        second.send(command.split())
+        client.client_id()
+        client.client_unpause()
+        first.answer()
+        return second.answer()
+
+
+@pytest.mark.parametrize("kind", [b"", b"S"])
+def test_a_message_behind_a_large_answer_is_published(server, client, kind):
+    with closing(Connection(server.port)) as reader:
+        reader.call([kind + b"SUBSCRIBE", b"news"])
+        answer = behind_a_large_answer(server, client, kind + b"PUBLISH news text")
+        assert reader.call([b"PING"])[1][-1] == ("$", b"text")
+        assert answer == (":", b"1")
+
+
+def test_a_setting_behind_a_large_answer_is_read(server, client):
+    assert behind_a_large_answer(server, client, b"CONFIG GET notify-keyspace-events")[1][-1] == ("$", b"xE")
