@@ -1,11 +1,13 @@
 """What other clients do at the same moment takes nothing from a client."""
 
+import time
 from contextlib import closing
 
 import pytest
 from gateways import config_of, serving
 from oracle import Connection
 
+from stretto.redis.keyspace import MOST_EXPIRED
 from stretto.redis.store import ENOUGH_REPLY_BYTES
 
 pytestmark = pytest.mark.xdist_group("redis busy gateway")
@@ -51,3 +53,14 @@ def test_a_message_behind_a_large_answer_is_published(server, client, kind):
 
 def test_a_setting_behind_a_large_answer_is_read(server, client):
     assert behind_a_large_answer(server, client, b"CONFIG GET notify-keyspace-events")[1][-1] == ("$", b"xE")
+
+
+@pytest.mark.thorough
+def test_keys_expire_faster_than_the_writes_of_clients_remove_them(server, client):
+    keys, writes = 50 * MOST_EXPIRED, 0
+    client.eval("for key = 1, ARGV[1] do redis.call('SET', key, 1, 'PX', 1) end", 0, keys)
+    while client.info("keyspace").get("db0"):
+        client.delete("other")
+        writes += 1
+        time.sleep(0.2)
+    assert writes < 40

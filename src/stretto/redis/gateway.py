@@ -105,10 +105,10 @@ class Gateway:
         self._host = host
         self._definition = definition
         self._server: Server | None = None
-        self._changes = self._changes_before = self._numbers = 0
+        self._numbers = 0
         self._calls = self._silent_seconds = 0  # calls without an answer, and since when there was none
         self._tick: asyncio.TimerHandle | None = None
-        self._ticks = 0
+        self._ticks = self._unanswered_ticks = 0
         self._measuring: asyncio.Future[int] | None = None
         self.memory = self.most_memory = 0
 
@@ -202,7 +202,6 @@ class Gateway:
 
     def _submit(self, call: Sequence[Any], done: Callable[[bytes | StrettoError], None]) -> None:
         reads = call[0] in QUERIES
-        self._changes += not reads
         self._calls += 1
         self._host.call(_encode(call), partial(self._judge, reads, done), reads=reads)
 
@@ -254,7 +253,7 @@ class Gateway:
     # Ticks
 
     def _on_tick(self) -> None:
-        """If nobody else changes anything, let the cluster give back the memory of expired keys."""
+        """Let the cluster remove expired keys. The commands of clients may remove too few, or none."""
         self._tick = asyncio.get_running_loop().call_later(_TICK_SECONDS, self._on_tick)
         self.events.rest()
         self._ticks += 1
@@ -263,9 +262,8 @@ class Gateway:
         self._silent_seconds += self._calls > 0
         if self._silent_seconds and self._silent_seconds % _SILENT_SECONDS == 0:
             logger.warning("the cluster has not answered for %d s; the commands of clients wait", self._silent_seconds)
-        if self._changes == self._changes_before and not self._calls:
+        if not self._unanswered_ticks:
             self._send_tick()
-        self._changes_before = self._changes
 
     def _measure(self) -> None:
         """Ask the replicas how much memory they have, in a thread of its own, since some may not answer."""
@@ -279,9 +277,11 @@ class Gateway:
             self.most_memory = max(self.memory, self.most_memory)
 
     def _send_tick(self) -> None:
+        self._unanswered_ticks += 1
         self.call(("tick",), self._on_ticked)
 
     def _on_ticked(self, result: bytes | StrettoError) -> None:
+        self._unanswered_ticks -= 1
         if isinstance(result, bytes) and msgspec.msgpack.decode(result) == MOST_EXPIRED:
             self._send_tick()
 

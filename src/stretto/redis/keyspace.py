@@ -1,7 +1,7 @@
 """The keys of all databases, with their values and the times at which they expire.
 
 Time is the cluster's. A key whose time has come is gone for every command, and its memory is given back a few keys at a time: at each
-operation, and by the ticks of idle gateways.
+operation, and by the ticks of gateways.
 """
 
 from __future__ import annotations
