@@ -11,6 +11,7 @@ from oracle import Connection
 from test_gateway import wait_until
 
 from stretto.redis.liveness import FRESH_SECONDS
+from stretto.redis.waiting import RETRY_SECONDS
 
 pytestmark = pytest.mark.xdist_group("redis blocked clients")
 
@@ -119,3 +120,14 @@ def test_unblock_says_whether_the_client_got_nothing(server, client, connect, el
         operator = connect(f"CLIENT UNBLOCK {clients_in(client, 'blpop')[0]}")
         wait_until(lambda: len(clients_in(client, "client")) == 2)
     assert (operator.answer(), worker.answer()) == ((":", unblocked), ("*", answer))
+
+
+@pytest.mark.parametrize("first", ["BLPOP urgent q 0", "BLMOVE q text LEFT LEFT 0"])
+def test_who_is_woken_and_leaves_the_element_wakes_the_next(client, connect, first):
+    client.set("text", "no list")
+    woken = block(client, connect, first)
+    second = connect(f"BLPOP q {RETRY_SECONDS * 0.9}")
+    wait_until(lambda: client.info("clients")["blocked_clients"] == 2)
+    client.pipeline().rpush("q", "a").rpush("urgent", "b").execute()
+    woken.answer()
+    assert second.answer() == ("*", [("$", b"q"), ("$", b"a")])

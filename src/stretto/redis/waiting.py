@@ -2,8 +2,9 @@
 
 Nothing waits in the replicas. The gateway lets them try the command, and tries again right behind each command that may bring something,
 within the same operation; what comes through other gateways is told by an event. Of several clients that wait for one key, the one that has
-waited longest is tried first. What it takes is a change of the key, so another event follows if something is left. Streams keep what was
-read: all clients of XREAD are tried, and of the consumers of a group one after the other, as long as they find something.
+waited longest is tried first. What it takes is a change of the key, so another event follows if something is left. If it fails, or may have
+taken from another key, the next one is tried. Streams keep what was read: all clients of XREAD are tried, and of the consumers of a group
+one after the other, as long as they find something.
 
 A client that has gone is not tried. What an attempt has taken stays taken, as with Redis: others may have seen that it is missing.
 """
@@ -69,8 +70,8 @@ class Waiting:
     def wake(self, places: Iterable[Place]) -> None:
         """There is something at these places."""
         for place in places:
-            for queue in tuple(self._places.get(place, {}).values()):
-                _try_first(queue)
+            for queue in tuple(self._places.get(place, {})):
+                self.try_first(place, queue)
 
     def next_for(self, database: int, command: Command) -> list[Waiter]:
         """The waiting clients that are served first if this command brings an element: at most one for each element."""
@@ -90,17 +91,11 @@ class Waiting:
         ]
         return list(dict.fromkeys(waiter for queue in queues for waiter in islice((each for each in queue if each.is_ready), most)))
 
-    def pass_on(self, waiter: Waiter) -> None:
-        """This one, which is gone, has found something. The next one in its queue may find more."""
-        for place in waiter.places:
-            if place[-1]:  # it is also at the same place for the end of the stream
-                _try_first(self._places.get(place, {}).get(waiter.queue, ()))
-
-
-def _try_first(queue: Iterable[Waiter]) -> None:
-    waiter = next((each for each in queue if each.is_ready), None)
-    if waiter is not None:
-        waiter.try_now(is_woken=True)
+    def try_first(self, place: Place, queue: Queue) -> None:
+        """There may be something for this queue."""
+        waiter = next((each for each in self._places.get(place, {}).get(queue, ()) if each.is_ready), None)
+        if waiter is not None:
+            waiter.try_now(woken_at=place)
 
 
 class Waiter:
@@ -125,25 +120,28 @@ class Waiter:
         """Whether it can be given the next element."""
         return not self.is_trying and not self._client.has_gone
 
-    def try_now(self, *, is_woken: bool = False) -> None:
+    def try_now(self, *, woken_at: Place | None = None) -> None:
         """Let the replicas execute the command, if there is something for it.
 
-        `is_woken`: an element has come. Only then, and in the first attempt, is a key of the wrong type an error.
+        `woken_at`: where an element has come. Only then, and in the first attempt, is a key of the wrong type an error.
         """
         if not self.is_trying:
             self.is_trying = True
             gateway = self._client.gateway
-            gateway.unanswered.when_known(partial(gateway.liveness.when_alive, partial(self._try, is_woken)))
+            gateway.unanswered.when_known(partial(gateway.liveness.when_alive, partial(self._try, woken_at)))
 
-    def _try(self, is_woken: bool) -> None:
+    def _try(self, woken_at: Place | None) -> None:
         client = self._client
         if client.has_gone:
             client.drop("it has gone while it waited")
             client.gateway.waiting.wake(self.places)  # it may have been woken in place of another
         else:
             client.note_sent()
-            call = ("attempt", client.database, client.protocol, self._command, bool(self.places) and not is_woken)
-            client.gateway.call(call, lambda outcome: self._on_outcome(_decode(outcome) if isinstance(outcome, bytes) else outcome))
+            call = ("attempt", client.database, client.protocol, self._command, bool(self.places) and woken_at is None)
+            client.gateway.call(call, partial(self._on_attempt, woken_at))
+
+    def _on_attempt(self, woken_at: Place | None, outcome: bytes | StrettoError) -> None:
+        self._on_outcome(_decode(outcome) if isinstance(outcome, bytes) else outcome, woken_at)
 
     def turn(self) -> Turn:
         """The command as a turn of `run`, whose answer `on_turn` takes."""
@@ -159,21 +157,21 @@ class Waiter:
         is_vain = not answer.reply or answer.reply[:1] == b"-" or answer.reply in _NOTHING
         return self._on_outcome(Answer(0, answer.selected, answer.last_event, b"") if is_vain else answer)
 
-    def _on_outcome(self, answer: Answer | StrettoError) -> None:
+    def _on_outcome(self, answer: Answer | StrettoError, woken_at: Place | None = None) -> None:
         self.is_trying = False
         client = self._client
         client.note_answered()
         if client.waiter is not self:  # it has gone, but may have taken something
-            self._pass_on()
+            self._pass_on(answer, woken_at)
             return
         if not isinstance(answer, Answer):
             self.end(answer)
-            self._pass_on()
+            self._pass_on(answer, woken_at)
             return
         events = client.gateway.events
         if answer.executed or self._last is not None:
             self.end(answer.reply if answer.executed or self._last is None else self._last)
-            self._pass_on()
+            self._pass_on(answer, woken_at)
         elif client.has_gone:
             client.drop("it has gone while it waited")
         else:
@@ -184,9 +182,15 @@ class Waiter:
                 self.try_now()
         events.note(answer.last_event)
 
-    def _pass_on(self) -> None:
+    def _pass_on(self, answer: Answer | StrettoError, woken_at: Place | None) -> None:
+        """This one waits no more. Try the next ones, where no event may tell them that something is left."""
+        waiting = self._client.gateway.waiting
         if isinstance(self.queue, bytes):  # what a consumer takes is no event
-            self._client.gateway.waiting.pass_on(self)
+            for place in self.places:
+                if place[-1]:  # it was also at the same place for the end of the stream
+                    waiting.try_first(place, self.queue)
+        elif woken_at is not None and (len(self.places) > 1 or not isinstance(answer, Answer) or answer.reply[:1] == b"-"):
+            waiting.try_first(woken_at, self.queue)
 
     def _begin(self, event: int) -> None:
         """Wait: there was nothing up to this event."""
