@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+import socket
 import time
 
 import pytest
@@ -10,6 +11,7 @@ from gateways import config_of, serving
 from oracle import Connection
 from test_gateway import wait_until
 
+from stretto.redis.connection import GIVEN_UP_SECONDS
 from stretto.redis.liveness import FRESH_SECONDS
 from stretto.redis.waiting import RETRY_SECONDS
 
@@ -131,3 +133,23 @@ def test_who_is_woken_and_leaves_the_element_wakes_the_next(client, connect, fir
     client.pipeline().rpush("q", "a").rpush("urgent", "b").execute()
     woken.answer()
     assert second.answer() == ("*", [("$", b"q"), ("$", b"a")])
+
+
+@pytest.mark.parametrize(("commands", "gives_up_last"), [(b"INCR count\r\nPUBLISH counts changed\r\n", False), (b"INCR count\r\n", True)])
+def test_what_is_repeated_in_an_outage_counts_twice_at_most(server, client, commands, gives_up_last):
+    """`gives_up_last`: the outage ends right after the repetitions, as it does for a client with a short timeout."""
+
+    def give_up():
+        with socket.create_connection(("127.0.0.1", server.port)) as impatient:
+            impatient.sendall(commands)
+        for _ in range(3):  # the gateway has read the commands and their end
+            client.client_id()
+
+    with outage(server, client):
+        give_up()
+        time.sleep(GIVEN_UP_SECONDS * gives_up_last)
+        give_up()
+        give_up()
+        time.sleep(GIVEN_UP_SECONDS * (not gives_up_last))
+    wait_until(lambda: not clients_in(client, "incr"))
+    assert client.incr("count") <= 3

@@ -1,7 +1,7 @@
 """One connection of a Redis client to the gateway.
 
 Its commands travel to the cluster together, as they have arrived: a pipeline is one operation. The next ones wait until that is answered,
-so answers have the order of the commands. What a client may make the gateway keep is bounded: while its commands wait, nothing more is
+so answers have the order of the commands. What a client may make the gateway keep is bounded: while its commands wait, little more is
 read, and while it does not read its answers, nothing more is executed. Then its input is read and kept, though: many clients send a whole
 pipeline before they read, and each side would wait for the other.
 """
@@ -47,9 +47,9 @@ UNREAD_MESSAGE_BYTES = 32 << 20
 UNPARSED_BYTES = 256 << 20
 """The most bytes of commands that are kept for a client that does not read its answers, before it is closed."""
 AHEAD_BYTES = 1 << 20
-"""The most bytes that are read from a client that waits in a blocking command, so that its end is noticed."""
+"""The most bytes that are read from a client whose commands wait, so that its end is noticed."""
 GIVEN_UP_SECONDS = 1.0
-"""The least time, in seconds, that a command has waited to be sent when it is forgotten because its client has gone."""
+"""The least time, in seconds, for which the gateway has held commands back when it forgets those of clients that have gone."""
 
 _PARSED_BYTES = 256 << 10
 """The most bytes of kept input that are parsed at once."""
@@ -193,7 +193,7 @@ class Client(asyncio.Protocol):
         self._queue.extend(commands)
         self.go_on()
         self._ahead += len(data)
-        if self._queue and (self.waiter is None or self._ahead > AHEAD_BYTES):
+        if self._queue and self._ahead > AHEAD_BYTES:
             self._pause_reading()
         return None
 
@@ -399,7 +399,7 @@ class Client(asyncio.Protocol):
         self.gateway.unanswered.when_known(partial(self._send, call, done))
 
     def _send(self, call: Sequence[Any], done: Callable[[bytes], None]) -> None:
-        if self._has_ended and monotonic() - self._asked[0] > GIVEN_UP_SECONDS:
+        if self._has_ended and self.gateway.unanswered.held_seconds > GIVEN_UP_SECONDS:
             self.drop("it has gone before its command was sent")
         elif not self._is_closing:
             self._is_changing = call[0] not in QUERIES

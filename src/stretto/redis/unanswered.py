@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from time import monotonic
 
 
 class Unanswered:
@@ -17,6 +18,12 @@ class Unanswered:
     def __init__(self) -> None:
         self._count = 0
         self._waiting: deque[Callable[[], None]] = deque()
+        self._since: float | None = None
+
+    @property
+    def held_seconds(self) -> float:
+        """For how long calls have had to wait here; 0 once they have all left."""
+        return 0.0 if self._since is None else monotonic() - self._since
 
     def when_known(self, send: Callable[[], None]) -> None:
         """Call `send` as soon as all these commands are answered: mostly now."""
@@ -28,9 +35,12 @@ class Unanswered:
     def add(self) -> None:
         """A client has gone whose command may still change something."""
         self._count += 1
+        self._since = self._since or monotonic()
 
     def remove(self) -> None:
         """One of these commands is answered."""
         self._count -= 1
         while self._waiting and not self._count:
             self._waiting.popleft()()
+        if not self._count:
+            self._since = None
