@@ -101,6 +101,7 @@ def _set_reply(client: Client, mode: bytes) -> Reply:
     match mode.upper():
         case b"ON":
             client.is_muted = False
+            client.skip(0)
             return OK
         case b"OFF":
             client.is_muted = True

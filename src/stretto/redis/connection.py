@@ -542,6 +542,7 @@ class Client(asyncio.Protocol):
 
     def confirm(self, messages: Iterable[Iterable[Reply]]) -> None:
         """Answer a command with messages. They are sent also if the client wants no answers."""
+        self._skips = 0
         (self.collect or self._transport.write)(b"".join(encode(Push(message), self.protocol) for message in messages))
 
     def tell(self, reply: Reply) -> None:

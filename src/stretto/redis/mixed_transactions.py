@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     from stretto.redis.connection import Client
 
 _REFUSED: Final = frozenset((b"MONITOR", b"SAVE", b"SSUBSCRIBE"))
+_UNANSWERED: Final = ([b"CLIENT", b"REPLY", b"OFF"], [b"CLIENT", b"REPLY", b"SKIP"])
+"""Commands that would leave a hole in the answer to EXEC."""
 
 
 def is_own(name: bytes) -> bool:
@@ -22,7 +24,8 @@ def is_own(name: bytes) -> bool:
 
 def check(command: Command) -> None:
     """Raise CommandError unless this command of the gateway may stand in a transaction."""
-    if command[0].upper() in _REFUSED:
+    words = [word.upper() for word in command[:3]]
+    if words[0] in _REFUSED or words in _UNANSWERED:
         raise CommandError("ERR Command not allowed inside a transaction")
     find(command, OWN)
 

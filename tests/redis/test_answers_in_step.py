@@ -1,0 +1,52 @@
+"""A client gets an answer for each command that wants one, and nothing that it cannot tell from an answer."""
+
+from contextlib import closing
+
+import pytest
+from gateways import config_of, serving
+from oracle import Connection
+
+pytestmark = pytest.mark.xdist_group("redis answers in step")
+
+OK = ("+", b"OK")
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with serving(config_of(1, protocol="unreplicated"), tmp_path_factory.mktemp("redis")) as made:
+        yield made
+
+
+@pytest.fixture
+def connection(server):
+    with closing(Connection(server.port)) as made:
+        yield made
+
+
+def answers(connection, commands):
+    """What comes for these commands, up to the answer to a last one."""
+    for command in [*commands.split(" | "), "ECHO padding", "ECHO end"]:
+        connection.send(command.encode().split())
+    found = list(iter(connection.answer, ("$", b"end")))
+    assert found.pop() == ("$", b"padding")
+    return found
+
+
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        ("CLIENT REPLY SKIP | CLIENT REPLY ON", [OK]),
+        ("CLIENT REPLY SKIP | CLIENT REPLY OFF | CLIENT REPLY ON", [OK]),
+        ("CLIENT REPLY OFF | CLIENT REPLY SKIP | CLIENT REPLY ON", [OK]),
+        ("CLIENT REPLY SKIP | UNSUBSCRIBE", [("*", [("$", b"unsubscribe"), ("$", None), (":", b"0")])]),
+    ],
+)
+def test_only_the_next_command_is_skipped(connection, commands, expected):
+    assert answers(connection, commands) == expected
+
+
+@pytest.mark.parametrize("mode", ["OFF", "SKIP"])
+def test_a_transaction_cannot_leave_out_answers(connection, mode):
+    found = answers(connection, f"MULTI | CLIENT REPLY {mode} | INCR count | EXEC | EXISTS count")
+    assert [kind for kind, _ in found] == ["+", "-", "+", "-", ":"]
+    assert found[-1] == (":", b"0")
