@@ -50,3 +50,16 @@ def test_a_transaction_cannot_leave_out_answers(connection, mode):
     found = answers(connection, f"MULTI | CLIENT REPLY {mode} | INCR count | EXEC | EXISTS count")
     assert [kind for kind, _ in found] == ["+", "-", "+", "-", ":"]
     assert found[-1] == (":", b"0")
+
+
+def test_a_client_of_resp2_hears_of_keys_only_as_a_subscriber(server, connection):
+    with closing(Connection(server.port)) as other:
+        connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
+        connection.call([b"GET", b"key"])
+        assert other.call([b"PING"]) == ("+", b"PONG")
+
+
+@pytest.mark.parametrize("commands", ["MULTI | CLIENT ID | XLEN s | EXEC", "XREAD BLOCK 1 STREAMS s 0"])
+def test_a_cache_forgets_whatever_was_read(connection, commands):
+    answers(connection, "HELLO 3 | XADD s * field value | CLIENT TRACKING ON")
+    assert answers(connection, commands)[-1] == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])

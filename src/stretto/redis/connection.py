@@ -362,16 +362,17 @@ class Client(asyncio.Protocol):
             self._queue.extendleft(reversed(commands[answer.executed :]))
         if answer.reply:  # large answers to others may have left no room for any
             self.write(answer.reply)
-        if self.tracking is not None and (keys := keys_read(commands[: answer.executed])):
-            self._forget(keys, self.tracking)
+        if self.tracking is not None:
+            self._forget(commands[: answer.executed])
         self.gateway.events.note(answer.last_event)
 
-    def _forget(self, keys: list[bytes], tracking: Tracking) -> None:
-        """Let the client, or the one that it has named, forget what it keeps of these keys."""
-        told = self.gateway.clients.get(tracking.redirect) if tracking.redirect else self
-        if told is None or (told is self and self.protocol == 2):
+    def _forget(self, commands: list[Command]) -> None:
+        """Let the client, or the one that it has named, forget what it keeps of the keys that these commands have read."""
+        if self.tracking is None or not (keys := keys_read(commands)):
             return
-        told.push([b"invalidate", keys] if told.protocol == 3 else [b"message", CHANNEL, keys])
+        told = self.gateway.clients.get(self.tracking.redirect) if self.tracking.redirect else self
+        if told is not None and (told.protocol == 3 or told.subscriptions):  # others would take it for an answer
+            told.push([b"invalidate", keys] if told.protocol == 3 else [b"message", CHANNEL, keys])
 
     def begin_transaction(self) -> None:
         """Keep the commands that follow until EXEC."""
@@ -389,6 +390,7 @@ class Client(asyncio.Protocol):
         self.gateway.events.note(answer.last_event)
         if answer.reply[:1] == b"*" and answer.reply[:2] != b"*-":
             Answering(self, commands, answers_in(answer.reply)).go_on()
+            self._forget(commands)
         else:  # a watched key has changed
             self.write(answer.reply)
 
@@ -476,6 +478,8 @@ class Client(asyncio.Protocol):
                 return LATER
             self.block()
             self.waiter = Waiter(self, command)
+            if self.tracking is not None:
+                self.waiter.watch(lambda _: self._forget([command]))
             self.waiter.try_now()
             return LATER
         return find(command, OWN).run(self, *command[1:])
