@@ -10,7 +10,15 @@ from enum import Enum
 import pytest
 
 from local_groups import SPLITS, World
-from stretto.core.errors import ApplicationError, ClusterClosed, ConfigurationError, OutcomeUnknown, RequestTimeout, StrettoError
+from stretto.core.errors import (
+    ApplicationError,
+    ClusterClosed,
+    ClusterReset,
+    ConfigurationError,
+    OutcomeUnknown,
+    RequestTimeout,
+    StrettoError,
+)
 from stretto.transactions import AsyncStore, BadTransaction, Conflict, Store
 from stretto.transactions.ranges import hashed
 from stretto.transactions.steps import Ask
@@ -202,3 +210,41 @@ def test_a_commit_is_not_answered_if_a_group_has_lost_what_it_had_prepared(world
     groups["second"].perform = after_a_restore
     with pytest.raises(OutcomeUnknown, match="the group 'first' has not confirmed"):
         asyncio.run(write_async()) if is_async else write(groups, a=2, m=2, n=2)
+
+
+def test_a_commit_is_not_answered_if_a_group_began_again_while_another_prepared(world):
+    def after_a_restore(ask):
+        if ask.method.__name__ == "prepare_transaction":
+            machine.restore(backup)
+            machine.restored(0)
+            groups["first"].life += 1
+            Store(connect(world)).mend()
+        return world.perform(ask)
+
+    groups, machine = connect(world), world.groups["first"]._machine
+    backup = machine.snapshot()
+    groups["second"].perform = after_a_restore
+    with pytest.raises(OutcomeUnknown, match="the group 'first' has not confirmed"):
+        write(groups, a=2, m=2, t=2)
+
+
+@pytest.mark.parametrize(("life", "error"), [(1, RequestTimeout), (1, ClusterReset), (0, ClusterReset)])
+def test_a_commit_whose_record_was_lost_is_no_conflict(world, life, error):
+    """Another client has applied a part of it, which a second attempt would apply again."""
+
+    def losing(ask):
+        answer = world.perform(ask)
+        if ask.method.__name__ != "commit_transaction":
+            return answer
+        assert read(connect(world), "a") == [2]
+        machine.restore(backup)
+        machine.restored(0)
+        groups["second"].life = 2
+        Store(connect(world)).mend()
+        return error("no answer")
+
+    groups, machine = connect(world), world.groups["second"]._machine
+    backup = machine.snapshot()
+    groups["second"].perform, groups["second"].life = losing, life
+    with pytest.raises(OutcomeUnknown):
+        write(groups, a=2, m=2, n=2)

@@ -17,7 +17,7 @@ from operator import itemgetter
 from random import Random
 from typing import Any, TypeAlias
 
-from stretto.core.errors import ConfigurationError, NotActive, OutcomeUnknown, SessionExpired, StrettoError
+from stretto.core.errors import ClusterReset, ConfigurationError, NotActive, OutcomeUnknown, SessionExpired, StrettoError
 from stretto.transactions.directory import Directory, Move, Places
 from stretto.transactions.mending import Mended, mend
 from stretto.transactions.participant import TOO_LATE, Conflict, Decision, Holder, Holdings, NotHere, Participant, Piece, Seen
@@ -69,7 +69,7 @@ class Waiting:
 class Coordinator:
     """The steps of one client. `groups`: the names of the groups, the one with the map first; `splits`: see `Store`.
 
-    `life` returns a number that changes when a group has begun again, as `Cluster.life` does.
+    `life` returns a number that changes when a group has begun again, or 0 before the first operation there, as `Cluster.life` does.
     """
 
     def __init__(
@@ -230,12 +230,13 @@ class Coordinator:
         """
         transaction = f"{self._random.getrandbits(96):024x}"
         *others, decides = sorted(parts, key=lambda group: (self._lateness[group], len(parts[group][1])))
+        lives = {group: self._life(group) for group in parts}
         votes = yield [Ask(group, Participant.prepare_transaction, (transaction, decides, *parts[group])) for group in others]
         refused = [(group, vote) for group, vote in zip(others, votes, strict=True) if not isinstance(vote, int)]
         obstacle = refused[0] if refused else None
         if obstacle is None:
             decision = Decision(transaction, True, min(votes, default=0), tuple(others))
-            obstacle = yield from self._decide(decision, decides, parts)
+            obstacle = yield from self._decide(decision, decides, parts, lives)
             if obstacle is not None and isinstance(obstacle[1], Conflict) and str(obstacle[1]) == TOO_LATE:
                 self._lateness[others[votes.index(decision.until_ns)]] = self._lateness[decides] + 1
         if obstacle is not None:
@@ -243,14 +244,16 @@ class Coordinator:
             yield [Ask(group, Participant.finish_transaction, (transaction, False)) for group in prepared]
         return obstacle
 
-    def _decide(self, decision: Decision, decides: str, parts: Mapping[str, Part]) -> Steps[tuple[str, Any] | None]:
-        """Commit a transaction that is prepared at all other groups. Returns as `_try`."""
+    def _decide(self, decision: Decision, decides: str, parts: Mapping[str, Part], before: dict[str, int]) -> Steps[tuple[str, Any] | None]:
+        """Commit a transaction that is prepared at all other groups. `before`: the groups' lives before that. Returns as `_try`."""
         transaction, until_ns, others = decision.transaction, decision.until_ns, decision.groups
-        lives = {group: self._life(group) for group in others if parts[group][1]}
+        lives = {group: before[group] or self._life(group) for group in others if parts[group][1]}
         [answer] = yield [Ask(decides, Participant.commit_transaction, (transaction, until_ns, list(others), *parts[decides]))]
         if isinstance(answer, OutcomeUnknown) and others:
+            life = before[decides] or self._life(decides)
             [happened] = yield [Ask(decides, Participant.settle_transaction, (transaction, until_ns, True))]
-            if happened is False:
+            may_have_lost_record = isinstance(answer, ClusterReset) or life not in (0, self._life(decides))
+            if happened is False and not may_have_lost_record:
                 return decides, Conflict("the transaction was given up, since the group that decides did not answer")
             answer = (None, None) if happened is True else answer
         if isinstance(answer, OutcomeUnknown):
