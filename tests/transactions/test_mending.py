@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from enum import Enum
 from itertools import count
 from random import Random
 
@@ -13,6 +14,7 @@ from stretto.core.errors import ClusterReset, ConfigurationError, NotActive, Str
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.transactions import Conflict, GroupReset, MendedRange, TransactionalStore, participant
 from stretto.transactions.coordinator import Coordinator
+from stretto.transactions.ranges import hashed
 from stretto.transactions.steps import Later, Pause
 from stretto.transactions.transaction import Draft
 
@@ -410,3 +412,15 @@ def test_without_map_and_keys_the_bounds_show_how_the_store_is_spread(splits):
     groups.mend()
     groups.take(running.commit({}, {"t": b"\x01"}))
     assert groups.read("t") == [1]
+
+
+@pytest.mark.parametrize("plain", [[], ["m"]])
+def test_a_store_with_keys_of_an_enum_stays_spread_by_hashes_without_its_map(plain):
+    groups = Groups(None)
+    keys = [*Enum("Key", {name.upper(): name for name in "ac"}, type=str), *plain]
+    groups.take(groups.client().move("", None, "second"))
+    groups.take(groups.client().move(hashed("m"), hashed("m") + "\0", "third"))
+    groups.take(groups.client().commit({}, dict.fromkeys(keys, b"\x01")))
+    groups.lose("first")
+    groups.mend()
+    assert groups.read(*keys) == [1] * len(keys)

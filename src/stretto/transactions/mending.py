@@ -215,8 +215,10 @@ def _is_by_hash(places: Places, holdings: Collection[Holdings], default: bool) -
     if places.ranges:
         return places.by_hash
     keys = [held.first_key for held in holdings if held.first_key is not None]
-    if keys:
-        return all(key == hashed(key[len(hashed("")) :]) for key in keys)
+    if any(key == hashed(key[len(hashed("")) :]) for key in keys):
+        return True
+    if not all(re.fullmatch(r"[0-9a-f]{8}\w+\.\w+", key) for key in keys):  # a member of an enum has its name after its value's hash
+        return False
     bounds = [bound for held in holdings for span in held.owned for bound in span if bound]
     return default and (not bounds or any(re.match("[0-9a-f]{8}", bound) for bound in bounds))
 
