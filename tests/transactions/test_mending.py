@@ -124,7 +124,7 @@ def test_of_two_backups_the_one_after_the_move_wins(groups, earlier, later):
 
 
 def test_a_healthy_group_wins_against_a_backup_of_a_history_that_was_given_up(groups):
-    """If all groups go back, none remembers the last generation, so its numbers are used again."""
+    """If all groups go back, none remembers the last generation, so the next may be a lower one."""
     before = {name: groups.backup(name) for name in groups.groups}
     groups.mend()
     groups.shift("b", "second")
@@ -424,3 +424,42 @@ def test_a_store_with_keys_of_an_enum_stays_spread_by_hashes_without_its_map(pla
     groups.lose("first")
     groups.mend()
     assert groups.read(*keys) == [1] * len(keys)
+
+
+def test_a_version_is_not_given_again_if_all_groups_go_back_twice(groups):
+    def go_back_and_write(value):
+        for name, backup in backups.items():
+            groups.lose(name, backup)
+        groups.mend()
+        groups.write(m=value)
+
+    backups = {name: groups.backup(name) for name in groups.groups}
+    go_back_and_write(2)
+    draft = Draft(groups.client())
+    groups.take(draft._read(["m"]))
+    go_back_and_write(3)
+    with pytest.raises(Conflict):
+        groups.take(groups.client().commit(draft._reads, {"m": None}))
+
+
+def test_a_group_that_was_left_out_is_noticed_if_the_backups_are_older_than_its_last_mending(groups):
+    groups.take(groups.client().move("t", None, "second"))
+    backups = {name: groups.backup(name) for name in ("first", "second")}
+    groups.mend()
+    groups.shift("t", "third")
+    for name, backup in backups.items():
+        groups.lose(name, backup)
+    groups.take(Coordinator(backups, None, Random(0)).mend())
+    with pytest.raises(GroupReset, match="has left out the group 'third'"):
+        groups.read("t")
+
+
+def test_a_group_that_was_added_after_a_mending_remembers_its_generation(groups):
+    groups.take(groups.client().move("t", None, "second"))
+    backups = {name: groups.backup(name) for name in ("first", "second")}
+    former = groups.mend().generation
+    groups.lose("third")
+    groups.shift("t", "third")
+    for name, backup in backups.items():
+        groups.lose(name, backup)
+    assert groups.mend().generation > former

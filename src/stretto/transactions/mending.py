@@ -18,6 +18,7 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise, permutations
 from operator import itemgetter
+from random import Random
 from typing import Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -26,7 +27,7 @@ from stretto.core.errors import ConfigurationError, NotActive, StrettoError
 from stretto.transactions.directory import Directory, Places
 from stretto.transactions.participant import Holdings, Participant
 from stretto.transactions.ranges import hashed, is_within
-from stretto.transactions.resets import first_number
+from stretto.transactions.resets import first_number, generation_of
 from stretto.transactions.steps import Steps, call, unknown_group
 
 AsOf: TypeAlias = Literal["now", "backup", "move", "empty"]
@@ -37,6 +38,10 @@ _AS_OF = {
     "move": "as of the move that took them from there",
     "empty": "empty, since no group had them",
 }
+_SKIPPED = range(1_024, 4_096)
+"""How many generations are skipped if no group remembers the last one."""
+_SKIPPED_BELOW = 1 << 22
+"""Half of the generations that fit the numbers. None of the other half is skipped."""
 
 
 class MendedRange(msgspec.Struct, frozen=True):
@@ -74,14 +79,14 @@ class _Claim(NamedTuple):
     as_of: AsOf
 
 
-def mend(groups: Sequence[str], by_hash: bool, *, lost: bool, dry_run: bool) -> Steps[Mended]:
+def mend(groups: Sequence[str], by_hash: bool, random: Random, *, lost: bool, dry_run: bool) -> Steps[Mended]:
     """Mend the store over these groups, the one with the map first. `by_hash` counts only if the map and all keys are lost.
 
     Without `lost`, refuse if no group owns some keys. With `dry_run`, only return the ranges as they would be.
     """
     first = groups[0]
     found, places = yield from _inspect(groups)
-    least = max(held.generation for held in found.values()) + 1
+    least = _next_generation(found.values(), random)
     planned = _joined(_plan(found, places, first))
     if dry_run:
         return Mended(least, planned, 0)
@@ -127,6 +132,13 @@ def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]
     if not found[groups[0]].is_restored:
         _check_names(found, *maps[0])
     return found, maps[0][0]
+
+
+def _next_generation(holdings: Collection[Holdings], random: Random) -> int:
+    """A generation that has not been used. If all groups have begun again, later ones may be forgotten, so it is a random one."""
+    least = max(max(held.generation, generation_of(held.last_move)) for held in holdings) + 1
+    is_remembered = any(held.last_move and not held.is_restored for held in holdings)
+    return least if is_remembered or least >= _SKIPPED_BELOW else least + random.choice(_SKIPPED)
 
 
 def _check_names(holdings: Mapping[str, Holdings], places: Places, moves_begun: int) -> None:
