@@ -6,6 +6,7 @@ import asyncio
 from concurrent.futures import Future
 from dataclasses import dataclass
 from enum import Enum
+from itertools import count
 
 import pytest
 
@@ -248,3 +249,22 @@ def test_a_commit_whose_record_was_lost_is_no_conflict(world, life, error):
     groups["second"].perform, groups["second"].life = losing, life
     with pytest.raises(OutcomeUnknown):
         write(groups, a=2, m=2, n=2)
+
+
+def test_closing_lets_the_loop_run_if_the_background_has_just_ended(world, monkeypatch):
+    async def gather(*tasks, **_):
+        """Since Python 3.12, it does not yield if all tasks are done."""
+        assert next(gathered) < 100, "the loop is blocked"
+        return [await task for task in tasks]
+
+    async def close_late():
+        async with AsyncStore(connect(world)) as store:
+            async with store.transaction() as items:
+                items["a"] = items["m"] = 2
+            while not all(task.done() for task in store._background):
+                await asyncio.sleep(0)
+            assert store._background
+
+    gathered = count()
+    monkeypatch.setattr(asyncio, "gather", gather)
+    asyncio.run(close_late())

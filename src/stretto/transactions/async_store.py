@@ -97,7 +97,7 @@ class AsyncStore:
     async def close(self) -> None:
         """Wait until all transactions are finished at all groups."""
         while self._background:
-            await asyncio.gather(*self._background, return_exceptions=True)
+            await asyncio.wait(self._background)  # unlike `gather`, it lets the loop run even if all are done
 
     async def __aenter__(self) -> AsyncStore:
         return self
