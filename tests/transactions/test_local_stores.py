@@ -16,6 +16,7 @@ from stretto.core.errors import (
     ClusterClosed,
     ClusterReset,
     ConfigurationError,
+    NotPermitted,
     OutcomeUnknown,
     RequestTimeout,
     StrettoError,
@@ -268,3 +269,20 @@ def test_closing_lets_the_loop_run_if_the_background_has_just_ended(world, monke
     gathered = count()
     monkeypatch.setattr(asyncio, "gather", gather)
     asyncio.run(close_late())
+
+
+@pytest.mark.parametrize("obstacle", ["lock", "move"])
+def test_a_client_that_may_only_read_waits_for_others(world, obstacle):
+    def reading(ask):
+        if ask.method.__stretto_mark__.is_query:
+            return world.perform(ask)
+        world.finish()
+        return NotPermitted("only queries")
+
+    other = world.begin("append b", "append n", "append o", process=1) if obstacle == "lock" else world.move("b", "c", "third", 1)
+    while not other.calls or other.calls[0][1].method.__name__ not in ("commit_transaction", "take_range"):
+        other.act()
+    groups = connect(world)
+    for group in groups.values():
+        group.perform = reading
+    assert read(groups, "b") == [[1] if obstacle == "lock" else None]

@@ -17,7 +17,7 @@ from operator import itemgetter
 from random import Random
 from typing import Any, TypeAlias
 
-from stretto.core.errors import ClusterReset, ConfigurationError, NotActive, OutcomeUnknown, SessionExpired, StrettoError
+from stretto.core.errors import ClusterReset, ConfigurationError, NotActive, NotPermitted, OutcomeUnknown, SessionExpired, StrettoError
 from stretto.transactions.directory import Directory, Move, Places
 from stretto.transactions.mending import Mended, mend
 from stretto.transactions.participant import TOO_LATE, Conflict, Decision, Holder, Holdings, NotHere, Participant, Piece, Seen
@@ -297,6 +297,11 @@ class Coordinator:
         if waiting.is_over:
             raise GroupUnavailable(f"what is needed in the group {group!r} stayed locked or away")
         yield waiting.pause()
+        with suppress(NotPermitted):  # a client that may only read waits for the others
+            yield from self._help(group, obstacle, waiting)
+
+    def _help(self, group: str, obstacle: Holder | NotHere, waiting: Waiting) -> Steps[None]:
+        """Look after an obstacle for which this client has paused once more."""
         if isinstance(obstacle, NotHere):
             former, places = self._places, (yield from self.read_places())
             if places.move is None and places == former:
