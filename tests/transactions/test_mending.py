@@ -463,3 +463,23 @@ def test_a_group_that_was_added_after_a_mending_remembers_its_generation(groups)
     for name, backup in backups.items():
         groups.lose(name, backup)
     assert groups.mend().generation > former
+
+
+def run_until(client, method):
+    while not client.calls or client.calls[0][1].method.__name__ != method:
+        client.act()
+
+
+def test_a_piece_that_shrinks_is_not_taken_for_lost_keys(groups, monkeypatch):
+    monkeypatch.setattr(participant, "_MOST_MOVED", 2)
+    first = groups.groups["first"]
+    first.prepare_transaction("it", "second", {}, {"aa": b"\x01"})
+    moving = Client(groups, groups.client().move("a", "c", "third"))
+    run_until(moving, "give_range")
+    moving.act()
+    checking = Client(groups, groups.client()._check_not_emptied("first"))
+    checking.act()
+    first.finish_transaction("it", True)
+    run_until(moving, "end_move")
+    moving.act()
+    groups.finish(checking)

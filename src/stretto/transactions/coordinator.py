@@ -331,7 +331,7 @@ class Coordinator:
         ranges = zip(places.ranges, [*(bound for bound, _ in places.ranges[1:]), None], strict=False)
         if any(owner == group and not before.owns_all(start, stop) for (start, owner), stop in ranges):
             after = yield from _holdings(group)
-            if after is not None and after.last_move == before.last_move:  # so it owned the same when the map was read
+            if after is not None and (after.last_move, after.owned) == (before.last_move, before.owned):  # so also at the map's read
                 raise reset(
                     f"the group {group!r} lacks keys that the map gives it: it has begun again, or its name stands for another group here"
                 )
