@@ -470,6 +470,14 @@ def run_until(client, method):
         client.act()
 
 
+def test_a_move_goes_on_with_a_piece_that_a_mending_has_put_back(groups):
+    moving = groups.move("b", "c", "third", process=1)
+    run_until(moving, "take_range")
+    groups.mend()
+    groups.finish()
+    assert (groups.owners("b"), groups.read("b")) == (["third"], [1])
+
+
 def test_a_piece_that_shrinks_is_not_taken_for_lost_keys(groups, monkeypatch):
     monkeypatch.setattr(participant, "_MOST_MOVED", 2)
     first = groups.groups["first"]

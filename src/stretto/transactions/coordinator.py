@@ -159,6 +159,8 @@ class Coordinator:
                 checked += unchecked
                 move = yield from call(self._groups[0], Directory.begin_move, start, stop, target)
                 piece = yield from self._complete(move)
+                if (yield from self._generation()) != generation_of(move.number):  # a mending may have put the piece back
+                    continue
                 if piece is not None and (move.start, move.target) == (start, target):  # else it was an earlier move, not ours
                     if piece.stop is None:
                         return
@@ -322,6 +324,12 @@ class Coordinator:
 
     # Groups that have begun again, and do not know it
 
+    def _generation(self) -> Steps[int]:
+        """The generation of the last mending; 0 if there was none."""
+        with suppress(NotActive):
+            return generation_of((yield from call(self._groups[0], Directory.inspect_places))[1])
+        return 0
+
     def _check_not_emptied(self, group: str) -> Steps[None]:
         """Raise GroupReset if the map gives a group a range that it does not own, though no range moves."""
         before = yield from _holdings(group)
@@ -340,7 +348,7 @@ class Coordinator:
         """Raise GroupReset if a group that the map does not name has keys from before the last mending: other clients may still use it."""
         unnamed = [group for group in self._groups[1:] if all(owner != group for _, owner in places.ranges)]
         with suppress(NotActive, GroupUnavailable):  # no transaction needs these groups
-            mended_at = first_number(generation_of((yield from call(self._groups[0], Directory.inspect_places))[1])) if unnamed else 0
+            mended_at = first_number((yield from self._generation())) if unnamed else 0
             for group in unnamed if mended_at else ():
                 holdings = yield from call(group, Participant.read_holdings)
                 if holdings.owned and holdings.last_move < mended_at:
