@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+import pytest
 
 from stretto.redis.events import Events
 from stretto.redis.liveness import Liveness
@@ -87,3 +88,18 @@ async def scenario() -> None:
 
 def test_no_element_is_overlooked() -> None:
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("answer", [Answer(0, 0, 6, b""), Answer(1, 0, 6, b"-WRONGTYPE\r\n")])
+def test_a_turn_without_a_result_does_not_use_up_the_event(answer: Answer) -> None:
+    async def overtaken() -> None:
+        cluster = Cluster()
+        client = blocked(cluster)
+        cluster.answer("attempt", vain(5))
+        client.waiter.turn()
+        cluster.events.note(6)
+        cluster.answer("news", news(6))  # it is smaller than the answer to the turns, and comes first
+        client.waiter.on_turn(msgspec.msgpack.encode(answer))
+        assert cluster.names() == ["attempt"]
+
+    asyncio.run(overtaken())

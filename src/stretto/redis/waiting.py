@@ -154,8 +154,11 @@ class Waiter:
         if not isinstance(outcome, bytes):
             return self._on_outcome(outcome)
         answer = _decode(outcome)
-        is_vain = not answer.reply or answer.reply[:1] == b"-" or answer.reply in _NOTHING
-        return self._on_outcome(Answer(0, answer.selected, answer.last_event, b"") if is_vain else answer)
+        if not answer.executed or answer.reply[:1] == b"-":  # this does not show that any event has brought nothing
+            answer = Answer(0, answer.selected, 0, b"")
+        elif answer.reply in _NOTHING:
+            answer = Answer(0, answer.selected, answer.last_event, b"")
+        return self._on_outcome(answer)
 
     def _on_outcome(self, answer: Answer | StrettoError, woken_at: Place | None = None) -> None:
         self.is_trying = False
