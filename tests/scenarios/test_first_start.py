@@ -21,6 +21,7 @@ from stretto.replication.group import Status, life_of, new_incarnation, start_nu
 from stretto.replication.messages import (
     Bootstrap,
     BootstrapReply,
+    CheckpointChunk,
     GetIncarnations,
     IncarnationsReply,
     Prepare,
@@ -642,3 +643,68 @@ def test_first_incarnations_that_have_been_said_do_not_change() -> None:
     for source, first in ((1, known), (2, other)):
         r0.on_message(source, BootstrapReply(r0.startup._nonce, first, first, b""))
         assert (r0.group.first, r0.group.in_service) == (known, False)
+
+
+def restoring(late: tuple[int, ...]) -> tuple[Stage, Backup]:
+    """A cluster with disks that begins with a backup. The `late` replicas know all first incarnations, and have not loaded it."""
+    former = Stage(ADAPTIVE, 3, NullMachine)
+    open_sessions(former, 1)
+    former.run(50 * MS)
+    source = replicas_of(former)[0]
+    backup = Backup(b"of yesterday", source.group.life, source.state.records())
+    stage = Stage(ADAPTIVE, 3, NullMachine, durable=True)
+    for index in range(3):
+        stage.crash(index)
+        stage.ports[index].records = []
+    stage.lose()
+    replicas = [stage._begin_again(index, Start(bootstrap=True, backup=backup)) for index in range(3)]
+
+    def keep(flight) -> bool:
+        is_late = flight.destination in late and bool(replicas[flight.destination].group.life)
+        return not (is_late and isinstance(flight.message, BootstrapReply))
+
+    stage.run(30 * MS, keep)
+    assert [index for index in range(3) if not replicas[index].group.in_service] == list(late)
+    return stage, backup
+
+
+def start_again(stage: Stage, index: int, backup: Backup | None) -> None:
+    if index in stage.nodes:
+        stage.crash(index)
+    stage._begin_again(index, Start(records=list(stage.ports[index].records), backup=backup))
+
+
+@pytest.mark.parametrize("late", [(0, 1, 2), (0, 1), (2,)])
+@pytest.mark.parametrize("other", [None, Backup(b"of last year", b"", ())], ids=["none", "another"])
+def test_an_interrupted_restore_goes_on_only_with_its_backup(late: tuple[int, ...], other: Backup | None) -> None:
+    """Without it, the replicas would begin empty, and look healthy."""
+    stage, backup = restoring(late)
+    for index in late:
+        start_again(stage, index, other)
+    stage.run(200 * MS)
+    assert all("start it with the same --restore" in str(stage.ports[index].stopped) for index in late)
+    for index in late:
+        start_again(stage, index, backup)
+    stage.run(500 * MS)
+    assert [(replica.group.status, replica.state.log.start) for replica in replicas_of(stage)] == [(Status.NORMAL, 1)] * 3
+
+
+def test_a_restore_that_an_earlier_release_has_begun_goes_on() -> None:
+    """Its record of the first start names no backup."""
+    stage, backup = restoring((2,))
+    stage.ports[2].records = [Bootstrap(0) if isinstance(record, Bootstrap) else record for record in stage.ports[2].records]
+    start_again(stage, 2, backup)
+    stage.run(500 * MS)
+    assert [(replica.group.status, replica.state.log.start) for replica in replicas_of(stage)] == [(Status.NORMAL, 1)] * 3
+
+
+def test_a_replica_that_has_copied_the_restored_state_does_not_load_the_backup() -> None:
+    """The others have admitted r2 to a later view. It ends when it has their checkpoint on disk, and not yet that view."""
+    stage, backup = restoring((2,))
+    stage.run(500 * MS, lambda flight: not isinstance(flight.message, BootstrapReply))
+    records = stage.ports[2].records
+    del records[max(place for place, record in enumerate(records) if isinstance(record, CheckpointChunk)) + 1 :]
+    assert not any(isinstance(record, StartView) for record in records)
+    start_again(stage, 2, backup)
+    stage.run(500 * MS)
+    assert [(replica.group.status, replica.state.log.start) for replica in replicas_of(stage)] == [(Status.NORMAL, 1)] * 3

@@ -129,7 +129,7 @@ class FetchCheckpoint(Message, frozen=True, array_like=True, tag=5, gc=False):
 class Bootstrap(Message, frozen=True, array_like=True, tag=6, gc=False):
     """A replica that starts for the first time, to all others: which first incarnations do you know?
 
-    `nonce` tells the answers apart from those to earlier questions.
+    `nonce` tells the answers apart from those to earlier questions. On disk, it stands for the backup with which the replica begins.
     """
 
     nonce: int

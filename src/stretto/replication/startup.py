@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from zlib import crc32
 
 import msgspec
 
@@ -68,6 +69,7 @@ class Startup(Part):
         self.installing = -1
         self._on_first_start = on_first_start
         self.backup: Backup | None = None
+        self._recorded_mark = 0  # the `_backup_mark` on disk; 0 if there is none, or an earlier release wrote it
         self._to_restore: Backup | Callable[[], Backup] | None = None
         self._nonce = 0
         self._restarted: dict[Address, int] = {}  # by member, the nonce of its last question while we had no state
@@ -116,6 +118,11 @@ class Startup(Part):
             self.backup = self._read_backup()
         except ConfigurationError as error:
             return self.port.stop(f"no cluster begins without its backup: {error}")
+        if self.bootstrapping and self._recorded_mark not in (0, self._backup_mark):
+            return self.port.stop(
+                "its first start was interrupted, and began with another backup than this one, or only one of them with any: start it"
+                " with the same --restore as then, or move its data away"
+            )
         self.ticket = 0  # if this replica has joined the others before its own order comes, that order must not begin again
         self.group.change_status(Status.BOOTSTRAPPING)
         if not self.bootstrapping:
@@ -160,7 +167,7 @@ class Startup(Part):
         if group.status is Status.BOOTSTRAPPING:
             self._set_first(tuple(incarnation if member == group.index else 0 for member in range(group.n)))
             if self.port.durable:
-                self.port.persist(Bootstrap(0))
+                self.port.persist(Bootstrap(self._backup_mark))
         else:
             group.learn_of(group.index, incarnation)
         self.port.report(group.status.value, incarnation=number)
@@ -251,10 +258,15 @@ class Startup(Part):
     def _backup_name(self) -> bytes:
         return b"" if self.backup is None else self.backup.name
 
+    @property
+    def _backup_mark(self) -> int:
+        """A positive number that stands for the backup, or for none. Members in service do not tell with which they began."""
+        return 1 + crc32(self._backup_name)
+
     def restore_backup(self) -> bool:
         """The first start is complete: begin with the state of the backup, if there is one. False if this replica has to stop."""
         try:
-            if self.backup is not None:
+            if self.backup is not None and not self.state.log.last:  # else it has copied that state from the others before a restart
                 self.state.begin_with(self.backup.life, self.backup.records)
         except msgspec.DecodeError as error:
             self.port.stop(f"the backup does not fit this service ({error}): run the code of the cluster that it was made of")
@@ -395,7 +407,7 @@ class Startup(Part):
             if group.life and not was_known:
                 self.state.begin_life(group.life)
         elif isinstance(record, Bootstrap):
-            self.bootstrapping = True
+            self.bootstrapping, self._recorded_mark = True, record.nonce
 
     def records(self) -> list[Message]:
         """See `Part`."""
@@ -411,7 +423,7 @@ class Startup(Part):
         """See `Part`."""
         return [
             self.bootstrapping,
-            [self._may_begin, self._is_unattended, self._knows_of_state, self.ticket],
+            [self._may_begin, self._is_unattended, self._knows_of_state, self.ticket, self._recorded_mark],
             sorted(self.answered),
             sorted(self.told.items()),
             self.installing,

@@ -228,7 +228,7 @@ class LocalCluster:
             return addresses
 
     def _note_restore(self, backup: Path | None) -> Path | None:
-        """Note the backup that is being restored, and return it. Without it, replicas that ended while they loaded it would begin empty."""
+        """Note the backup that is being restored, and return it. Replicas that end while they load it need it again."""
         link = self.directory / _RESTORING
         link.unlink(missing_ok=True)
         if backup is not None:
