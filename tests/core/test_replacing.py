@@ -73,3 +73,15 @@ def test_a_link_and_the_permissions_stay(tmp_path):
     assert (file.read_text(), file.stat().st_mode & 0o777) == ("new", 0o640)
     replace_file(tmp_path / "keys", b"", 0o600)
     assert (tmp_path / "keys").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
+@pytest.mark.parametrize("mode", [None, 0o600])
+def test_a_file_that_root_rewrites_stays_readable_for_its_replica(tmp_path, mode):
+    file = tmp_path / "cluster.keys"
+    file.write_bytes(b"former")
+    os.chown(file, 1234, 5678)
+    file.chmod(0o640)
+    replace_file(file, b"new", mode)
+    found = file.stat()
+    assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (1234, 5678, 0o640)

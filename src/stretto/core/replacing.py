@@ -20,17 +20,20 @@ _READABLE = 0o666
 class Replacement:
     """A new file that replaces `file` when `finish` is called. Write into `stream`, and use this as a context manager.
 
-    An unfinished file has a unique name, so concurrent writers do not collide. `mode`: the permissions; by default those of the former
-    file, or else those that new files get. All methods raise OSError.
+    An unfinished file has a unique name, so concurrent writers do not collide. It gets the permissions of the former file, and
+    its owner and group as far as this process may give them. `mode`: the permissions if there is no former file. All methods raise OSError.
     """
 
     def __init__(self, file: Path, mode: int | None = None) -> None:
         self._file = file.resolve()  # a symbolic link stays a link
         self._unfinished, descriptor = _create(self._file, _READABLE if mode is None else mode)
         self.stream: BinaryIO = open(descriptor, "wb")  # noqa: SIM115, as `__exit__` closes it
-        if mode is None:
-            with suppress(FileNotFoundError):
-                os.fchmod(descriptor, self._file.stat().st_mode & 0o7777)
+        with suppress(FileNotFoundError):
+            former = self._file.stat()
+            for owner, group in ((-1, former.st_gid), (former.st_uid, -1)):
+                with suppress(OSError):
+                    os.fchown(descriptor, owner, group)
+            os.fchmod(descriptor, former.st_mode & 0o7777)
 
     def finish(self, *, is_new: bool = False) -> None:
         """Make the new file durable, and give it its name. `is_new`: raise FileExistsError if a file has that name."""

@@ -138,7 +138,7 @@ def client_key(ring: Ring, role: Role, name: str) -> ClientKey:
 
 
 def write_keys(file: Path, keys: Keys, *, new: bool = False) -> None:
-    """Write a key file that only its owner can read. Raises ConfigurationError if that fails, or if it is `new` and there is one."""
+    """Write a key file. Only its owner can read a new one. Raises ConfigurationError if that fails, or if it is `new` and there is one."""
     if new and file.exists():
         raise ConfigurationError("exists; keys are not overwritten, so name another file or remove this one", file=file)
     try:
