@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 from stretto.cli.main import run
 from stretto.core.config import KEYS_VARIABLE
 from stretto.core.errors import ConfigurationError
-from stretto.security.keys import read_keys, read_ring
+from stretto.security.keys import read_keys, read_ring, write_keys
 
 
 @pytest.fixture(autouse=True)
@@ -111,3 +112,20 @@ def test_a_member_needs_the_ring(capsys: pytest.CaptureFixture[str]) -> None:
     file.write_text(file.read_text().replace("cluster.keys", "../shop.keys"))
     assert run(["replica", "--config", str(file), "--index", "0", "--bootstrap"]) == 2
     assert "is the key of the client 'shop'; a member needs the ring" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("slow", [["client", "reports"], ["rotate"], ["revoke", "--unknown", "other"]], ids=lambda line: line[0])
+def test_a_revocation_is_not_lost_to_another_command(slow: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    """That one has read the ring before, and would write it afterwards."""
+    revoking = threading.Thread(target=run, args=(["keys", "revoke", "shop"],))
+
+    def write_late(*arguments, **options) -> None:
+        if revoking.ident is None:
+            revoking.start()
+            revoking.join(0.2)
+        write_keys(*arguments, **options)
+
+    monkeypatch.setattr("stretto.security.keys.write_keys", write_late)
+    assert run(["keys", *slow]) == 0
+    revoking.join()
+    assert read_ring(Path("cluster.keys")).is_revoked("shop")

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +20,19 @@ RING_NAME = "cluster.keys"
 ring_option = click.option(
     "--ring", type=click.Path(path_type=Path), default=RING_NAME, show_default=True, help="The members' key file.", metavar="FILE"
 )
+
+
+@contextmanager
+def _changing(ring: Path) -> Iterator[None]:
+    """Wait for other commands that change this ring, or one would undo the other."""
+    with ExitStack() as opened:
+        with suppress(OSError):  # reading the ring says what is missing, and some file systems have no locks
+            while True:
+                locked = opened.enter_context(ring.open("rb"))
+                fcntl.flock(locked, fcntl.LOCK_EX)
+                if os.path.samestat(os.fstat(locked.fileno()), ring.stat()):  # else the other command has replaced the file
+                    break
+        yield
 
 
 @click.group()
@@ -50,11 +67,11 @@ def client(name: str, role: str, out: Path | None, ring: Path) -> None:
     from stretto.core.roles import Role
     from stretto.security.keys import client_key, read_ring, with_name, write_keys
 
-    members = read_ring(ring)
-    key = client_key(members, Role[role.upper()], name)
     file = Path(f"{name}.keys") if out is None else out
-    write_keys(file, key, new=True)
-    write_keys(ring, with_name(members, name))
+    with _changing(ring):
+        members = read_ring(ring)
+        write_keys(file, client_key(members, Role[role.upper()], name), new=True)
+        write_keys(ring, with_name(members, name))
     click.echo(f'{file} written, for the {role} {name!r}. Its configuration says: keys = "{file.name}"')
 
 
@@ -66,12 +83,12 @@ def revoke(name: str, unknown: bool, ring: Path) -> None:
     """Do not hear a client any more. This takes effect where the changed ring is copied to, and cannot be taken back."""
     from stretto.security.keys import OPERATOR, read_ring, revoked, write_keys
 
-    members = read_ring(ring)
-    if not unknown and name not in (OPERATOR, *members.made):
-        known = f"there are {', '.join(members.made)}" if members.made else "there are none"
-        raise ConfigurationError(f"no key was made for {name!r} with it; {known}. If another copy of it made one: --unknown", file=ring)
-    changed = revoked(members, name)
-    write_keys(ring, changed)
+    with _changing(ring):
+        members = read_ring(ring)
+        if not unknown and name not in (OPERATOR, *members.made):
+            known = f"there are {', '.join(members.made)}" if members.made else "there are none"
+            raise ConfigurationError(f"no key was made for {name!r} with it; {known}. If another copy of it made one: --unknown", file=ring)
+        write_keys(ring, revoked(members, name))
     click.echo(f"{name!r} is revoked in {ring}; copy that to all members")
 
 
@@ -85,8 +102,9 @@ def rotate(ring: Path) -> None:
     """
     from stretto.security.keys import read_ring, rotated, write_keys
 
-    changed, done = rotated(read_ring(ring))
-    write_keys(ring, changed)
+    with _changing(ring):
+        changed, done = rotated(read_ring(ring))
+        write_keys(ring, changed)
     last = len(changed.secrets) == 1
     click.echo(f"{done}. Copy {ring} to all members{'' if last else '; when all have read it, run this again'}")
 
