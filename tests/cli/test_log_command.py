@@ -152,3 +152,10 @@ def test_wrong_use(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
     assert run(["log", name, str(tmp_path)]) == 2
     assert "holds no data of a replica" in capsys.readouterr().err
     assert run(["log", name]) == 2
+
+
+@pytest.mark.parametrize(("name", "reason"), [("distrusted", "must not be used again: other results"), ("epoch", "is damaged")])
+def test_verify_does_not_call_ok_what_a_start_refuses(data: Path, capsys: pytest.CaptureFixture[str], name: str, reason: str) -> None:
+    (data / name).write_text("other results")
+    assert run(["log", "verify", str(data)]) != 0
+    assert reason in "".join(capsys.readouterr())

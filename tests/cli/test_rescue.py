@@ -88,3 +88,11 @@ def test_a_replica_that_waits_with_its_data_is_not_said_to_have_none(tmp_path, m
     monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: {"status": "resuming", "in_service": False, "last_position": 5})
     assert run(["backup", "rescue", "127.0.0.1:1", str(tmp_path / "rescued"), "--config", "unused"]) == 1
     assert "has its state on disk" in capsys.readouterr().err
+
+
+def test_a_rescue_says_that_the_replica_has_distrusted_its_data(tmp_path, capsys):
+    """It may have the highest view and position of the survivors, and a state that the cluster never had."""
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "distrusted").write_text("its results differ")
+    assert rescue(tmp_path, [FIRST, *after_appends(3).records()]) == 0
+    assert "its results differ" in capsys.readouterr().err

@@ -145,8 +145,10 @@ def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Ent
     from stretto.replication.group import life_of
     from stretto.replication.messages import CheckpointChunk, Request
     from stretto.replication.records import Committed, EpochBegan, Known, RolledBack
+    from stretto.runtime.disk import check_trust
     from stretto.runtime.epochs import EPOCH, read_epoch
     from stretto.runtime.files import is_in_use
+    from stretto.storage.files import Corrupt
 
     epoch = read_epoch(directory)
     owner = None if epoch is None or epoch.owner is None else epoch.owner[0]
@@ -157,6 +159,10 @@ def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Ent
         raise ConfigurationError(
             "is of a cluster with another name, protocol, service or number of replicas than --config has", file=directory
         )
+    try:
+        check_trust(files)
+    except Corrupt as mark:
+        click.echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
     records = records_of_today(files, contents, config)
     life, position = b"", 0
     kept: list[Message] = []

@@ -66,10 +66,14 @@ def verify(directory: Path, as_json: bool) -> int:
     A torn end is what a crash leaves of a burst that was not acknowledged (or, while the replica runs, one that is being written). Exit
     status 1 if anything is corrupt.
     """
+    from stretto.runtime.disk import check_trust
+    from stretto.runtime.epochs import read_epoch
     from stretto.storage.files import REPAIR, Corrupt
 
     try:
         files, contents = read_directory(directory)
+        check_trust(files)
+        read_epoch(directory)
         records = len(records_of(files, contents))
     except Corrupt as corrupt:
         found: dict[str, Any] = {"verdict": "corrupt", "file": corrupt.file, "offset": corrupt.offset, "reason": corrupt.reason}

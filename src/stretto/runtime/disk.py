@@ -20,7 +20,7 @@ from stretto.runtime.ballast import BALLAST
 from stretto.runtime.epochs import EPOCH
 from stretto.runtime.files import DirectoryFiles, ReadOnlyDirectory
 from stretto.storage.contents import is_data_file, read_contents
-from stretto.storage.files import Corrupt, NoRoom
+from stretto.storage.files import Corrupt, NoRoom, ReadableFiles
 from stretto.storage.format import Identity
 from stretto.storage.store import Compaction, Store
 
@@ -78,9 +78,7 @@ class Disk:
         self._postponed: tuple[Compaction, int] | None = None  # for lack of room; with the bytes that its last attempt wrote
         self._is_given_up = self._is_compacting = False
         try:
-            if _MARK in self.files.names():
-                reason = self.files.read(_MARK).decode("utf-8", "replace")
-                raise Corrupt(f"{self.place}/{_MARK}", 0, f"the replica stopped, and its data must not be used again: {reason}")
+            check_trust(self.files)
             self._discard_observed()
             identity = Identity(*(owner or (config.data_digest(), index)), definition.data_name)
             self.owner = identity.cluster, identity.index
@@ -272,14 +270,22 @@ def _nothing() -> None:
     """Do nothing. Submitting this starts a worker thread, which then runs the queued work."""
 
 
+def check_trust(files: ReadableFiles) -> None:
+    """Raise Corrupt if the directory's replica has marked its data as not to be used again."""
+    if _MARK in files.names():
+        reason = files.read(_MARK).decode("utf-8", "replace")
+        raise Corrupt(f"{files.place}/{_MARK}", 0, f"the replica stopped, and its data must not be used again: {reason}")
+
+
 def is_damaged(data: Path) -> bool:
     """Whether the data in a directory that no replica uses now is damaged or not to be trusted, so that only `repair` can open it."""
     files = ReadOnlyDirectory(data)
     try:
         read_contents(files)
+        check_trust(files)
     except Corrupt:
         return True
-    return _MARK in files.names()
+    return False
 
 
 def open_disk(
