@@ -11,6 +11,7 @@ import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -98,6 +99,11 @@ def test_values_go_through_the_shell_as_they_are(kv, running, capsys):
 @pytest.mark.parametrize(("text", "value"), [(r'"a\/b"', "a/b"), (r'"\ud83d\ude00"', "\U0001f600"), ("'a'", "a")])
 def test_an_argument_in_json_means_what_json_says(text, value):
     assert _value("name", str, text) == value
+
+
+@pytest.mark.parametrize("text", ["1.10", "90071992547409.93", "0.123456789012345678"])
+def test_a_decimal_argument_keeps_its_digits(text):
+    assert str(_value("amount", Decimal | None, text)) == text
 
 
 def test_the_store_says_what_is_wrong(kv: Callable[..., tuple[int, str, str]]) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from ast import literal_eval
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from decimal import Decimal, InvalidOperation
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +29,8 @@ if TYPE_CHECKING:
 def command(config_file: Path, method: str, arguments: tuple[str, ...], as_json: bool) -> None:
     """Call a METHOD of the replicated service, and print what it returns. Without METHOD, list the methods.
 
-    Each ARGUMENT is a Python or JSON literal, or plain text where the method takes text or bytes:
+    Each ARGUMENT is a Python or JSON literal, or plain text where the method takes text or bytes. Within a list or dict, put a Decimal
+    in quotes, or it is rounded to a float.
 
         stretto call transfer ada bob 25
 
@@ -75,9 +78,13 @@ def _value(name: str, kind: Any, text: str) -> Any:
     reason = ""
     for meaning in _meanings(text):
         try:
-            return msgspec.convert(meaning, kind, builtin_types=(bytes,))
+            value = msgspec.convert(meaning, kind, builtin_types=(bytes,))
         except msgspec.ValidationError as error:
             reason = reason or str(error)
+        else:
+            with suppress(InvalidOperation):  # the text has quotes
+                return Decimal(text) if isinstance(value, Decimal) else value  # a literal is rounded to a float
+            return value
     raise click.UsageError(f"{name}: {text!r} does not fit: {reason}")
 
 
