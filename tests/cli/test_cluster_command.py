@@ -106,6 +106,15 @@ def test_a_decimal_argument_keeps_its_digits(text):
     assert str(_value("amount", Decimal | None, text)) == text
 
 
+def test_a_single_replica_is_not_told_to_restart_for_another_durability(tmp_path, capsys, monkeypatch):
+    """It has no others to recover from, so it would begin empty."""
+    LocalCluster.create(tmp_path, loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore", durability="disk"))
+    monkeypatch.setattr(LocalCluster, "start", lambda *_, **__: [])
+    monkeypatch.setattr(LocalCluster, "with_another_durability", lambda self: [0])
+    assert run(["cluster", "up", str(tmp_path)]) == 0
+    assert "make a backup" in capsys.readouterr().err
+
+
 def test_the_store_says_what_is_wrong(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("put", "word", "x")[0] == 0
     status, _, error = kv("incr", "word")

@@ -101,10 +101,10 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
     which = _count(cluster.config.n, len(cluster.config.sequencers))
     click.echo(f"{which} up{'' if started else ' already'}, durability {cluster.config.durability}; logs are in {directory}")
     if others := cluster.with_another_durability():
-        text = (
-            f"not yet with that durability: replica {', '.join(map(str, others))}; end one after the other, and start it with this command"
-        )
-        click.echo(text, err=True)
+        advice = "end one after the other, and start it with this command"
+        if cluster.config.n == 1:
+            advice = "it has no others to recover from, so make a backup, and restore that"
+        click.echo(f"not yet with that durability: replica {', '.join(map(str, others))}; {advice}", err=True)
 
 
 @command.command()
