@@ -21,7 +21,7 @@ from stretto.core.errors import (
     RequestTimeout,
     StrettoError,
 )
-from stretto.transactions import AsyncStore, BadTransaction, Conflict, Store
+from stretto.transactions import AsyncStore, BadTransaction, Conflict, GroupReset, Store
 from stretto.transactions.ranges import hashed
 from stretto.transactions.steps import Ask
 
@@ -286,3 +286,21 @@ def test_a_client_that_may_only_read_waits_for_others(world, obstacle):
     for group in groups.values():
         group.perform = reading
     assert read(groups, "b") == [[1] if obstacle == "lock" else None]
+
+
+def test_a_cluster_that_is_named_twice_gets_keys_under_one_name_only():
+    """Under two names, it would prepare a transaction twice, and keep only the second part."""
+    groups = connect(World(is_spread=False))
+    groups["third"] = groups["second"]
+    with pytest.raises(ConfigurationError, match="'third' has keys that the map does not give it"):
+        write(groups, a=1, b=1, m=1, t=1)
+    write(groups, a=1, b=1, m=1, t=1)
+    assert read(groups, "a", "m", "t") == [1, 1, 1]
+
+
+def test_no_keys_move_to_a_group_under_the_name_of_another(world):
+    groups = connect(world)
+    groups["second"], groups["third"] = groups["third"], groups["second"]
+    with pytest.raises(GroupReset, match="stands for another group"):
+        Store(groups).move("a", "b", "third")
+    assert read(connect(world), "a") == [1]

@@ -485,7 +485,7 @@ def test_a_piece_that_shrinks_is_not_taken_for_lost_keys(groups, monkeypatch):
     moving = Client(groups, groups.client().move("a", "c", "third"))
     run_until(moving, "give_range")
     moving.act()
-    checking = Client(groups, groups.client()._check_not_emptied("first"))
+    checking = Client(groups, groups.client()._check_as_on_map("first"))
     checking.act()
     first.finish_transaction("it", True)
     run_until(moving, "end_move")

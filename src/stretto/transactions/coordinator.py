@@ -22,7 +22,7 @@ from stretto.transactions.directory import Directory, Move, Places
 from stretto.transactions.mending import Mended, mend
 from stretto.transactions.participant import TOO_LATE, Conflict, Decision, Holder, Holdings, NotHere, Participant, Piece, Seen
 from stretto.transactions.ranges import hashed
-from stretto.transactions.resets import first_number, generation_of, reset
+from stretto.transactions.resets import check_open, first_number, generation_of, reset
 from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Steps, call, unknown_group
 
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.000_5, 0.25
@@ -156,6 +156,8 @@ class Coordinator:
             else:
                 unchecked = [group for group in (places.ranges[place][1], target) if group not in checked]
                 yield from self._check_map_not_behind(unchecked)
+                if target in unchecked:
+                    yield from self._check_as_on_map(target)
                 checked += unchecked
                 move = yield from call(self._groups[0], Directory.begin_move, start, stop, target)
                 piece = yield from self._complete(move)
@@ -307,7 +309,7 @@ class Coordinator:
         if isinstance(obstacle, NotHere):
             former, places = self._places, (yield from self.read_places())
             if places.move is None and places == former:
-                yield from self._check_not_emptied(group)
+                yield from self._check_as_on_map(group)
             elif places.move is not None and waiting.pauses > _HELPED_AFTER:
                 yield from self._complete(places.move)
                 self._places = None
@@ -330,19 +332,27 @@ class Coordinator:
             return generation_of((yield from call(self._groups[0], Directory.inspect_places))[1])
         return 0
 
-    def _check_not_emptied(self, group: str) -> Steps[None]:
-        """Raise GroupReset if the map gives a group a range that it does not own, though no range moves."""
+    def _check_as_on_map(self, group: str) -> Steps[None]:
+        """Raise if a group and the map disagree on its ranges, though no range moves."""
         before = yield from _holdings(group)
         places: Places = yield from call(self._groups[0], Directory.read_places)
         if before is None or places.move is not None:
             return
         ranges = zip(places.ranges, [*(bound for bound, _ in places.ranges[1:]), None], strict=False)
-        if any(owner == group and not before.owns_all(start, stop) for (start, owner), stop in ranges):
-            after = yield from _holdings(group)
-            if after is not None and (after.last_move, after.owned) == (before.last_move, before.owned):  # so also at the map's read
-                raise reset(
-                    f"the group {group!r} lacks keys that the map gives it: it has begun again, or its name stands for another group here"
-                )
+        given = tuple((start, stop) for (start, owner), stop in ranges if owner == group)
+        if given == before.owned:
+            return
+        after = yield from _holdings(group)
+        if after is None or (after.last_move, after.owned) != (before.last_move, before.owned):  # else so also at the map's read
+            return
+        check_open(before.is_restored, is_frozen=False)
+        if not all(before.owns_all(*span) for span in given):
+            raise reset(
+                f"the group {group!r} lacks keys that the map gives it: it has begun again, or its name stands for another group here"
+            )
+        raise ConfigurationError(
+            f"the group {group!r} has keys that the map does not give it: it is named twice, or belongs to another store"
+        )
 
     def _check_none_left_out(self, places: Places) -> Steps[None]:
         """Raise GroupReset if a group that the map does not name has keys from before the last mending: other clients may still use it."""
