@@ -204,3 +204,15 @@ def test_a_subscription_is_closed_if_its_caller_is_cancelled_before_the_block() 
             return orders.is_closed
 
     assert asyncio.run(main())
+
+
+def test_a_wait_for_an_event_may_be_infinite() -> None:
+    loop, event = asyncio.new_event_loop(), Event("orders", None, 1, 0, b"")
+    events = Subscription(loop, lambda begun, take, fail: Mock(wants_more=take([event])), lambda: None)
+    later = threading.Timer(0.05, loop.run_until_complete, [asyncio.sleep(0)])
+    later.start()
+    try:
+        assert events.wait(float("inf")) == event
+    finally:
+        later.join()
+        loop.close()

@@ -7,7 +7,7 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from threading import Condition, RLock
+from threading import TIMEOUT_MAX, Condition, RLock
 from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
 
@@ -193,7 +193,7 @@ class Subscription:
         """The next event. None if there is none in this time, or if the subscription is closed. Raises as iteration does."""
         self._check_may_wait()
         with self._lock:
-            self._changed.wait_for(lambda: self._events or self._error or self.is_closed, seconds)
+            self._changed.wait_for(lambda: self._events or self._error or self.is_closed, seconds and min(seconds, TIMEOUT_MAX))
             if self.is_closed or not self._events:
                 if self._error is not None and not self.is_closed:
                     raise self._error
