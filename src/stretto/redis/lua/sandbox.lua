@@ -488,11 +488,32 @@ if version > 2 then
     return found, t[found]
   end
 
+  -- The iterator goes on from the key that it is given, which in a loop is the one that it gave last.
+  base.pairs = function(t)
+    if type(t) ~= "table" then error("bad argument #1 to 'pairs' (table expected, got " .. type(t) .. ")", 2) end
+    if shown[debug.getmetatable(t)] then t = select(2, sorted_pairs(t)) end
+    local keys, place = sorted_keys(t), 0
+    return function(given, last)
+      if not keys or last ~= keys[place] or not rawequal(given, t) then return base.next(given, last) end
+      repeat
+        place = place + 1
+        local key = keys[place]
+        local value = rawget(t, key)
+        if value ~= nil then return key, value end
+      until key == nil
+      keys = nil
+      return nil
+    end, t, nil
+  end
+
   base.tostring = function(value)
-    local shown_as = text(value)
-    if shown_as ~= type(value) or shown_as == "string" or shown_as == "nil" then return shown_as end
+    local kind = type(value)
+    if value == nil or order[kind] then return tostring(value) end
+    if value == null then return "userdata: (nil)" end
+    local own = kind == "table" and rawget(debug.getmetatable(value) or nothing, "__tostring")
+    if own then return (own(value)) end
     if not numbers[value] then numbers[value], last_number = last_number + 1, last_number + 1 end
-    return ("%s: 0x%08x"):format(shown_as, numbers[value])
+    return ("%s: 0x%08x"):format(kind, numbers[value])
   end
 
   -- A stack that has overflowed gets room for more calls than before. So the kept state ends with that, as it does with its memory.
@@ -505,7 +526,14 @@ if version > 2 then
     return ok, ...
   end
 
-  -- No handler can hide that.
+  local function told(ok, ...)
+    local problem = ...
+    if not ok and type(problem) == "table" and type(problem.err) == "string" then return ok, problem.err end
+    return ok, ...
+  end
+  base.pcall = function(...) return told(past(pcall(...))) end
+
+  -- No handler can hide that the state is exhausted.
   local function unless_exhausted(handler)
     return function(problem)
       if is_exhausted(problem) then return exhausted end
