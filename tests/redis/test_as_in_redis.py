@@ -23,3 +23,21 @@ def check(script, expected):
 )
 def test_the_basic_functions_of_lua(script, expected):
     check(script, expected)
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("return cjson.encode(setmetatable({1, nil, 3}, {__index = function() return 7 end}))", b"$10 [1,null,3]"),
+        ("return cjson.encode({[1700000000000] = 1})", b'$19 {"1700000000000":1}'),
+        ("return {(pcall(cjson.decode, false)), (pcall(cmsgpack.unpack, false))}", b"*2 $-1 $-1"),
+        ("return {cmsgpack.unpack_limit(cmsgpack.pack(5, 6), 0)}", b"*2 :5 :6"),
+        ("return redis.sha1hex(true) == redis.sha1hex('')", b":1"),
+        ("return {bit.tobit(2^52 + 5), bit.tobit(-2^51 - 3), bit.tobit(1e300), bit.tobit(1/0)}", b"*4 :2 :-6 :-2013235812 :0"),
+        ("return bit.tohex(255, 2.7)", b"$3 0ff"),
+        ("return redis.error_reply('-wrong')", b"-ERR wrong"),
+        (r"return #redis.error_reply('MY \nown\r\n').err", b":6"),
+    ],
+)
+def test_the_libraries(script, expected):
+    check(script, expected)

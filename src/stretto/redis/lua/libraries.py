@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from hashlib import sha1
 from math import isfinite
 from struct import pack, unpack_from
@@ -64,13 +65,13 @@ def _number_in_json(number: float) -> bytes:
     return b"%.14g" % number
 
 
-def _encode(lua: Any, null: Any, arguments: Sequence[Any]) -> bytes:
+def _encode(lua: Any, null: Any, arguments: Sequence[Any], version: int = 2) -> bytes:
     if len(arguments) != 1:
         _fail("bad argument #1 to 'encode' (expected 1 argument)")
-    return b"".join(_json(arguments[0], 1))
+    return b"".join(_json(version, arguments[0], 1))
 
 
-def _json(value: Any, depth: int) -> Iterator[bytes]:
+def _json(version: int, value: Any, depth: int) -> Iterator[bytes]:
     if value is None or isinstance(value, bool):
         yield {None: b"null", True: b"true", False: b"false"}[value]
     elif isinstance(value, bytes):
@@ -78,24 +79,25 @@ def _json(value: Any, depth: int) -> Iterator[bytes]:
     elif isinstance(value, int | float):
         yield _number_in_json(value)
     elif (kind := lua51.lua_type(value)) == "table":
-        yield from _table_in_json(value, depth)
+        yield from _table_in_json(version, value, depth)
     elif kind == "userdata":  # cjson.null
         yield b"null"
     else:
         _fail(f"Cannot serialise {kind}: type not supported")
 
 
-def _table_in_json(table: Any, depth: int) -> Iterator[bytes]:
+def _table_in_json(version: int, table: Any, depth: int) -> Iterator[bytes]:
     if depth > _DEEPEST:
         _fail(f"Cannot serialise, excessive depth ({depth})")
     keys = list(table)
-    if keys and all(map(_is_index, keys)):
+    if keys and all(map(_is_index, keys)) and (version == 2 or max(keys) < 1 << 31):
         last = max(keys)
         if last > _SAFE and last > _SPARSE * len(keys):
             _fail("Cannot serialise table: excessively sparse array")
+        at = dict(table.items()).get if version > 2 else table.__getitem__  # which asks __index about a hole
         yield b"["
         for place in range(1, last + 1):
-            yield from _json(table[place], depth + 1)
+            yield from _json(version, at(place), depth + 1)
             yield b"," if place < last else b"]"
         return
     if any(isinstance(key, bool) or not isinstance(key, bytes | int | float) for key in keys):
@@ -103,7 +105,7 @@ def _table_in_json(table: Any, depth: int) -> Iterator[bytes]:
     separator = b"{"
     for key, item in _items(table):
         yield separator + (_text_in_json(key) if isinstance(key, bytes) else b'"%b"' % _number_in_json(key)) + b":"
-        yield from _json(item, depth + 1)
+        yield from _json(version, item, depth + 1)
         separator = b","
     yield b"}" if keys else b"{}"
 
@@ -399,6 +401,7 @@ LIBRARY: Final[dict[bytes, Callable[[Any, Any, Sequence[Any]], Any]]] = {
     b"bswap": _operation(lambda a, *_: int.from_bytes(a.to_bytes(4, "little"), "big"), 1),
 }
 """What each function does with the state of Lua, its null, and the arguments. A tuple stands for several results."""
+SINCE_VERSION_3: Final = {b"encode": partial(_encode, version=3)}
 
 
 def _sha1_text(value: Any) -> bytes:

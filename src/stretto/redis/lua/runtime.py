@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from lupa import lua51
 
 from stretto.redis.lua.functions import compute
-from stretto.redis.lua.libraries import LIBRARY, LibraryError
+from stretto.redis.lua.libraries import LIBRARY, SINCE_VERSION_3, LibraryError
 from stretto.redis.lua.structs import STRUCT
 from stretto.redis.replies import NO_LIST, BigNumber, CommandError, Distinct, Failure, Fields, Reply, Scored, Status, Text, number_text
 
@@ -39,7 +39,6 @@ _STEP = 10_000
 _SCRIPT, _LIBRARY_OF_FUNCTIONS = 0, 1
 _LEAST, _MOST = -(1 << 63), (1 << 63) - 1
 _DEEPEST = 100
-_FUNCTIONS = LIBRARY | STRUCT
 
 
 class Host(NamedTuple):
@@ -89,6 +88,7 @@ class _State:
             attribute_handlers=(_hide, _hide),
             max_memory=0,  # it is counted, and `sandbox.lua` says when the limit holds
         )
+        self._functions = LIBRARY | STRUCT | (SINCE_VERSION_3 if version > 2 else {})
         self._random: Random | None = None
         self._codes: dict[bytes, Any] = {}
         functions: dict[bytes, Callable[..., Any]] = {
@@ -148,7 +148,7 @@ class _State:
 
     def _library(self, name: bytes, null: Any, *arguments: Any) -> Any:
         try:
-            result = _FUNCTIONS[name](self.lua, null, arguments)
+            result = self._functions[name](self.lua, null, arguments)
             return (True, *result) if isinstance(result, tuple) else (True, result)
         except LibraryError as error:
             return False, str(error).encode("utf-8", "surrogateescape")

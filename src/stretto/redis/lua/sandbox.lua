@@ -543,18 +543,45 @@ if version > 2 then
   located = unless_exhausted(located)
   base.xpcall = function(run, handler) return past(xpcall(run, unless_exhausted(handler))) end
 
-  -- Numbers may be given as texts, as those of ARGV are.
-  local function taking_numbers(run, first)
-    return function(...)
-      local given, count = { ... }, select("#", ...)
-      for place = first, count do given[place] = tonumber(given[place]) or given[place] end
-      return run(unpack(given, 1, count))
-    end
-  end
-  for _, name in ipairs(names.bit) do libraries.bit[name] = taking_numbers(libraries.bit[name], 1) end
-  for _, name in ipairs({ "unpack_one", "unpack_limit" }) do libraries.cmsgpack[name] = taking_numbers(libraries.cmsgpack[name], 2) end
-  libraries.math.random = function(low, high) return random(low and math.modf(low), high and (math.modf(high))) end
+  -- Numbers may be given as texts, as those of ARGV are, and texts as numbers.
+  local function as_text(value) return (type(value) == "string" or type(value) == "number") and tostring(value) or nil end
 
+  -- The library bit adds 2^52 + 2^51 to a number, and takes the lowest 32 bits of the sum's mantissa.
+  local function as_bits(...)
+    local given, count = { ... }, select("#", ...)
+    for place = 1, count do
+      local sum = tonumber(given[place]) and given[place] + (2 ^ 52 + 2 ^ 51)
+      local bits = sum and (sum - sum == 0 and math.abs((math.frexp(sum))) * 2 ^ 53 % 2 ^ 32 or 0)
+      given[place] = bits and (bits < 2 ^ 31 and bits or bits - 2 ^ 32)
+    end
+    return unpack(given, 1, count)
+  end
+
+  local function converting(library, name, convert)
+    libraries[library][name] = function(...) return checked(host_library(name, null, convert(...))) end
+  end
+  for _, name in ipairs(names.bit) do converting("bit", name, as_bits) end
+  converting("cjson", "decode", function(data, ...) return as_text(data), ... end)
+  converting("cmsgpack", "unpack", as_text)
+  converting("cmsgpack", "unpack_one", function(data, offset) return as_text(data), tonumber(offset) end)
+  libraries.cmsgpack.unpack_limit = function(data, count, offset)
+    count, offset = tonumber(count), tonumber(offset) or 0
+    if not count then error("bad argument #2 to 'unpack_limit' (number expected)", 2) end
+    return checked(host_library(count == 0 and offset == 0 and "unpack" or "unpack_limit", null, as_text(data), count, offset))
+  end
+
+  local sha1hex = redis_in_functions.sha1hex
+  redis_in_functions.sha1hex = function(...)
+    if type((...)) == "boolean" then return sha1hex("", select(2, ...)) end
+    return sha1hex(...)
+  end
+  redis_in_functions.error_reply = function(...)
+    local problem = single("err")(...).err:gsub("^%-", "")
+    local code, rest = problem:match("^([^ ]*) (.*)")
+    return { err = (code or "ERR") .. " " .. ((rest or problem):match("[^\r\n].*") or ""):gsub("%f[\r\n][\r\n]+$", "") }
+  end
+
+  libraries.math.random = function(low, high) return random(low and math.modf(low), high and (math.modf(high))) end
   libraries.math.mod, libraries.string.gfind, libraries.table.foreachi = math.fmod, string.gmatch, table.foreachi
 end
 
