@@ -41,3 +41,7 @@ def test_the_basic_functions_of_lua(script, expected):
 )
 def test_the_libraries(script, expected):
     check(script, expected)
+
+
+def test_a_map_keeps_keys_that_are_fractions_or_booleans():
+    check("return {map = {[1] = 5, [1.5] = 6, [false] = 7}}", b"*6 :1 :5 :1 :6 $-1 :7")

@@ -187,7 +187,7 @@ UNORDERED = b"-ERR user_script:1: the keys of a table that is looped over"
             b"-E\r",
         ),
         ("error(setmetatable({}, {__index = function() return 'read by the host' end}))", b"-ERR unknown error"),
-        ("return {map = {[true] = 1}}", b"*0\r\n"),
+        ("return {map = {[{}] = 1}}", b"*0\r\n"),
     ],
 )
 def test_no_answer_depends_on_addresses_or_on_the_collector(script, expected):

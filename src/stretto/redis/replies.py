@@ -8,7 +8,7 @@
 | float, Decimal | bulk string | double |
 | BigNumber | bulk string | big number |
 | Status, Failure | simple string, error | the same |
-| dict, Fields | array of keys and values | map |
+| dict, Fields, Pairs | array of keys and values | map |
 | Distinct | array | set |
 | Scored | array of members and scores | array of pairs |
 | Streams | array of pairs | map |
@@ -48,6 +48,10 @@ class Distinct(list[Any]):
 
 class Scored(list[tuple[bytes, Any]]):
     """Pairs that RESP2 writes as one flat array."""
+
+
+class Pairs(list[Sequence[Any]]):
+    """A map whose keys may repeat."""
 
 
 class Fields(NamedTuple):
@@ -200,9 +204,9 @@ def _write_float(reply: float, protocol: int, out: Out) -> None:
     out(b"$%d\r\n%b\r\n" % (len(text), text) if protocol == 2 else b",%b\r\n" % text)
 
 
-def _write_dict(reply: dict[Any, Reply], protocol: int, out: Out) -> None:
+def _write_dict(reply: dict[Any, Reply] | Pairs, protocol: int, out: Out) -> None:
     out(b"*%d\r\n" % (2 * len(reply)) if protocol == 2 else b"%%%d\r\n" % len(reply))
-    for pair in reply.items():
+    for pair in reply.items() if isinstance(reply, dict) else reply:
         _write_all(pair, protocol, out)
 
 
@@ -259,6 +263,7 @@ _WRITERS: dict[type, Callable[[Any, int, Out], None]] = {
     tuple: _write_list,
     float: _write_float,
     dict: _write_dict,
+    Pairs: _write_dict,
     Fields: _write_fields,
     Failure: _write_failure,
     Distinct: _write_distinct,

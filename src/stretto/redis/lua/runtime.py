@@ -21,7 +21,20 @@ from lupa import lua51
 from stretto.redis.lua.functions import compute
 from stretto.redis.lua.libraries import LIBRARY, SINCE_VERSION_3, LibraryError
 from stretto.redis.lua.structs import STRUCT
-from stretto.redis.replies import NO_LIST, BigNumber, CommandError, Distinct, Failure, Fields, Reply, Scored, Status, Text, number_text
+from stretto.redis.replies import (
+    NO_LIST,
+    BigNumber,
+    CommandError,
+    Distinct,
+    Failure,
+    Fields,
+    Pairs,
+    Reply,
+    Scored,
+    Status,
+    Text,
+    number_text,
+)
 
 MOST_INSTRUCTIONS: Final = 100_000_000
 """The most instructions of a script."""
@@ -280,6 +293,9 @@ def _from_lua(version: int, value: Any, count: list[int], depth: int = 0) -> Rep
     if version > 2 and _is_table(verbatim := value[b"verbatim_string"]) and isinstance(text := verbatim[b"string"], bytes):
         return Text(text)
     if _is_table(pairs := value[b"map"]):
+        if version > 2:
+            ordered = sorted((pair for pair in pairs.items() if isinstance(pair[0], bytes | int | float)), key=lambda pair: repr(pair[0]))
+            return Pairs([_from_lua(version, part, count, depth + 1) for part in pair] for pair in ordered)
         found_pairs = [(key, _from_lua(version, item, count, depth + 1)) for key, item in pairs.items() if type(key) in (bytes, int)]
         return dict(sorted(found_pairs, key=repr))
     if _is_table(members := value[b"set"]):
