@@ -1,7 +1,7 @@
 """Version 3 of the store answers as a real Redis did, where version 2 does not."""
 
 import pytest
-from test_redis_versions import answer_of
+from test_redis_versions import answer_of, answers_of
 
 
 def check(script, expected):
@@ -45,3 +45,19 @@ def test_the_libraries(script, expected):
 
 def test_a_map_keeps_keys_that_are_fractions_or_booleans():
     check("return {map = {[1] = 5, [1.5] = 6, [false] = 7}}", b"*6 :1 :5 :1 :6 $-1 :7")
+
+
+@pytest.mark.parametrize(
+    ("command", "asked", "expected"),
+    [
+        ("SET text b EX 100 ex 200", "TTL text", 199),
+        ("GETEX text EX 100 ex 200", "TTL text", 199),
+        ("GETEX text PERSIST PERSIST", "TTL text", -1),
+        ("XTRIM stream LIMIT 1 MAXLEN ~ 0", "XLEN stream", 1),
+        ("XADD stream MAXLEN ~ 0 NOMKSTREAM LIMIT 2 3 a b", "XLEN stream", 1),
+    ],
+)
+def test_options_may_be_repeated_and_stand_in_any_order(command, asked, expected):
+    commands = ["SET text a EX 50", "XADD stream 1 a b", "XADD stream 2 a b", command]
+    older, newer = (int(answers_of(version, commands, [asked])[0][1:]) for version in (2, 3))
+    assert newer == expected != older

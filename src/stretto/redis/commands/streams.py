@@ -65,41 +65,53 @@ def _new_id(database: Database, stream: Stream, text: bytes) -> EntryId:
     return found
 
 
-class _Limit:
-    """What XADD and XTRIM keep: the newest entries, or those from an ID on. `rest`: the arguments that follow it."""
+class _Options:
+    """The options of XADD or XTRIM. They keep the newest entries, or those from an ID on. `rest`: the arguments that follow them."""
 
-    def __init__(self, arguments: list[bytes]) -> None:
-        self._kind = arguments[0].upper()
-        self._is_wrong = False
+    def __init__(self, arguments: Sequence[bytes], version: int, is_adding: bool) -> None:
+        self.must_exist = self._is_rough = False
+        self._kind = previous = b""
         self._most_removed: int | None = None
-        at = 1
-        is_rough = arguments[at : at + 1] == [b"~"]
-        at += len(arguments) > at + 1 and arguments[at] in (b"~", b"=")
-        if at >= len(arguments):
-            raise SyntaxFailure
-        if self._kind == b"MAXLEN":
-            self._most = integer(arguments[at])
-            if self._most < 0:
-                fail("ERR The MAXLEN argument must be >= 0.")
-        else:
-            self._first = parse_id(arguments[at])
-        at += 1
-        if [word.upper() for word in arguments[at : at + 1]] == [b"LIMIT"] and at + 1 < len(arguments):
-            if (most_removed := integer(arguments[at + 1])) < 0:
-                fail("ERR The LIMIT argument must be >= 0.")
-            self._most_removed = most_removed or None
-            self._is_wrong = not is_rough
-            at += 2
+        at = 0
+        while at < len(arguments):
+            option, has_value = arguments[at].upper(), at + 1 < len(arguments)
+            if option == b"NOMKSTREAM" and is_adding:
+                self.must_exist = True
+            elif option in (b"MAXLEN", b"MINID"):
+                if self._kind and (is_adding or version > 2):
+                    fail("ERR syntax error, MAXLEN and MINID options at the same time are not compatible")
+                if self._kind or not has_value:
+                    raise SyntaxFailure
+                self._kind, self._is_rough = option, arguments[at + 1] == b"~"
+                at += 2 if at + 2 < len(arguments) and arguments[at + 1] in (b"~", b"=") else 1
+                if option == b"MINID":
+                    self._first = parse_id(arguments[at])
+                else:
+                    self._most = integer(arguments[at])
+                    if self._most < 0:
+                        fail("ERR The MAXLEN argument must be >= 0.")
+            elif option == b"LIMIT" and has_value and (version > 2 or previous in (b"MAXLEN", b"MINID")):
+                at += 1
+                self._most_removed = integer(arguments[at])
+                if self._most_removed < 0:
+                    fail("ERR The LIMIT argument must be >= 0.")
+            else:
+                break
+            previous, at = option, at + 1
         self.rest = arguments[at:]
 
     def check(self) -> None:
         """Raise CommandError if the options do not fit each other, which is told after all other mistakes."""
-        if self._is_wrong:
+        if self._most_removed and not self._kind:
+            fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
+        if self._most_removed is not None and not self._is_rough:
             fail("ERR syntax error, LIMIT cannot be used without the special ~ option")
 
     def apply(self, stream: Stream, version: int) -> int:
         """Remove the other entries, as far as LIMIT allows, and return how many there were."""
-        most = self._most_removed if version > 2 else None
+        if not self._kind:
+            return 0
+        most = (self._most_removed or None) if version > 2 else None
         if self._kind == b"MAXLEN":
             surplus = len(stream) - self._most
             removed = stream.entries.range(NO_ID, LAST_ID, min(surplus, most or surplus)) if surplus > 0 else []
@@ -120,32 +132,21 @@ class _Limit:
 )
 def xadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
     """Adds an entry to a stream, and returns its ID."""
-    must_exist, limit, remaining = False, None, list(arguments)
-    while remaining and remaining[0].upper() in (b"NOMKSTREAM", b"MAXLEN", b"MINID"):
-        if remaining[0].upper() == b"NOMKSTREAM":
-            must_exist = True
-            del remaining[0]
-        elif limit is None:
-            limit = _Limit(remaining)
-            remaining = limit.rest
-        else:
-            fail("ERR syntax error, MAXLEN and MINID options at the same time are not compatible")
-    wanted, *fields = remaining or [b"*"]
+    options = _Options(arguments, database.space.version, is_adding=True)
+    wanted, *fields = options.rest or [b"*"]
     is_first = wanted != b"*" and parse_id(wanted.removesuffix(b"-*")) == NO_ID
-    if limit is not None:
-        limit.check()
+    options.check()
     if not fields or len(fields) % 2:
         fail(wrong_number(b"xadd"))
     if is_first and not wanted.endswith(b"*"):
         fail("ERR The ID specified in XADD must be greater than 0-0")
     stream = database.read(key, Stream)
-    if must_exist and database.find(key) is None:
+    if options.must_exist and database.find(key) is None:
         return None
     entry_id = _new_id(database, stream, wanted)
     stream = database.open(key, Stream)
     stream.add(entry_id, tuple(fields))
-    if limit is not None:
-        limit.apply(stream, database.space.version)
+    options.apply(stream, database.space.version)
     database.changed(key)
     return id_text(entry_id)
 
@@ -153,15 +154,13 @@ def xadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
 @command("XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]", _GROUP, "write", least=3)
 def xtrim(database: Database, key: bytes, *arguments: bytes) -> Reply:
     """Removes the oldest entries of a stream, and returns how many."""
-    if arguments[0].upper() not in (b"MAXLEN", b"MINID"):
+    options = _Options(arguments, database.space.version, is_adding=False)
+    if options.rest:
         raise SyntaxFailure
-    limit = _Limit(list(arguments))
-    if limit.rest:
-        raise SyntaxFailure
-    limit.check()
+    options.check()
     if not len(database.read(key, Stream)):
         return 0
-    removed = limit.apply(database.open(key, Stream), database.space.version)
+    removed = options.apply(database.open(key, Stream), database.space.version)
     if removed:
         database.changed(key)
     return removed

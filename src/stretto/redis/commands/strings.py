@@ -26,7 +26,9 @@ def set_(database: Database, key: bytes, value: bytes, *options: bytes) -> Reply
     if not options:
         database.put(key, value)
         return OK
-    condition = expiry = None
+    condition = None
+    expiry: tuple[bytes, bytes] | None = None
+    may_repeat = database.space.version > 2
     returns_former = keeps_expiry = False
     remaining = list(reversed(options))
     while remaining:
@@ -37,7 +39,7 @@ def set_(database: Database, key: bytes, value: bytes, *options: bytes) -> Reply
             returns_former = True
         elif option == b"KEEPTTL" and expiry is None:
             keeps_expiry = True
-        elif option in EXPIRY_UNITS and remaining and expiry is None and not keeps_expiry:
+        elif option in EXPIRY_UNITS and remaining and not keeps_expiry and (expiry is None or (may_repeat and expiry[0] == option)):
             expiry = option, remaining.pop()
         else:
             raise SyntaxFailure
@@ -98,6 +100,9 @@ def getdel(database: Database, key: bytes) -> Reply:
 def getex(database: Database, key: bytes, *options: bytes) -> Reply:
     """Returns the string value of a key, and changes when the key expires."""
     option = options[0].upper() if options else b""
+    size = 2 if option in EXPIRY_UNITS else 1
+    if database.space.version > 2 and len(options) % size == 0 and all(word.upper() == option for word in options[::size]):
+        options = options[-size:]  # the last of an option that is repeated
     if options and (option not in EXPIRY_UNITS if len(options) == 2 else options != (options[0],) or option != b"PERSIST"):
         raise SyntaxFailure
     value = database.string(key)
