@@ -61,3 +61,15 @@ def test_options_may_be_repeated_and_stand_in_any_order(command, asked, expected
     commands = ["SET text a EX 50", "XADD stream 1 a b", "XADD stream 2 a b", command]
     older, newer = (int(answers_of(version, commands, [asked])[0][1:]) for version in (2, 3))
     assert newer == expected != older
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("return cjson.decode('[007, +1, 0x10, 2., \"007\"]')", b"*5 :7 :1 :16 :2 $3 007"),
+        ("return {cjson.decode('-inf') == -math.huge, (pcall(cjson.decode, '1+1e300'))}", b"*2 :1 $-1"),
+        ("local function draw(seed) math.randomseed(seed) return math.random() end return draw('1') == draw(1.5)", b":1"),
+    ],
+)
+def test_a_number_has_many_forms(script, expected):
+    check(script, expected)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from hashlib import sha1
 from math import isfinite
@@ -125,6 +126,29 @@ def _decode(lua: Any, null: Any, arguments: Sequence[Any]) -> Any:
         _fail("Expected value but found invalid unicode escape code")
     except RecursionError:
         _fail("Found too many nested data structures (101)")
+
+
+_texts_and_numbers = re.compile(
+    rb'(?is)"(?:[^"\\]|\\.)*+"?|([+-]?(?:0x[\da-f]{1,200}|inf(?:inity)?|nan|\d+\.?\d*(?:e[+-]?\d+)?))',
+).sub
+
+
+def _decode_leniently(lua: Any, null: Any, arguments: Sequence[Any]) -> Any:
+    """Redis also takes numbers that JSON does not have, such as 007, +1, 0x10 and inf."""
+    try:
+        return _decode(lua, null, arguments)
+    except LibraryError:
+        if len(arguments) == 1 and isinstance(arguments[0], bytes):
+            with suppress(LibraryError):
+                return _decode(lua, null, [_texts_and_numbers(_in_strict_json, arguments[0])])
+        raise
+
+
+def _in_strict_json(found: re.Match[bytes]) -> bytes:
+    if found[1] is None:
+        return found[0]
+    text = found[1].decode().lower()
+    return b" %b " % json.dumps(float.fromhex(text) if "x" in text else float(text)).encode()
 
 
 def _token(error: json.JSONDecodeError) -> str:
@@ -401,7 +425,7 @@ LIBRARY: Final[dict[bytes, Callable[[Any, Any, Sequence[Any]], Any]]] = {
     b"bswap": _operation(lambda a, *_: int.from_bytes(a.to_bytes(4, "little"), "big"), 1),
 }
 """What each function does with the state of Lua, its null, and the arguments. A tuple stands for several results."""
-SINCE_VERSION_3: Final = {b"encode": partial(_encode, version=3)}
+SINCE_VERSION_3: Final[dict[bytes, Callable[..., Any]]] = {b"encode": partial(_encode, version=3), b"decode": _decode_leniently}
 
 
 def _sha1_text(value: Any) -> bytes:

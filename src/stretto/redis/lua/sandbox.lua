@@ -582,6 +582,8 @@ if version > 2 then
   end
 
   libraries.math.random = function(low, high) return random(low and math.modf(low), high and (math.modf(high))) end
+  local seed_with = host_seed
+  host_seed = function(seed) seed_with((math.modf(seed))) end
   libraries.math.mod, libraries.string.gfind, libraries.table.foreachi = math.fmod, string.gmatch, table.foreachi
 end
 
