@@ -73,3 +73,13 @@ def test_options_may_be_repeated_and_stand_in_any_order(command, asked, expected
 )
 def test_a_number_has_many_forms(script, expected):
     check(script, expected)
+
+
+def test_a_script_that_cannot_be_compiled_is_not_kept():
+    asked = ["SCRIPT EXISTS 1fd5091818ea327c4e55ed84125fdc6179ae44cf"]
+    assert [answers_of(version, [[b"EVAL", b"return +", b"0"]], asked)[0] for version in (2, 3)] == [b"*1\r\n:1\r\n", b"*1\r\n:0\r\n"]
+
+
+def test_libraries_are_found_whatever_the_case_of_their_names():
+    loading = [[b"FUNCTION", b"LOAD", b"#!lua name=Jobs\nredis.register_function('f', function() end)"]]
+    assert [answers_of(version, loading, ["FUNCTION LIST LIBRARYNAME jO*"])[0][:2] for version in (2, 3)] == [b"*0", b"*1"]

@@ -166,22 +166,23 @@ def _flush(database: Database, mode: bytes = b"SYNC") -> Reply:
 
 
 def _list(database: Database, *arguments: bytes) -> Reply:
-    with_code, matches = False, matcher(b"*")
+    with_code, pattern = False, b"*"
     remaining = list(reversed(arguments))
     while remaining:
         word = remaining.pop()
         if word.upper() == b"WITHCODE":
             with_code = True
         elif word.upper() == b"LIBRARYNAME" and remaining:
-            matches = matcher(remaining.pop())
+            pattern = remaining.pop()
         else:
             fail(f"ERR Unknown argument {shown(word)}")
     space = database.space
+    fold = bytes.lower if space.version > 2 else bytes
     return [
         {b"library_name": name, b"engine": b"LUA", b"functions": [_described(*space.functions[key]) for key in _functions(database, name)]}
         | ({b"library_code": space.libraries[name]} if with_code else {})
         for name in space.libraries
-        if matches.fullmatch(name)
+        if matcher(fold(pattern)).fullmatch(fold(name))
     ]
 
 

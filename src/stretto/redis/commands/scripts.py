@@ -98,6 +98,8 @@ def _first_refusal(entry: Entry | None, words: Sequence[bytes], may_write: bool)
 def _keep(database: Database, script: bytes) -> bytes:
     name = sha1(script).hexdigest().encode()
     if name not in database.space.scripts:
+        if database.space.version > 2:
+            runtime.check(database.space.version, headers.read(script)[0])
         database.space.scripts[name] = script
     return name
 
@@ -140,7 +142,7 @@ def script_(database: Database, subcommand: bytes, *arguments: bytes) -> Reply:
     """Keeps scripts for EVALSHA: LOAD, EXISTS and FLUSH."""
     match subcommand.upper(), len(arguments):
         case b"LOAD", 1:
-            if database.space.version > 1:
+            if database.space.version == 2:
                 runtime.check(database.space.version, headers.read(arguments[0])[0])
             return _keep(database, arguments[0])
         case b"EXISTS", count if count:
