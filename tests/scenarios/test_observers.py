@@ -347,6 +347,29 @@ def test_an_observer_stops_when_the_cluster_is_started_anew() -> None:
     assert str(observed.port.stopped).startswith("the cluster was started anew")
 
 
+@pytest.mark.parametrize("has_entries", [False, True])
+def test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_started_anew(has_entries):
+    """The new cluster has no checkpoint, so nobody answers a question for a piece."""
+    observed = Observed(Limits(checkpoint_operations=10, max_transfer_bytes=20))
+    stage = observed.stage
+    observed.add(2)
+    for _ in range(40):
+        stage.call(observed.calling, CODEC.encode("add", ()))
+        stage.run(MS, lambda flight: flight.destination != FOLLOWER)
+    if not has_entries:
+        observed.observe()
+    stage.run(1_000 * MS, lambda flight: not (isinstance(flight.message, CheckpointChunk) and flight.message.place))
+    assert observed.observer.reads.metrics()["fetched_bytes"]
+    assert observed.port.stopped is None
+    start_anew(stage)
+    stage.run(2_000 * MS)
+    if has_entries:
+        assert str(observed.port.stopped).startswith("the cluster was started anew")
+    else:
+        assert observed.read(0) == 0
+        assert observed.observer.reads.metrics()["fetched_bytes"] is None
+
+
 def test_an_observer_stays_with_a_replica_that_tells_it_more() -> None:
     observed = Observed()
     observed.follow(1)

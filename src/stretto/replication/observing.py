@@ -138,6 +138,8 @@ class Observer:
         self._silent += 1
         if self._silent > (_PATIENCE if self._next is not None else 1):
             self._source = (self._source + 1) % self._n
+            if self._next is not None:  # a cluster that was started anew sends no piece; a Follow without a life makes it tell its own
+                self._port.send(self._source, Follow(b"", self.state.log.last, self.state.log.last_hash))
             self._ask()
         now_ns = self._port.boot_ns
         if self._mark is not None and now_ns - self._mark.made_ns > self._mark_lasts_ns:
@@ -200,10 +202,13 @@ class Observer:
 
     def _begin(self, life: bytes) -> None:
         """Adopt the cluster's life. Stop if we have entries already: they are not in the cluster's log."""
+        if self._next is not None and life == self._life:
+            return
         if self.state.log.last:
             self._stop("the cluster was started anew, or has lost what this observer has; start it again")
         elif life != self._life:
             self._life = life
+            self._next = self._mark = self.state.arrival = None
             self.state.begin_life(life)
             self.reads.begin(life)
             self._ask()

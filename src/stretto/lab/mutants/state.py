@@ -135,4 +135,12 @@ MUTANTS = (
         "is_upgrade = version > self.configuration.version",
         scenario("test_versions.py::test_a_replica_that_starts_after_a_failed_upgrade_does_not_execute_it_again"),
     ),
+    Mutant(
+        "fetching-observer-misses-new-life",
+        "An observer that gets no piece of a checkpoint asks for the cluster's life",
+        "stretto.replication.observing",
+        "if self._next is not None:  # a cluster",
+        "if False:  # a cluster",
+        scenario("test_observers.py::test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_started_anew"),
+    ),
 )
