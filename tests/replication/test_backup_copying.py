@@ -136,3 +136,18 @@ def test_a_backup_takes_only_what_follows() -> None:
     assert len(others) > 5
     assert backup.finish() == wanted
     assert (backup.begun, entry in backup.records) == (1, False)
+
+
+def test_a_backup_that_is_complete_takes_nothing_more():
+    """A replica that was asked before answers late, with the first piece of a newer checkpoint. The file is about to be closed."""
+    backup = Backup()
+    leader = backup.copy(0)
+    wanted = leader.state.snapshot()
+    assert backup.finish() == wanted
+    backup.put(25)
+    piece = leader.state.read("late", leader.state.checkpoint, b"", 50)
+    assert piece.following is not None
+    backup.stage.nodes[BACKUP].on_message(1, piece)
+    backup.stage.lose()
+    assert backup.begun == 1
+    assert backup.finish() == wanted

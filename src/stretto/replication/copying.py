@@ -58,7 +58,9 @@ class Copying:
         self._ask()
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Take the next entries, or the next piece of a checkpoint."""
+        """Take the next entries, or the next piece of a checkpoint. A late answer must not begin a complete copy anew."""
+        if self._position >= self._target:
+            return
         if type(message) is Entries and self._next is None and message.first == self._position + 1 and message.entries:
             for request in message.entries:
                 self._add(request)
