@@ -286,3 +286,27 @@ def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoc
         _wait_until_committed(config, None)
     answers[:2] = [late | {"committed": 20, "last_position": 20}] * 2
     assert _wait_until_committed(config, None) == (0, 20, b"\xaa")
+
+
+@pytest.mark.thorough
+def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkeypatch, capsys):
+    """The file would name the former life, so a restore would refuse every call in it."""
+    config = patient(loopback_config(1, "adaptive", SERVICE))
+    former, new = (LocalCluster.create(tmp_path / name, config) for name in ("former", "new"))
+
+    def begin_anew_after_the_look(config, observer):
+        seen = _wait_until_committed(config, observer)
+        former.stop()
+        new.start()
+        assert run(["kv", "put", "b", "2", "--config", str(new.file)]) == 0
+        return seen
+
+    monkeypatch.setattr("stretto.cli.backup._wait_until_committed", begin_anew_after_the_look)
+    with ExitStack() as ending:
+        ending.callback(former.stop)
+        ending.callback(new.stop)
+        former.start()
+        assert run(["kv", "put", "a", "1", "--config", str(former.file)]) == 0
+        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 1
+    assert "started anew" in capsys.readouterr().err
+    assert not list(tmp_path.glob("kept*"))

@@ -60,6 +60,7 @@ def make(file: Path, observer: Place | None, config_file: Path, as_json: bool) -
     asked = config if observer is None else config.observed_at(observer)
     with ended_by_signals(), BackupWriter(file, _header(config, life, target)) as writer, progress_line(start="copying") as progress:
         asyncio.run(_copy(asked, protocol_for(config).message_types, source, target, writer, progress))
+        _require_life(asked, source, life)
         writer.finish()
     _tell(writer.size, target, file, as_json)
 
@@ -239,6 +240,15 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
                 problem = f"the observer stays at position {observed['committed']:,}, behind the members; leave out --from"
         time.sleep(_PAUSE_SECONDS)
     raise ClusterUnavailable(problem)
+
+
+def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:
+    """Raise StrettoError if the cluster was started anew during a copy. Entries and checkpoints do not name their life."""
+    from stretto.runtime.metrics import metrics_or_none
+
+    told = ((metrics_or_none(config, (source + step) % config.n) or {}).get("life") for step in range(config.n))
+    if next(filter(None, told), life.hex()) != life.hex():
+        raise StrettoError("the cluster was started anew during the copy; nothing was written")
 
 
 async def _copy(
