@@ -140,7 +140,7 @@ class Subscriber:
 
     def _end_as_missed(self) -> None:
         what = f"the events after position {self._after} are not kept any more"
-        self._end(EventsMissed(f"{what}; read the state, and subscribe from now on"))
+        self._end(EventsMissed(f"{what}; subscribe from now on, and then read the state"))
 
     def _end(self, error: StrettoError) -> None:
         self._waits = True
