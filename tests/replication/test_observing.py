@@ -244,7 +244,7 @@ def test_an_observer_tells_its_subscribers_that_a_checkpoint_has_no_events():
     source = following(RecordingPort(OWN))
     source.on_message(0, Entries(1, [*map(opening, range(1, 5))]))
     node = following(RecordingPort(OWN))
-    node.reads.on_message(OWN + 3, Subscribe(1, None, ("orders",)))
+    node.reads.on_message(OWN + 3, Subscribe(1, 0, ("orders",)))
     for piece in source.state.pieces():
         node.on_message(0, piece)
     assert [message.last for _, message in node.reads._port.sent] == [0, None]
