@@ -63,3 +63,8 @@ def test_a_client_of_resp2_hears_of_keys_only_as_a_subscriber(server, connection
 def test_a_cache_forgets_whatever_was_read(connection, commands):
     answers(connection, "HELLO 3 | XADD s * field value | CLIENT TRACKING ON")
     assert answers(connection, commands)[-1] == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])
+
+
+def test_no_answer_overtakes_that_of_unpause(connection):
+    connection._socket.sendall(b"CLIENT PAUSE 60000\r\nCLIENT UNPAUSE\r\nCLIENT GETNAME\r\n")
+    assert [connection.answer() for _ in range(3)] == [OK, OK, ("$", None)]
