@@ -153,3 +153,17 @@ def test_what_is_repeated_in_an_outage_counts_twice_at_most(server, client, comm
         time.sleep(GIVEN_UP_SECONDS * (not gives_up_last))
     wait_until(lambda: not clients_in(client, "incr"))
     assert client.incr("count") <= 3
+
+
+def test_a_command_that_brings_nothing_lets_nobody_overtake(client, connect):
+    first = block(client, connect, "BLPOP q 0")
+    second = connect("BLPOP q 0")
+    wait_until(lambda: client.info("clients")["blocked_clients"] == 2)
+    client.pipeline(transaction=False).delete("q").rpush("q", "a").rpush("q", "b").execute()
+    assert [each.answer()[1][1] for each in (first, second)] == [("$", b"a"), ("$", b"b")]
+
+
+def test_who_waits_is_served_first_also_behind_select(server, client, connect):
+    block(client, connect, "BLPOP q 0")
+    pipeline = server.client(db=1).pipeline(transaction=False)
+    assert pipeline.execute_command("SELECT", 0).rpush("q", "a").lpop("q").execute() == [True, 1, None]

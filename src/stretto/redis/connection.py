@@ -310,8 +310,8 @@ class Client(asyncio.Protocol):
                 if plain and (size > self.gateway.largest_command or self._skips or self._alone or self._follows_messages(command)):
                     break
                 plain.append(self._queue.popleft())
-                if waiting.count and waiting.next_for(self.database, command):
-                    break  # they are served before the commands that follow
+                if waiting.count and (command[0].upper() == b"SELECT" or waiting.next_for(self.database, command)):
+                    break  # they are served before the commands that follow, whose database must be known
             if plain:
                 self._alone = max(0, self._alone - 1)
                 self.submit(plain)

@@ -196,7 +196,12 @@ class Gateway:
     def _bring(self, turn: Sequence[Any], done: Callable[[bytes | StrettoError], None]) -> None:
         database, _, commands = turn
         together = self._together["run"]
-        together.add(turn, done)
+
+        def later(outcome: bytes | StrettoError) -> None:
+            """Those for whom there was nothing must wait again before the client's next command is taken."""
+            asyncio.get_running_loop().call_soon(done, outcome)
+
+        together.add(turn, later)
         for waiter in self.waiting.next_for(database, commands[-1]):
             together.add(waiter.turn(), waiter.on_turn)
 
