@@ -167,3 +167,12 @@ def test_who_waits_is_served_first_also_behind_select(server, client, connect):
     block(client, connect, "BLPOP q 0")
     pipeline = server.client(db=1).pipeline(transaction=False)
     assert pipeline.execute_command("SELECT", 0).rpush("q", "a").lpop("q").execute() == [True, 1, None]
+
+
+@pytest.mark.parametrize("command", ["EVAL return", "ZUNION", "COMMAND GETKEYS SINTERCARD"])
+def test_a_number_of_keys_with_thousands_of_digits_is_an_error(client, connect, command):
+    block(client, connect, "BLPOP q 0")
+    other = connect("CLIENT TRACKING ON")
+    other.answer()
+    assert other.call([*command.encode().split(), b"9" * 5_000, b"q"])[0] == "-"
+    assert other.call([b"PING"]) == ("+", b"PONG")

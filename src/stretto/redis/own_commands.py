@@ -8,10 +8,10 @@ import msgspec
 
 from stretto.redis import access_commands, client_commands, information, message_commands
 from stretto.redis.commands.arguments import NOT_AN_INTEGER, fail, integer, matcher, natural
-from stretto.redis.commands.descriptions import described, documented, keys_of
+from stretto.redis.commands.descriptions import described, documented
 from stretto.redis.commands.table import COMMANDS, MANY, Subcommands, SyntaxFailure, call_subcommand, help_for
 from stretto.redis.notifications import SETTING
-from stretto.redis.own_table import LATER, OWN, checked_name, own
+from stretto.redis.own_table import LATER, OWN, checked_name, named_keys, own
 from stretto.redis.replies import OK, CommandError, Reply, Status, Text, shown
 from stretto.redis.store import MOST_MARKED, Answer
 
@@ -214,7 +214,7 @@ def _get_keys(client: Client, *command: bytes) -> Reply:
         fail("ERR Invalid command specified")
     if not entry.least < len(command) <= entry.most + 1:
         fail("ERR Invalid number of arguments specified for command")
-    return keys_of(entry, command) or fail("ERR The command has no key arguments")
+    return named_keys(entry, command) or fail("ERR The command has no key arguments")
 
 
 def _list_commands(client: Client, *filters: bytes) -> Reply:

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from stretto.redis.commands.arguments import fail, natural
-from stretto.redis.commands.descriptions import keys_of
 from stretto.redis.commands.table import COMMANDS, SyntaxFailure
+from stretto.redis.own_table import named_keys
 from stretto.redis.protocol import Command
 
 CHANNEL = b"__redis__:invalidate"
@@ -59,5 +59,5 @@ def keys_read(commands: Sequence[Command]) -> list[bytes]:
     for command in commands:
         entry = COMMANDS.get(command[0].upper())
         if entry is not None and "readonly" in entry.flags and entry.least < len(command):
-            found.update(dict.fromkeys(keys_of(entry, command)))
+            found.update(dict.fromkeys(named_keys(entry, command)))
     return list(found)

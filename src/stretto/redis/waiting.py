@@ -20,8 +20,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from stretto.core.errors import StrettoError
-from stretto.redis.commands.descriptions import awaited_keys, consumer_group, keys_of, timeout_of
+from stretto.redis.commands.descriptions import awaited_keys, consumer_group, timeout_of
 from stretto.redis.commands.table import find
+from stretto.redis.own_table import named_keys
 from stretto.redis.protocol import Command
 from stretto.redis.replies import NO_LIST, CommandError, encode
 from stretto.redis.store import Answer, Turn
@@ -84,7 +85,7 @@ class Waiting:
         most = len(command) - 2 if entry.group in _KINDS else 1
         queues = [
             queue
-            for key in keys_of(entry, command)
+            for key in named_keys(entry, command)
             for kind in _KINDS
             for name, queue in self._places.get((database, key, kind), {}).items()
             if not isinstance(name, Waiter)  # who reads a stream for no group takes nothing from later ones
