@@ -28,3 +28,9 @@ def test_no_command_overtakes_a_message(gateways, protocol, kind, later):
             writer.call([b"SPUBLISH" if kind == b"S" else b"PUBLISH", b"news", b"last words"])
             assert reader.call([later])[1][-1] == ("$", b"last words")
             assert "last words" not in str(reader.answer())
+
+
+def test_subscribers_are_killed_by_their_type_in_any_case(gateways):
+    with closing(Connection(gateways[1].port)) as reader:
+        reader.call([b"SUBSCRIBE", b"news"])
+        assert gateways[1].client().client_kill_filter(_type="PUBSUB") == 1

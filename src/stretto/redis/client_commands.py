@@ -64,7 +64,7 @@ def _kill_clients(client: Client, *arguments: bytes) -> Reply:
         if not filters.keys() <= _FILTERS.keys() | {b"SKIPME"}:
             raise SyntaxFailure
         if b"TYPE" in filters:
-            _client_type(filters[b"TYPE"])
+            filters[b"TYPE"] = _client_type(filters[b"TYPE"])
         if b"ID" in filters and natural(filters[b"ID"], _BAD_ID) == 0:
             fail(_BAD_ID)
         if filters.get(b"USER", b"") not in {b"", *client.gateway.users.by_name}:
