@@ -111,3 +111,8 @@ def test_words_as_redis_cli_writes_them() -> None:
 def test_without_hiredis_nothing_is_read_fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(protocol, "Reader", None)
     assert FastReader().read(wire(b"PING")) is None
+
+
+def test_a_command_may_have_millions_of_arguments(parser: Parser) -> None:
+    assert parser.feed(b"*2000000\r\n$5\r\nRPUSH\r\n") == []
+    assert parser.error is None

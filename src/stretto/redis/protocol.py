@@ -24,7 +24,8 @@ Command: TypeAlias = Sequence[bytes]
 
 LONGEST_LINE = 65_536
 """An inline command, or the line before a bulk string, is not longer."""
-MOST_ARGUMENTS = 1_048_576
+MOST_ARGUMENTS = 16 << 20
+"""More than a request has room for."""
 LARGEST_BULK = 512 << 20
 
 _FAST_BYTES = 16_384
