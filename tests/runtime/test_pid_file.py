@@ -75,3 +75,17 @@ def test_a_started_command_begins_only_after_it_is_recorded(tmp_path: Path, monk
         with pytest.raises(ZeroDivisionError):
             pid_file.start(["touch", str(tmp_path / "began")], log)
         assert not (tmp_path / "began").exists()
+
+
+def test_a_python_without_functions_for_pidfds_ends_a_process(tmp_path, monkeypatch):
+    monkeypatch.delattr("os.pidfd_open", raising=False)
+    monkeypatch.delattr("signal.pidfd_send_signal", raising=False)
+    pid_file = PidFile(tmp_path / "pid")
+    with (tmp_path / "log").open("wb") as log:
+        process = pid_file.start(["sleep", "600"], log)
+    try:
+        assert pid_file.signal(signal.SIGTERM)
+        assert pid_file.wait(60)
+    finally:
+        process.kill()
+    assert process.wait() == -signal.SIGTERM

@@ -52,7 +52,8 @@ class LogThread(logging.Handler):
             except OSError as error:
                 if error.errno in _WRONG_PATH:
                     raise ConfigurationError(f"the log cannot be written: {error.strerror}", file=file) from None
-                self._descriptor = os.memfd_create("no log")  # each line tries to open the file again
+                self._descriptor, writing_end = os.pipe()  # it is not the file, so each line tries to open that again
+                os.close(writing_end)
                 self._divert(f"stretto: {file}: the log cannot be written for now, and goes to standard error: {error.strerror}")
         self._thread = threading.Thread(target=self._run, name="stretto log", daemon=True)
         self._thread.start()

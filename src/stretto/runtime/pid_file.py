@@ -8,6 +8,7 @@ A directory may be copied while its processes run. The file therefore also holds
 
 from __future__ import annotations
 
+import ctypes
 import os
 import select
 import signal
@@ -16,6 +17,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
+
+_libc = ctypes.CDLL(None, use_errno=True)
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+"""Linux's numbers of these system calls. A Python that was built for older systems, such as conda's, has no functions for them."""
 
 _outliving: list[subprocess.Popen[bytes]] = []
 """Processes that may outlive this one. Keeping them here prevents the ResourceWarning of Popen."""
@@ -70,7 +75,7 @@ class PidFile:
         with self._open() as opened:
             if opened is None:
                 return False
-            signal.pidfd_send_signal(opened[1], number)
+            _system_call(_PIDFD_SEND_SIGNAL, opened[1], number, 0, 0)
             return True
 
     def wait(self, seconds: float) -> bool:
@@ -87,7 +92,7 @@ class PidFile:
             return
         pid, started = recorded
         try:
-            descriptor = os.pidfd_open(pid)
+            descriptor = _system_call(_PIDFD_OPEN, pid, 0)
         except ProcessLookupError:
             yield None
             return
@@ -104,6 +109,14 @@ class PidFile:
                 return (pid, started) if tuple(place) == _place(file) else None
         except (FileNotFoundError, ValueError):
             return None
+
+
+def _system_call(*arguments: int) -> int:
+    """Make the system call whose number comes first. Raises OSError."""
+    result: int = _libc.syscall(*map(ctypes.c_long, arguments))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
 
 
 def _place(file: IO[str]) -> tuple[int, int]:
