@@ -14,7 +14,7 @@ import pytest
 
 from hosting import local_config
 from stretto.core.errors import ConfigurationError
-from stretto.runtime import logs, replica
+from stretto.runtime import lifetime, logs
 from stretto.runtime.failures import Failures
 from stretto.runtime.logs import JsonLine, logging_to
 from waiting import wait_for
@@ -139,7 +139,7 @@ def test_a_line_that_the_file_refuses_goes_to_standard_error(capfd):
 
 def test_a_replica_without_memory_says_so_and_needs_no_traceback(caplog):
     ended = Future()
-    replica._fail(ended, MemoryError())
+    lifetime.fail(ended, MemoryError())
     assert "ran out of memory" in str(ended.exception())
     assert [(record.message, record.exc_info) for record in caplog.records] == [("out of memory", None)]
 
