@@ -9,13 +9,11 @@ pipeline before they read, and each side would wait for the other.
 from __future__ import annotations
 
 import asyncio
-import logging
-import select
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -24,26 +22,18 @@ from stretto.redis import own_commands
 from stretto.redis.commands.descriptions import may_wait
 from stretto.redis.commands.table import find
 from stretto.redis.mixed_transactions import Answering, answers_in, check, is_own
+from stretto.redis.outlet import Outlet
 from stretto.redis.own_table import LATER, OWN
 from stretto.redis.protocol import Command, Parser, TooLarge
-from stretto.redis.replies import CommandError, Failure, Push, Reply, Status, encode, shown
+from stretto.redis.replies import CommandError, Failure, Reply, Status, shown
 from stretto.redis.store import BLOCKING, QUERIES, READING, Answer
 from stretto.redis.tracking import CHANNEL, Tracking, keys_read
 from stretto.redis.users import READER, User
 from stretto.redis.waiting import Waiter
-from stretto.runtime.accepting import keep_alive
 
 if TYPE_CHECKING:
     from stretto.redis.gateway import Gateway
 
-logger = logging.getLogger("stretto.redis")
-
-UNREAD_BYTES = 1 << 20
-"""The most bytes of answers that wait for a client to read them while its next commands are executed."""
-UNREAD_SECONDS = 60.0
-"""The longest time, in seconds, that a client may not read its answers before it is closed."""
-UNREAD_MESSAGE_BYTES = 32 << 20
-"""The most bytes of messages that wait for a subscriber before it is closed."""
 UNPARSED_BYTES = 256 << 20
 """The most bytes of commands that are kept for a client that does not read its answers, before it is closed."""
 AHEAD_BYTES = 1 << 20
@@ -95,41 +85,37 @@ def _names(commands: list[Command]) -> set[bytes]:
     return {command[0].upper() for command in commands}
 
 
-class Client(asyncio.Protocol):
+class Client(Outlet):
     """See the docstring of this module.
 
-    - `protocol`, `database`: the version that it speaks, and the number of the database that it has selected;
+    - `database`: the number of the database that it has selected;
     - `user`: who it is; None if it has not said so, and must;
     - `watched`: database, key and version of the keys that must not change before EXEC;
     - `waiter`: the blocking command that it waits for; `subscriptions`: how many it has.
     """
 
     __slots__ = (
-        *("_ahead", "_asked", "_close_unread", "_has_ended", "_has_left", "_is_busy", "_is_changing", "_is_closing", "_is_paused"),
-        *("_is_unread", "_parser", "_queue", "_skips", "_transport", "address", "began", "collect", "database", "gateway", "is_muted"),
-        *("last_name", "library", "local_address", "name", "number", "protocol", "subscriptions", "tracking", "transaction", "user"),
-        *("_alone", "_has_caught_up", "_unparsed", "held", "waiter", "watched"),
+        *("_ahead", "_alone", "_asked", "_has_caught_up", "_has_ended", "_has_left", "_is_busy", "_is_changing", "_is_paused", "_parser"),
+        *("_queue", "_unparsed", "began", "database", "gateway", "last_name", "library", "name", "number", "subscriptions", "tracking"),
+        *("transaction", "user", "waiter", "watched"),
     )
 
     def __init__(self, gateway: Gateway) -> None:
+        super().__init__()
         self.gateway = gateway
         self._parser = Parser(gateway.largest_command, gateway.reader)
         self._queue: deque[Command] = deque()
         self._unparsed = bytearray()  # what comes after the queue
         self._asked: tuple[float, Sequence[Any]] = (0.0, ())
-        self._is_busy = self._is_paused = self._is_unread = self._is_closing = self._has_ended = False
+        self._is_busy = self._is_paused = self._has_ended = False
         self._is_changing = False  # whether the cluster has a call that may change something
         self._has_caught_up = False  # whether it has the messages that were published before its next command
         self._has_left = False  # whether it is among the gateway's unanswered
-        self._skips = self._ahead = 0
+        self._ahead = 0
         self._alone = 0  # how many commands travel one by one, since they were refused together
-        self._close_unread: asyncio.TimerHandle | None = None
         self.waiter: Waiter | None = None
-        self.held: list[Reply] = []  # messages that follow the answer to EXEC
         self.subscriptions = 0
         self.number: int = gateway.next_number()
-        self.address: str = ""
-        self.local_address: str = ""
         self.began = monotonic()
         self.last_name = b""
         self.reset()
@@ -144,7 +130,7 @@ class Client(asyncio.Protocol):
         self.user: User | None = self.gateway.users.unnamed
         self.is_muted = False
         self.tracking: Tracking | None = None
-        self.collect: Callable[[bytes], None] | None = None  # takes answers that are parts of another one
+        self.collect = None
         self.gateway.monitors.discard(self)
         self.transaction: Transaction | None = None
         self.watched: list[tuple[int, bytes, int]] = []
@@ -153,24 +139,17 @@ class Client(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See asyncio.Protocol."""
-        self._transport = cast(asyncio.Transport, transport)
-        self._transport.set_write_buffer_limits(UNREAD_BYTES)
-        keep_alive(transport.get_extra_info("socket"))
-        peer = transport.get_extra_info("peername")
-        here = transport.get_extra_info("sockname")
-        self.address, self.local_address = (f"{end[0]}:{end[1]}" if isinstance(end, tuple) else "unix" for end in (peer, here))
+        super().connection_made(transport)
         if not self.gateway.admit(self):
             self.send(Failure(b"ERR max number of clients reached"))
             self.close()
 
     def connection_lost(self, error: Exception | None) -> None:
         """See asyncio.Protocol."""
-        self._is_closing = True
+        super().connection_lost(error)
         self._leave()
         self._queue.clear()
         self._unparsed.clear()
-        if self._close_unread is not None:
-            self._close_unread.cancel()
         if self.waiter is not None:
             self.waiter.leave()
         if self.subscriptions:
@@ -248,27 +227,14 @@ class Client(asyncio.Protocol):
             self._has_left = True
             self.gateway.unanswered.add()
 
-    @property
-    def has_gone(self) -> bool:
-        """Whether the other end is closed, also if that was not read yet."""
-        if self._is_closing:
-            return True
-        poll = select.poll()
-        poll.register(self._transport.get_extra_info("socket").fileno(), select.POLLRDHUP)
-        return bool(poll.poll(0))
-
     def pause_writing(self) -> None:
         """See asyncio.Protocol."""
-        self._is_unread = True
+        super().pause_writing()
         self._resume_reading()
-        loop = asyncio.get_running_loop()
-        self._close_unread = loop.call_later(UNREAD_SECONDS, self.drop, f"has not read its answers for {UNREAD_SECONDS:g} s")
 
     def resume_writing(self) -> None:
         """See asyncio.Protocol. The next commands come later: asyncio ends a connection twice that is closed within this call."""
-        self._is_unread = False
-        if self._close_unread is not None:
-            self._close_unread.cancel()
+        super().resume_writing()
         asyncio.get_running_loop().call_soon(self.go_on)
 
     # Commands
@@ -524,53 +490,3 @@ class Client(asyncio.Protocol):
             ),
             *(self.last_name.lower(), b"" if self.user is None else self.user.name, self.protocol, library),
         )
-
-    # Answers
-
-    def send(self, reply: Reply) -> None:
-        """Send an answer."""
-        self.write(encode(reply, self.protocol))
-
-    def write(self, data: bytes) -> None:
-        """Send the bytes of an answer."""
-        if self.collect is not None:
-            self.collect(data)
-        elif self._skips:
-            self._skips -= 1
-        elif not self.is_muted:
-            self._transport.write(data)
-
-    def push(self, message: Iterable[Reply]) -> None:
-        """Send a message that answers no command."""
-        self.tell(Push(message))
-
-    def confirm(self, messages: Iterable[Iterable[Reply]]) -> None:
-        """Answer a command with messages. They are sent also if the client wants no answers."""
-        self._skips = 0
-        (self.collect or self._transport.write)(b"".join(encode(Push(message), self.protocol) for message in messages))
-
-    def tell(self, reply: Reply) -> None:
-        """Send what answers no command."""
-        if self._is_closing:
-            return
-        if self.collect is not None:  # the answer to EXEC may confirm the subscription
-            self.held.append(reply)
-            return
-        self._transport.write(encode(reply, self.protocol))
-        if self._transport.get_write_buffer_size() > UNREAD_MESSAGE_BYTES:
-            self.drop("it does not read the messages that it has asked for")
-
-    def skip(self, count: int) -> None:
-        """Do not send the next answers."""
-        self._skips = count
-
-    def close(self) -> None:
-        """Close the connection after what was sent has left."""
-        self._is_closing = True
-        self._transport.close()
-
-    def drop(self, why: str) -> None:
-        """Close the connection at once, and say why in the log."""
-        logger.warning("closing the connection of %s: %s", self.address, why)
-        self._is_closing = True
-        self._transport.abort()
