@@ -72,10 +72,10 @@ class Outlet(asyncio.Protocol):
     @property
     def has_gone(self) -> bool:
         """Whether the other end is closed, also if that was not read yet."""
-        if self._is_closing:
+        if self._is_closing or (socket := self._transport.get_extra_info("socket")) is None:  # TLS tells of its end a turn later
             return True
         poll = select.poll()
-        poll.register(self._transport.get_extra_info("socket").fileno(), select.POLLRDHUP)
+        poll.register(socket.fileno(), select.POLLRDHUP)
         return bool(poll.poll(0))
 
     def send(self, reply: Reply) -> None:
