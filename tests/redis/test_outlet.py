@@ -8,7 +8,47 @@ import subprocess
 
 import pytest
 
+from stretto.redis import outlet
 from stretto.redis.outlet import Outlet
+
+
+class Transport:
+    """Keeps what is written until the test reads it."""
+
+    def __init__(self):
+        self.unread, self.is_aborted = 0, False
+
+    def write(self, data):
+        self.unread += len(data)
+
+    def get_write_buffer_size(self):
+        return self.unread
+
+    def abort(self):
+        self.is_aborted = True
+
+
+@pytest.mark.parametrize("more", [b"", bytes(20)])
+def test_only_a_client_that_reads_nothing_is_closed(monkeypatch, more):
+    """`more`: what comes meanwhile, as messages do."""
+    monkeypatch.setattr(outlet, "UNREAD_SECONDS", 0)
+
+    async def scenario():
+        sender, transport = Outlet(), Transport()
+        sender._transport = transport
+        sender.write(bytes(1_000))
+        sender.pause_writing()
+        for _ in range(10):
+            transport.unread -= 10
+            sender.write(more)
+            await asyncio.sleep(0)
+        assert not transport.is_aborted
+        for _ in range(10):
+            sender.write(more)
+            await asyncio.sleep(0)
+        assert transport.is_aborted
+
+    asyncio.run(scenario())
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")

@@ -16,7 +16,7 @@ logger = logging.getLogger("stretto.redis")
 UNREAD_BYTES = 1 << 20
 """The most bytes of answers that wait for a client to read them while its next commands are executed."""
 UNREAD_SECONDS = 60.0
-"""The longest time, in seconds, that a client may not read its answers before it is closed."""
+"""The time, in seconds, between two looks at a client with unread answers. It is closed if it has read nothing since the last one."""
 UNREAD_MESSAGE_BYTES = 32 << 20
 """The most bytes of messages that wait for a subscriber before it is closed."""
 
@@ -29,13 +29,13 @@ class Outlet(asyncio.Protocol):
     """
 
     __slots__ = (
-        *("_close_unread", "_is_closing", "_is_unread", "_skips", "_transport"),
+        *("_close_unread", "_is_closing", "_is_unread", "_skips", "_transport", "_written"),
         *("address", "collect", "held", "is_muted", "local_address", "protocol"),
     )
 
     def __init__(self) -> None:
         self._is_unread = self._is_closing = self.is_muted = False
-        self._skips = 0
+        self._skips = self._written = 0
         self._close_unread: asyncio.TimerHandle | None = None
         self.address = self.local_address = ""
         self.protocol = 2
@@ -60,8 +60,15 @@ class Outlet(asyncio.Protocol):
     def pause_writing(self) -> None:
         """See asyncio.Protocol."""
         self._is_unread = True
-        loop = asyncio.get_running_loop()
-        self._close_unread = loop.call_later(UNREAD_SECONDS, self.drop, f"has not read its answers for {UNREAD_SECONDS:g} s")
+        self._expect_reading(None)
+
+    def _expect_reading(self, read_before: int | None) -> None:
+        """Close the connection unless more than these bytes have left it; else look again later."""
+        read = self._written - self._transport.get_write_buffer_size()
+        if read_before is not None and read <= read_before:
+            self.drop(f"has not read its answers for {UNREAD_SECONDS:g} s")
+        else:
+            self._close_unread = asyncio.get_running_loop().call_later(UNREAD_SECONDS, self._expect_reading, read)
 
     def resume_writing(self) -> None:
         """See asyncio.Protocol."""
@@ -89,7 +96,11 @@ class Outlet(asyncio.Protocol):
         elif self._skips:
             self._skips -= 1
         elif not self.is_muted:
-            self._transport.write(data)
+            self._put(data)
+
+    def _put(self, data: bytes) -> None:
+        self._written += len(data)
+        self._transport.write(data)
 
     def push(self, message: Iterable[Reply]) -> None:
         """Send a message that answers no command."""
@@ -98,7 +109,7 @@ class Outlet(asyncio.Protocol):
     def confirm(self, messages: Iterable[Iterable[Reply]]) -> None:
         """Answer a command with messages. They are sent also if the client wants no answers."""
         self._skips = 0
-        (self.collect or self._transport.write)(b"".join(encode(Push(message), self.protocol) for message in messages))
+        (self.collect or self._put)(b"".join(encode(Push(message), self.protocol) for message in messages))
 
     def tell(self, reply: Reply) -> None:
         """Send what answers no command."""
@@ -107,7 +118,7 @@ class Outlet(asyncio.Protocol):
         if self.collect is not None:  # the answer to EXEC may confirm the subscription
             self.held.append(reply)
             return
-        self._transport.write(encode(reply, self.protocol))
+        self._put(encode(reply, self.protocol))
         if self._transport.get_write_buffer_size() > UNREAD_MESSAGE_BYTES:
             self.drop("it does not read the messages that it has asked for")
 
