@@ -40,6 +40,13 @@ def _evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[
         return runtime.run(database.space.version, script, code, keys, others, host)
 
 
+def _keep_and_evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[bytes, ...], may_write: bool) -> Reply:
+    if database.space.version > 2:  # a wrong number of keys is told before a wrong script
+        number_of_keys(integer(count), arguments)
+    _keep(database, script)
+    return _evaluate(database, script, count, arguments, may_write)
+
+
 def number_of_keys(number: int, arguments: Sequence[bytes]) -> int:
     """How many of the arguments are keys. Raises CommandError if the number is negative or exceeds the arguments."""
     if number > len(arguments):
@@ -114,8 +121,7 @@ def _kept(database: Database, name: bytes) -> bytes:
 @command("EVAL script numkeys [key [key ...]] [arg [arg ...]]", _GROUP, "noscript", "stale", "movablekeys", keys=None)
 def eval_(database: Database, script: bytes, count: bytes, *arguments: bytes) -> Reply:
     """Runs a script in Lua."""
-    _keep(database, script)
-    return _evaluate(database, script, count, arguments, may_write=True)
+    return _keep_and_evaluate(database, script, count, arguments, may_write=True)
 
 
 @command("EVALSHA sha1 numkeys [key [key ...]] [arg [arg ...]]", _GROUP, "noscript", "stale", "movablekeys", keys=None)
@@ -127,8 +133,7 @@ def evalsha(database: Database, name: bytes, count: bytes, *arguments: bytes) ->
 @command("EVAL_RO script numkeys [key [key ...]] [arg [arg ...]]", _GROUP, "noscript", "stale", "movablekeys", keys=None)
 def eval_ro(database: Database, script: bytes, count: bytes, *arguments: bytes) -> Reply:
     """Runs a script that may only read."""
-    _keep(database, script)
-    return _evaluate(database, script, count, arguments, may_write=False)
+    return _keep_and_evaluate(database, script, count, arguments, may_write=False)
 
 
 @command("EVALSHA_RO sha1 numkeys [key [key ...]] [arg [arg ...]]", _GROUP, "noscript", "stale", "movablekeys", keys=None)
