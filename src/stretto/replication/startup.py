@@ -422,7 +422,7 @@ class Startup(Part):
     def snapshot(self) -> Any:
         """See `Part`."""
         return [
-            [self.bootstrapping, self._recorded_mark * self.bootstrapping],
+            self.bootstrapping,
             [self._may_begin, self._is_unattended, self._knows_of_state, self.ticket],
             sorted(self.answered),
             sorted(self.told.items()),
