@@ -286,6 +286,31 @@ class SingleVersion:
         return (f"state machine {self._name}",)
 
 
+_OPTIONAL = ("past", "refill", "weight", "interrupt", "query", "events", "code_version", "change_version", "signature", "restored")
+"""What the protocols above add to StateMachine, except `version`, which changes."""
+
+
+class Wrapper:
+    """The base of a state machine that has the attributes of another, unless it defines its own.
+
+    Since Python 3.12, `isinstance` with a protocol does not see `__getattr__`. So what these protocols name is copied.
+    """
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
+        for name in _OPTIONAL:
+            if hasattr(machine, name) and not hasattr(type(self), name):
+                setattr(self, name, getattr(machine, name))
+
+    @property
+    def version(self) -> Any:
+        """See VersionedMachine."""
+        return self.__getattr__("version")
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._machine, name)
+
+
 class NullMachine:
     """A state machine that does nothing, to measure the cost of replication alone."""
 

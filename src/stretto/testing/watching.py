@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
-from stretto.core.state_machine import Copy, LargeMachine, Past, Refill, StateMachine, Undo, past_of, refill_of
+from stretto.core.state_machine import Copy, LargeMachine, Past, Refill, StateMachine, Undo, Wrapper, past_of, refill_of
 from stretto.core.trace import TraceRecord
 
 _LONGEST_SHOWN = 32
@@ -22,15 +21,12 @@ def shown(value: bytes) -> str:
     return repr(value) if len(value) <= _LONGEST_SHOWN else f"{value[:_LONGEST_SHOWN]!r} and {len(value) - _LONGEST_SHOWN} bytes more"
 
 
-class WatchedMachine:
+class WatchedMachine(Wrapper):
     """A replica's state machine that tells the stage what is executed and undone. Its other attributes are the machine's own."""
 
     def __init__(self, machine: StateMachine, tell: Callable[[str], None]) -> None:
-        self._machine = machine
+        super().__init__(machine)
         self._tell = tell
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._machine, name)
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
         result, undo = self._machine.execute(operation, time_ns, entropy)

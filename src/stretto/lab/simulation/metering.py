@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from stretto.core.state_machine import StateMachine, Undo
+from stretto.core.state_machine import StateMachine, Undo, Wrapper
 from stretto.lab.simulation.world import Machine
 
 
-class MeteredMachine:
+class MeteredMachine(Wrapper):
     """A replicated state machine that charges each execution to the machine on which it runs. All else is as that of `machine`."""
 
     def __init__(self, machine: StateMachine, host: Machine) -> None:
-        self._machine = machine
+        super().__init__(machine)
         self._execute = machine.execute
         self._host = host
         self.undo = machine.undo
         self.snapshot = machine.snapshot
         self.restore = machine.restore
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._machine, name)
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
         """See `stretto.core.state_machine.StateMachine`."""

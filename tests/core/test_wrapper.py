@@ -1,0 +1,20 @@
+"""A wrapped state machine offers what the machine offers, on every version of Python."""
+
+from inspect import getattr_static
+
+from stretto.apps.kv import KeyValueStore
+from stretto.core import state_machine
+from stretto.core.state_machine import NullMachine, VersionedMachine, Wrapper
+from stretto.services.service import ServiceMachine
+
+
+def test_all_that_the_protocols_name_is_found_without_getattr():
+    machine = ServiceMachine(KeyValueStore)
+    protocols = [each for each in vars(state_machine).values() if state_machine.StateMachine in getattr(each, "__bases__", ())]
+    names = {name for each in protocols for name in (*vars(each), *vars(each).get("__annotations__", ())) if not name.startswith("_")}
+    assert {"query", "version"} < names
+    assert [name for name in names if getattr_static(Wrapper(machine), name, None) is None] == []
+
+
+def test_it_offers_no_more_than_the_machine():
+    assert not isinstance(Wrapper(NullMachine()), VersionedMachine)
