@@ -206,8 +206,8 @@ class RedisStore(Service):
     def attempt(self, database: DatabaseNumber, protocol: Protocol, command: Command, is_waiting: bool) -> Answer:
         """Execute a blocking command. If there is nothing for it, `executed` is 0, and its keys are marked.
 
-        `is_waiting`: this is not the first attempt. A key that has got a value of another type since then counts as missing, except
-        for a consumer group's read, which gets the error.
+        `is_waiting`: this is not the first attempt. A key that has got a value of another type since then counts as missing. The error
+        is told only to a consumer group's read, and from version 3 on if another key has the right type.
         """
         self._begin(database)
         chosen = self.keys.databases[database]
@@ -217,7 +217,8 @@ class RedisStore(Service):
             return self._answer(1, encode(error.reply, protocol))
         keys = awaited_keys(entry, command)
         values = [chosen.find(key) for key in keys] if is_waiting and consumer_group(entry, command) is None else []
-        is_vain = any(value is not None and _AWAITED.get(type(value)) != entry.group for value in values)
+        fits = [_AWAITED.get(type(value)) == entry.group for value in values if value is not None]
+        is_vain = not all(fits) and not (any(fits) and self.version > 2)
         reply = None if is_vain else call(chosen, command)
         if reply is not None and reply is not NO_LIST:
             return self._answer(1, encode(reply if self.keys.version > 1 else formerly(reply), protocol))

@@ -122,10 +122,7 @@ class Waiter:
         return not self.is_trying and not self._client.has_gone
 
     def try_now(self, *, woken_at: Place | None = None) -> None:
-        """Let the replicas execute the command, if there is something for it.
-
-        `woken_at`: where an element has come. Only then, and in the first attempt, is a key of the wrong type an error.
-        """
+        """Let the replicas execute the command, if there is something for it. `woken_at`: where an element has come."""
         if not self.is_trying:
             self.is_trying = True
             gateway = self._client.gateway
@@ -138,7 +135,7 @@ class Waiter:
             client.gateway.waiting.wake(self.places)  # it may have been woken in place of another
         else:
             client.note_sent()
-            call = ("attempt", client.database, client.protocol, self._command, bool(self.places) and woken_at is None)
+            call = ("attempt", client.database, client.protocol, self._command, bool(self.places))
             client.gateway.call(call, partial(self._on_attempt, woken_at))
 
     def _on_attempt(self, woken_at: Place | None, outcome: bytes | StrettoError) -> None:
