@@ -145,7 +145,7 @@ def test_a_token_of_a_call_with_unknown_outcome_may_be_present_or_missing(happen
         nonlocal load_ended
         load = Load(read_surely, kv_torture, seed=1, rate=RATE)
         running = asyncio.create_task(load.run())
-        while failed < 10:
+        while failed < 10 or not any(call.error for call in load.history):
             await asyncio.sleep(0.01)
         load.end()
         await running
