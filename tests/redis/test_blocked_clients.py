@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import time
+from pathlib import Path
 
 import pytest
 from gateways import config_of, serving
@@ -12,7 +13,6 @@ from oracle import Connection
 from test_gateway import wait_until
 
 from stretto.redis.connection import GIVEN_UP_SECONDS
-from stretto.redis.liveness import FRESH_SECONDS
 from stretto.redis.waiting import RETRY_SECONDS
 
 pytestmark = pytest.mark.xdist_group("redis blocked clients")
@@ -49,9 +49,9 @@ def outage(server, client):
     [replica] = server.cluster.children
     os.kill(replica.pid, signal.SIGSTOP)
     try:
-        for _ in range(2):  # the gateway has read the replica's last answer, and that has become old
+        wait_until(lambda: Path(f"/proc/{replica.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T")
+        for _ in range(2):  # the gateway has read the replica's last answer
             client.client_id()
-            time.sleep(5 * FRESH_SECONDS)
         yield
     finally:
         os.kill(replica.pid, signal.SIGCONT)
