@@ -324,3 +324,10 @@ def test_a_draft_in_the_source_replaces_no_value(cluster: Server, real: redis.Re
         real.rpush(f"stretto draft: {name}", "a")
     assert stretto(cluster.cluster.folder, "import", url_of(real), "--replace")[0] == 0
     assert [cluster.client().llen(name) for name in names] == [2] * 20
+
+
+def test_a_key_that_expires_at_the_end_of_time_is_copied(cluster, real):
+    real.set("far", "away", pxat=2**63 - 1)
+    status, _, errors = stretto(cluster.cluster.folder, "import", url_of(real))
+    assert status == 0, errors
+    assert cluster.client().pttl("far") > 2**61

@@ -32,6 +32,8 @@ _PIECE_BYTES = 1 << 20
 """The bytes of elements that one command writes; the one that reaches them is its last."""
 _READ_BYTES = 1 << 18
 _DEFAULT_PORT = 6379
+_LONGEST_MS = 1 << 62
+"""The longest time to live that is copied, in milliseconds. A longer one might not fit 64 bits when the target adds its time."""
 _DRAFT = b"stretto draft: "
 _DRAFT_MS = 3_600_000
 """A draft that was left behind is gone after this time. It is not copied: it would replace the draft of its key."""
@@ -190,7 +192,7 @@ class Copying:
             self._leave_out(f"refused: {reason}", key)
         passed_ms = round((monotonic() - asked_s) * 1_000)
         ending = {
-            key: ("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIRE", _draft(key), lives[key] - passed_ms)
+            key: ("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIRE", _draft(key), min(lives[key], _LONGEST_MS) - passed_ms)
             for key in kinds
             if key not in failed
         }
