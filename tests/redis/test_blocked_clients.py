@@ -176,3 +176,27 @@ def test_a_number_of_keys_with_thousands_of_digits_is_an_error(client, connect, 
     other.answer()
     assert other.call([*command.encode().split(), b"9" * 5_000, b"q"])[0] == "-"
     assert other.call([b"PING"]) == ("+", b"PONG")
+
+
+def test_who_goes_with_megabytes_behind_its_pop_takes_nothing(client, connect):
+    worker = block(client, connect, "BLPOP q 0")
+    for _ in range(12):
+        worker.send([b"SET", b"large", b"x" * 1_000_000])
+    worker.close()
+    wait_until(lambda: client.info("clients")["blocked_clients"] == 0)
+    client.rpush("q", "a")
+    assert (client.llen("q"), client.exists("large")) == (1, 0)
+
+
+def test_megabytes_behind_a_pop_are_executed_after_it(client, connect):
+    worker = block(client, connect, "BLPOP q 0")
+    for _ in range(12):
+        worker.send([b"APPEND", b"large", b"x" * 300_000])
+    client.rpush("q", "a")
+    assert [worker.answer() for _ in range(13)][1:] == [(":", b"%d" % (300_000 * count)) for count in range(1, 13)]
+
+
+def test_a_reader_of_a_stream_gets_an_entry_before_a_later_command_removes_it(client, connect):
+    reader = block(client, connect, "XREAD BLOCK 0 STREAMS s $")
+    client.pipeline(transaction=False).xadd("s", {"f": "first"}).xadd("s", {"f": "second"}, maxlen=1, approximate=False).execute()
+    assert "first" in str(reader.answer())

@@ -58,7 +58,7 @@ def news(event: int) -> News:
 def blocked(cluster: Cluster) -> Any:
     client = SimpleNamespace(gateway=cluster, database=0, protocol=2, has_gone=False, answers=[])
     client.unblock = client.answers.append
-    client.note_sent = client.note_answered = lambda: None
+    client.note_sent = client.note_answered = client.read_on = lambda: None
     client.waiter = Waiter(client, [b"BLPOP", b"q", b"0"])  # type: ignore[arg-type]
     client.waiter.try_now()
     return client

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from stretto.redis.gateway import Gateway
 
 UNPARSED_BYTES = 256 << 20
-"""The most bytes of commands that are kept for a client that does not read its answers, before it is closed."""
+"""The most bytes of commands that are kept for a client that is blocked or does not read its answers, before it is closed."""
 AHEAD_BYTES = 1 << 20
 """The most bytes that are read from a client whose commands wait, so that its end is noticed."""
 GIVEN_UP_SECONDS = 1.0
@@ -159,10 +159,10 @@ class Client(Outlet):
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""
-        if self._is_unread or self._unparsed:
+        if self._is_unread or self._unparsed or (self._queue and self._ahead > AHEAD_BYTES):
             self._unparsed += data
             if len(self._unparsed) > UNPARSED_BYTES:
-                return self.drop(f"has sent {UNPARSED_BYTES >> 20} MB of commands without reading their answers")
+                return self.drop(f"has sent {UNPARSED_BYTES >> 20} MB of commands while it was blocked, or without reading their answers")
             return self._pause_reading()
         commands = self._parse(data)
         if commands and not self._queue and not self._is_busy and self._parser.error is None and self._may_pass(commands, data):
@@ -193,12 +193,14 @@ class Client(Outlet):
         return bool(self._queue)
 
     def _pause_reading(self) -> None:
-        """Read no more, unless the client may be waiting to get rid of its pipeline before it reads."""
-        if not self._is_paused and not (self._is_unread and self.user is not None):
+        """Read no more, unless the client may be waiting to get rid of its pipeline before it reads, or its end must be noticed."""
+        is_blocked = self.waiter is not None and bool(self.waiter.places)
+        if not self._is_paused and not is_blocked and not (self._is_unread and self.user is not None):
             self._is_paused = True
             self._transport.pause_reading()
 
-    def _resume_reading(self) -> None:
+    def read_on(self) -> None:
+        """Read the client's input again, if that was paused."""
         if self._is_paused:
             self._is_paused = False
             self._transport.resume_reading()
@@ -230,7 +232,7 @@ class Client(Outlet):
     def pause_writing(self) -> None:
         """See asyncio.Protocol."""
         super().pause_writing()
-        self._resume_reading()
+        self.read_on()
 
     def resume_writing(self) -> None:
         """See asyncio.Protocol. The next commands come later: asyncio ends a connection twice that is closed within this call."""
@@ -289,7 +291,7 @@ class Client(Outlet):
         if self._has_ended and not self._is_busy:
             self.close()
         else:
-            self._resume_reading()
+            self.read_on()
 
     def _follows_messages(self, command: Command) -> bool:
         return bool(self.subscriptions and command) and command[0].upper() in _AFTER_MESSAGES

@@ -88,7 +88,7 @@ class Waiting:
             for key in named_keys(entry, command)
             for kind in _KINDS
             for name, queue in self._places.get((database, key, kind), {}).items()
-            if not isinstance(name, Waiter)  # who reads a stream for no group takes nothing from later ones
+            if not isinstance(name, Waiter) or entry.name == b"XADD"  # who reads a stream for no group takes nothing from later ones
         ]
         return list(dict.fromkeys(waiter for queue in queues for waiter in islice((each for each in queue if each.is_ready), most)))
 
@@ -203,6 +203,7 @@ class Waiter:
         keys = awaited_keys(entry, self._command)
         self.places = tuple(dict.fromkeys((self._client.database, key, kind) for key in keys for kind in kinds))
         self._client.gateway.waiting.add(self)
+        self._client.read_on()  # the end of its connection comes behind all that it has sent
         self._client.gateway.events.follow(event)
         self._again = asyncio.get_running_loop().call_later(RETRY_SECONDS, self._try_again)
         seconds = timeout_of(entry, self._command)
