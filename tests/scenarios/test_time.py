@@ -208,3 +208,32 @@ def test_without_a_majority_nothing_is_stamped_and_the_error_says_that_replicas_
     error = cluster.call()
     assert isinstance(error, RequestTimeout)
     assert str(error).endswith("the operation was not sent")
+
+
+@pytest.mark.parametrize("name", ["multipaxos", "adaptive"])
+@pytest.mark.parametrize("paused", [0, 1, 2])
+@pytest.mark.parametrize("paused_s", [0, 20])
+def test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_time_back(name, paused, paused_s):
+    """The others went on from the log's time, which is behind by the idle time, and may have granted leases by that."""
+    cluster = Cluster(name, durability="disk")
+    cluster.set_clocks(-HOUR_S)
+    cluster.call()
+    cluster.run(30)
+    life, others = cluster.replicas[paused].hold(), [machine for machine in cluster.replicas if machine is not cluster.replicas[paused]]
+    for machine in others:
+        cluster.lifecycle.crash(machine)
+    for machine in others:
+        cluster.lifecycle.restart(machine)
+    cluster.run(0.5)
+    behind_s = cluster.ahead_s(2)
+    assert behind_s < -25
+    cluster.run(paused_s)
+    cluster.replicas[paused].release(life)
+    for down in others:
+        cluster.run(0.1)
+        assert cluster.ahead_s() <= behind_s + 0.2
+        cluster.lifecycle.crash(down)
+        cluster.run(1)
+        assert cluster.ahead_s() <= behind_s + 0.2
+        cluster.lifecycle.restart(down)
+        cluster.run(1)

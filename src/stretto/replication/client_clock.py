@@ -26,8 +26,8 @@ _NEVER = 1 << 63
 class ClientClock:
     """Asks the replicas for the time once a second. If the host has no wall clock, all nodes share one time, and it never asks.
 
-    - `offset_ns`: how far the cluster's time is ahead of the boot clock. It is the highest that f+1 replicas have told, since a replica
-      whose machine was paused is behind. `until_ns`: when these answers are too old, by the boot clock;
+    - `offset_ns`: how far the cluster's time is ahead of the boot clock. Of the times that f+1 replicas have told, it is the highest
+      of the latest era, since a replica whose machine was paused is behind. `until_ns`: when these answers are too old, by the boot clock;
     - `samples`: the median of the wall clocks, for deadlines;
     - `progress`: the highest committed position that a replica has reported.
 
@@ -94,7 +94,7 @@ class ClientClock:
             self.progress = max(told, self.progress) if told.life == self.progress.life else told
         if message.quality is TimeQuality.STALE or not self._has_clock:
             return
-        if self._readings.setdefault(source, Reading()).take(message.sent_ns, message.cluster_ns or message.wall_ns, now_ns):
+        if self._readings.setdefault(source, Reading()).take(message.sent_ns, message.cluster_ns or message.wall_ns, now_ns, message.era):
             self._wall_only = self._wall_only & ~bit if message.cluster_ns else self._wall_only | bit
             self._choose(self._usable(now_ns))
 
@@ -109,8 +109,8 @@ class ClientClock:
         elif self._vain_questions == _VAIN_QUESTIONS:
             needed = 1
         if len(usable) >= needed:
-            told = (reading.offset_ns for replica, reading in usable.items() if not self._wall_only >> replica & 1)
-            self.offset_ns = max(told, default=self.samples.offset_ns)
+            told = ((reading.era, reading.offset_ns) for replica, reading in usable.items() if not self._wall_only >> replica & 1)
+            _, self.offset_ns = max(told, default=((), self.samples.offset_ns))
             self.until_ns = sorted(reading.asked_ns for reading in usable.values())[-needed] + _USABLE_NS
 
     def follow(self, n: int) -> None:

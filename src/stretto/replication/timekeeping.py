@@ -6,12 +6,15 @@ The leader counts the time by its boot clock, and steers it towards the median o
 passes. So a lease is never much shorter or longer than was asked for, whatever happens to the wall clocks; `stretto.core.leases` has the
 margin. A new leader goes on with the highest time that it and f others have. Only if none of them has a time does it use the wall clocks.
 
+That begins a new *era*, whose time may be behind that of the former one. A replica or client may still have the former time, which would
+end the new era's leases at once. So everybody counts only the times of the latest era that it hears of.
+
 All times here are offsets from this machine's boot clock.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypeAlias
 
 from stretto.core.leases import STEERING
 from stretto.core.node import Address
@@ -32,19 +35,26 @@ _PLAUSIBLE_NS = range(1_600_000_000 * 10**9, 4_000_000_000 * 10**9)
 
 _NEVER = 1 << 63
 
+Era: TypeAlias = tuple[int, ...]
+"""When a leader took the time from the wall clocks: its epoch, view and write counter. Empty if an earlier release did.
+
+The counter is needed because a leader with a disk may go on in its view after a restart.
+"""
+
 
 class Reading:
-    """The time that one replica has told: `offset_ns`, and `asked_ns`, when the question for it was sent.
+    """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
 
     The offset is a lower bound at first. It changes only as far as a later answer contradicts it, so a slow answer does not spoil it.
     """
 
     def __init__(self) -> None:
         self.offset_ns = 0
+        self.era: Era = ()
         self.asked_ns = -_NEVER
         self._slow_since_ns = _NEVER
 
-    def take(self, sent_ns: int, told_ns: int, now_ns: int) -> bool:
+    def take(self, sent_ns: int, told_ns: int, now_ns: int, era: Era = ()) -> bool:
         """Take an answer to the question of `sent_ns`. Returns whether it counts.
 
         A slow answer may have waited while this process stood still. It counts only if its question followed another slow answer.
@@ -58,19 +68,20 @@ class Reading:
             return False
         least_ns, most_ns = told_ns - now_ns, told_ns - sent_ns
         self.offset_ns = min(max(self.offset_ns, least_ns), most_ns) if sent_ns - self.asked_ns <= FRESH_NS else least_ns
-        self.asked_ns = sent_ns
+        self.asked_ns, self.era = sent_ns, era
         return True
 
-    def snapshot(self) -> list[int]:
+    def snapshot(self) -> list[Any]:
         """The fields as plain data."""
-        return [self.offset_ns, self.asked_ns, self._slow_since_ns]
+        return [self.offset_ns, self.era, self.asked_ns, self._slow_since_ns]
 
 
 class Timekeeper:
-    """The cluster's time at one replica. `offset_ns`: None until the replica has a time."""
+    """The cluster's time at one replica. `offset_ns`: None until the replica has a time; `era`: that of this time."""
 
     def __init__(self, group: Group) -> None:
         self.offset_ns: int | None = None
+        self.era: Era = ()
         self._group = group
         self._confirmed_ns = -_NEVER
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
@@ -81,7 +92,7 @@ class Timekeeper:
 
     def take_over(self, former: Timekeeper) -> None:
         """Go on with the time that this process had in the epoch before."""
-        self.offset_ns, self._confirmed_ns = former.offset_ns, former._confirmed_ns
+        self.offset_ns, self.era, self._confirmed_ns = former.offset_ns, former.era, former._confirmed_ns
 
     def quality(self, now_ns: int) -> TimeQuality:
         """How reliable our time is."""
@@ -92,13 +103,14 @@ class Timekeeper:
     def hear(self, source: Address, message: TimeReply, now_ns: int) -> None:
         """Take another replica's answer. Follow it if it is the leader's, unless the leader's machine has stood still."""
         reading = self._readings[source]
-        if not reading.take(message.sent_ns, message.cluster_ns, now_ns):
+        if not reading.take(message.sent_ns, message.cluster_ns, now_ns, message.era):
             return
         self._qualities[source] = message.quality if message.cluster_ns else None
         if message.quality is TimeQuality.KEPT and source == self._group.leader:
             own_ns = None if self.quality(now_ns) is TimeQuality.STALE else self.offset_ns
-            if own_ns is None or reading.offset_ns >= own_ns - _LAG_NS:
+            if own_ns is None or reading.era > self.era or reading.offset_ns >= own_ns - _LAG_NS:
                 self.offset_ns, self._confirmed_ns, self._steered_ns = reading.offset_ns, message.sent_ns, None
+                self.era = reading.era
 
     def update(self, now_ns: int, median_ns: int, log_time_ns: int, *, waits_for_all: bool) -> None:
         """Keep the time, if we lead and f others have answered lately. `median_ns`: the offset of the wall clocks' median.
@@ -117,15 +129,19 @@ class Timekeeper:
         heard = {peer: reading for peer, reading in self._readings.items() if reading.asked_ns >= since_ns}
         if len(heard) < group.quorums.f:
             return
-        times = [(quality, reading.offset_ns) for peer, reading in heard.items() if (quality := self._qualities[peer])]
+        told = [(reading.era, quality, reading.offset_ns) for peer, reading in heard.items() if (quality := self._qualities[peer])]
         if self.offset_ns is not None:
-            times.append((self.quality(now_ns), self.offset_ns))
+            told.append((self.era, self.quality(now_ns), self.offset_ns))
+        latest = max((era for era, _, _ in told), default=(group.epoch, group.view, group.port.written or 0))
+        times = [(quality, offset_ns) for era, quality, offset_ns in told if era == latest]
         fresh = [offset_ns for quality, offset_ns in times if quality is not TimeQuality.STALE]
         if not fresh and waits_for_all and len(heard) < len(group.peers):
             return
         known = fresh or [offset_ns for _, offset_ns in times]
         if not known:
             group.port.report("cluster's time taken from the clocks")
+        if latest != self.era:
+            self.era, self._steered_ns = latest, None
         self._keep(now_ns, max(known, default=median_ns), median_ns, log_time_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
@@ -144,4 +160,5 @@ class Timekeeper:
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
-        return [self.offset_ns, self._confirmed_ns, self._steered_ns, self._kept_view, self._led, readings, sorted(self._qualities.items())]
+        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns]
+        return [*own, self._kept_view, self._led, readings, sorted(self._qualities.items())]

@@ -49,8 +49,16 @@ MUTANTS = (
         "time-lowest-answer-stamps",
         "A client stamps with the highest time that f+1 replicas tell",
         "stretto.replication.client_clock",
-        "max(told, default=self.samples.offset_ns)",
-        "min(told, default=self.samples.offset_ns)",
+        "max(told, default=((), self.samples.offset_ns))",
+        "min(told, default=((), self.samples.offset_ns))",
         scenario("test_time.py::test_a_follower_whose_virtual_machine_was_paused_misleads_no_client"),
+    ),
+    Mutant(
+        "time-of-a-former-era",
+        "A leader counts only the times of the latest era",
+        _TIMEKEEPING,
+        "in told if era == latest]",
+        "in told]",
+        scenario("test_time.py::test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_time_back"),
     ),
 )
