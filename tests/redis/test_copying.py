@@ -23,6 +23,7 @@ from oracle import Store, running_server
 
 import redis
 from forks import forked
+from stretto.core.errors import ConfigurationError
 from stretto.core.state_machine import encode
 from stretto.redis.copying import Connection, Copying, connect
 from stretto.redis.store import Answer
@@ -331,3 +332,16 @@ def test_a_key_that_expires_at_the_end_of_time_is_copied(cluster, real):
     status, _, errors = stretto(cluster.cluster.folder, "import", url_of(real))
     assert status == 0, errors
     assert cluster.client().pttl("far") > 2**61
+
+
+def test_a_key_that_the_target_does_not_let_be_renamed_is_named(cluster, real):
+    cluster.client().set("plain", 1)
+    real.execute_command("ACL", "SETUSER", "bob", "on", ">secret", "~*", "+@all", "-rename", "-renamenx")
+    status, output, errors = stretto(cluster.cluster.folder, "export", url_of(real).replace("//", "//bob:secret@"))
+    assert (status, output) == (2, "0 keys copied")
+    assert re.fullmatch(r"refused: NOPERM .*: plain", errors)
+
+
+def test_a_database_in_the_query_is_not_ignored():
+    with pytest.raises(ConfigurationError, match="name the database as in"):
+        asyncio.run(connect("redis://127.0.0.1:1?db=7"))

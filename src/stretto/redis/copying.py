@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from time import monotonic
 from typing import Any, Final, TypeAlias
-from urllib.parse import unquote, urlsplit
+from urllib.parse import parse_qs, unquote, urlsplit
 
 from hiredis import Reader, ReplyError, pack_command
 
@@ -94,6 +94,8 @@ async def connect(url: str, name: str = "") -> tuple[Connection, int | None]:
         parts, port, database = urlsplit(""), 0, None
     if parts.scheme not in ("redis", "rediss") or not parts.hostname:
         raise ConfigurationError(f"{url!r} is not an address like redis://HOST:PORT")
+    if "db" in parse_qs(parts.query):
+        raise ConfigurationError("name the database as in redis://HOST:PORT/DATABASE, not by ?db=")
     name = name or f"{parts.hostname}:{port}"
     try:
         streams = await asyncio.open_connection(parts.hostname, port, ssl=True if parts.scheme == "rediss" else None)
@@ -209,8 +211,10 @@ class Copying:
         for key, answer in zip(written, answers, strict=True):
             if answer == 0:
                 self._leave_out("already there, and only replaced with --replace", key)
-            elif not isinstance(answer, ReplyError):  # else there is no draft, as the key has gone meanwhile
+            elif not isinstance(answer, ReplyError):
                 self.copied += 1
+            elif not str(answer).startswith("ERR no such key"):  # else there is no draft, as the key has gone or expired meanwhile
+                self._leave_out(f"refused: {answer}", key)
 
     async def _copy_groups(self, stream: bytes) -> None:
         """Copy the consumer groups of a stream to its draft: how far each has read, and what its consumers have not acknowledged."""
