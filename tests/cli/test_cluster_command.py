@@ -14,10 +14,12 @@ from contextlib import ExitStack
 from decimal import Decimal
 from pathlib import Path
 
+import click
+import msgspec
 import pytest
 
 from forks import forked, use_forks
-from stretto.cli.call import _value
+from stretto.cli.call import _as_json, _value
 from stretto.cli.main import run
 from stretto.core.config import load_config
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
@@ -104,6 +106,26 @@ def test_an_argument_in_json_means_what_json_says(text, value):
 @pytest.mark.parametrize("text", ["1.10", "90071992547409.93", "0.123456789012345678"])
 def test_a_decimal_argument_keeps_its_digits(text):
     assert str(_value("amount", Decimal | None, text)) == text
+
+
+class Order(msgspec.Struct, frozen=True):
+    item: str
+    count: int = 1
+
+
+def test_a_misspelt_field_of_an_argument_is_refused():
+    assert _value("orders", dict[str, list[Order]], '{"a": [{"item": "tea", "count": 5}]}') == {"a": [Order("tea", 5)]}
+    with pytest.raises(click.UsageError, match="there is no field 'cuont'"):
+        _value("orders", dict[str, list[Order]], '{"a": [{"item": "tea", "cuont": 5}]}')
+
+
+def test_an_argument_that_is_no_text_is_bytes():
+    assert _value("key", bytes, "\udcff") == b"\xff"
+
+
+def test_a_result_as_json_keeps_what_is_infinite():
+    result = (float("inf"), b"\xff", {1: Order("th\xe9")}, Decimal("1.10"))
+    assert _as_json(result) == '{"result":[Infinity,"/w==",{"1":{"item":"th\xe9","count":1}},"1.10"]}'
 
 
 def test_a_single_replica_is_not_told_to_restart_for_another_durability(tmp_path, capsys, monkeypatch):

@@ -14,7 +14,6 @@ import click
 import msgspec
 
 from stretto.cli.options import TakingDashes, config_option, json_option
-from stretto.cli.output import print_json
 from stretto.core.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -56,9 +55,14 @@ def command(config_file: Path, method: str, arguments: tuple[str, ...], as_json:
     with connect(config) as cluster:
         result = cluster.call(getattr(service, method), *values)
     if as_json:
-        print_json({"result": result})
+        click.echo(_as_json(result))
     elif result is not None:
         click.echo(repr(result))
+
+
+def _as_json(result: Any) -> str:
+    """A result for programs. A float that is not finite is Infinity or NaN, as Python and jq read it; msgspec would write null."""
+    return json.dumps({"result": msgspec.to_builtins(result, str_keys=True)}, ensure_ascii=False, separators=(",", ":"))
 
 
 def _values(method: Method, texts: Sequence[str]) -> list[Any]:
@@ -79,13 +83,29 @@ def _value(name: str, kind: Any, text: str) -> Any:
     for meaning in _meanings(text):
         try:
             value = msgspec.convert(meaning, kind, builtin_types=(bytes,))
-        except msgspec.ValidationError as error:
+        except (msgspec.ValidationError, UnicodeEncodeError) as error:
             reason = reason or str(error)
         else:
+            if unknown := _unknown_fields(meaning, value):
+                raise click.UsageError(f"{name}: there is no field {unknown[0]!r}")
             with suppress(InvalidOperation):  # the text has quotes
                 return Decimal(text) if isinstance(value, Decimal) else value  # a literal is rounded to a float
             return value
     raise click.UsageError(f"{name}: {text!r} does not fit: {reason}")
+
+
+def _unknown_fields(given: Any, value: Any) -> list[Any]:
+    """The keys of the dicts in `given` that were dropped when it became the structs in `value`."""
+    if isinstance(given, dict) and isinstance(value, msgspec.Struct):
+        fields = {field.encode_name: getattr(value, field.name) for field in msgspec.structs.fields(value)}
+        known = {*fields, value.__struct_config__.tag_field}
+        inner = [unknown for key in given.keys() & fields for unknown in _unknown_fields(given[key], fields[key])]
+        return [key for key in given if key not in known] + inner
+    if isinstance(given, dict) and isinstance(value, dict):
+        given, value = list(given.values()), list(value.values())
+    if isinstance(given, list | tuple) and isinstance(value, list | tuple):
+        return [unknown for pair in zip(given, value, strict=False) for unknown in _unknown_fields(*pair)]
+    return []
 
 
 def _meanings(text: str) -> Iterator[Any]:
