@@ -13,6 +13,8 @@ import pytest
 
 import stretto
 from stretto.batteries import Job, LockLost, Locks, NoJob, Queues, Records, hold, hold_async, renewing, take, take_async, watch, watch_async
+from stretto.batteries.locks import BadLease
+from stretto.batteries.queues import BadTime
 from stretto.testing import local
 
 
@@ -448,3 +450,15 @@ def test_a_job_is_not_renewed_after_an_interrupted_beginning(monkeypatch):
     with pytest.raises(KeyboardInterrupt), take(Worked(), "report"):
         pass
     assert not threads[0].is_alive()
+
+
+@pytest.mark.parametrize("seconds", [float("inf"), float("-inf"), float("nan"), 1e30])
+@pytest.mark.parametrize(
+    ("plain", "asynchronous", "name", "error"),
+    [(hold, hold_async, "ttl", BadLease), (take, take_async, "lease", BadTime), (take, take_async, "retry", BadTime)],
+)
+def test_a_time_that_no_call_can_carry_is_out_of_bounds(plain, asynchronous, name, error, seconds):
+    with pytest.raises(error):
+        plain(None, "report", **{name: seconds}).__enter__()
+    with pytest.raises(error):
+        asyncio.run(asynchronous(None, "report", **{name: seconds}).__aenter__())

@@ -29,7 +29,7 @@ from time import CLOCK_BOOTTIME, clock_gettime
 
 import msgspec
 
-from stretto.batteries.renewing import grantor, renewing, renewing_async
+from stretto.batteries.renewing import grantor, milliseconds, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.sweeping import EVERY, sweep
 from stretto.batteries.watching import changes_of
@@ -152,7 +152,7 @@ class Locks(Service):
         return holders, _lasts_ms([lease for _, lease in lasting], now_ns) if lasting else None
 
 
-def _check_ttl(ttl_ms: int) -> None:
+def _check_ttl(ttl_ms: float) -> None:
     if not SHORTEST_TTL_MS <= ttl_ms <= LONGEST_TTL_MS:
         raise BadLease(f"a lease of {ttl_ms} ms; {SHORTEST_TTL_MS} ms to a day are possible")
 
@@ -207,6 +207,7 @@ def hold(
     Raises NotLocked if others hold it for `timeout` seconds, LockLost at the end of the block if it was lost, and what `cluster.call`
     raises. After OutcomeUnknown, the lock may be taken until `ttl` has passed.
     """
+    _check_ttl(milliseconds(ttl))
     lock = _acquire(cluster, name, ttl, timeout, places, value)
     same, life = grantor(cluster), cluster.life
 
@@ -285,6 +286,7 @@ async def hold_async(
     cluster: AsyncCluster, name: str, ttl: float = 10.0, timeout: float | None = None, places: int = 1, value: str = ""
 ) -> AsyncIterator[HeldLock]:
     """`hold` for asyncio: `async with hold_async(cluster, "report") as lock`."""
+    _check_ttl(milliseconds(ttl))
     lock = await _acquire_async(cluster, name, ttl, timeout, places, value)
     same, life = grantor(cluster), cluster.life
 

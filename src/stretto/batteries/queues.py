@@ -20,7 +20,7 @@ from typing import ClassVar
 
 import msgspec
 
-from stretto.batteries.renewing import grantor, renewing, renewing_async
+from stretto.batteries.renewing import grantor, milliseconds, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
@@ -174,9 +174,9 @@ class Queues(Service):
         return job
 
 
-def _check_time(milliseconds: int) -> None:
-    if not 0 < milliseconds <= LONGEST_MS:
-        raise BadTime(f"{milliseconds} ms; 1 ms to a day are possible")
+def _check_time(time_ms: float) -> None:
+    if not 0 < time_ms <= LONGEST_MS:
+        raise BadTime(f"{time_ms} ms; 1 ms to a day are possible")
 
 
 def topic_of(queue: str) -> str:
@@ -218,7 +218,8 @@ def take(
 
     Waits for a job, as long as it takes, or raises NoJob after `timeout` seconds.
     """
-    _check_time(round(retry * 1_000) or 1)
+    _check_time(milliseconds(lease))
+    _check_time(milliseconds(retry) or 1)
     waiting = _Waiting(queue, timeout)
     asked = monotonic()
 
@@ -254,7 +255,8 @@ async def take_async(
     cluster: AsyncCluster, queue: str, lease: float = 60.0, retry: float = 1.0, timeout: float | None = None, longest: float = 3_600.0
 ) -> AsyncIterator[Job]:
     """`take` for asyncio: `async with take_async(cluster, "mail") as job`."""
-    _check_time(round(retry * 1_000) or 1)
+    _check_time(milliseconds(lease))
+    _check_time(milliseconds(retry) or 1)
     waiting = _Waiting(queue, timeout)
     asked = monotonic()
 

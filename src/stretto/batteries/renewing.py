@@ -8,6 +8,7 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cache
+from math import inf
 from time import monotonic
 from typing import TypeVar
 
@@ -21,6 +22,12 @@ logger = logging.getLogger("stretto.client")
 
 _RENEWALS = 3
 """The number of renewals within the time for which a holder counts on its lease."""
+
+
+def milliseconds(seconds: float) -> float:
+    """The milliseconds that a call would carry, for a check of their bounds. What is not finite stays so."""
+    exact = seconds * 1_000
+    return round(exact) if abs(exact) < inf else exact
 
 
 def _interval_s(lease: float) -> float:
