@@ -345,3 +345,54 @@ def test_a_key_that_the_target_does_not_let_be_renamed_is_named(cluster, real):
 def test_a_database_in_the_query_is_not_ignored():
     with pytest.raises(ConfigurationError, match="name the database as in"):
         asyncio.run(connect("redis://127.0.0.1:1?db=7"))
+
+
+@pytest.mark.parametrize("rest", ["?ssl=true", "?password=secret", "?db=", "#3"])
+def test_no_option_of_an_address_is_ignored(real, rest):
+    with pytest.raises(ConfigurationError, match="takes no options"):
+        asyncio.run(connect(url_of(real) + rest))
+
+
+def test_a_user_without_a_password_is_not_ignored(real):
+    with pytest.raises(ConfigurationError, match="does not accept the password"):
+        asyncio.run(connect(url_of(real).replace("//", "//nobody@")))
+
+
+def left_out(source_client, target_client, refused, error):
+    """What a copy names if commands with the word `refused` get this error."""
+
+    def refusing(attempt):
+        async def changed(commands):
+            answers = iter(await attempt([command for command in commands if refused not in command]))
+            return [hiredis.ReplyError(error) if refused in command else next(answers) for command in commands]
+
+        return changed
+
+    async def copy():
+        (source, _), (target, _) = [await connect(url_of(end)) for end in (source_client, target_client)]
+        source.attempt, target.attempt = refusing(source.attempt), refusing(target.attempt)
+        with closing(source), closing(target):
+            copying = Copying(source, target, False, lambda: None)
+            await copying.copy(0)
+        return list(copying.left_out.values())
+
+    return asyncio.run(copy())
+
+
+@pytest.mark.parametrize("refused", ["CREATECONSUMER", "ENTRIESREAD", "ENTRIESADDED"])
+def test_a_part_of_a_stream_that_the_target_refuses_is_named(cluster, real, refused):
+    real.xadd("jobs", {"a": 1})
+    real.xgroup_create("jobs", "workers", "$", entries_read=1)
+    real.xgroup_createconsumer("jobs", "workers", "idle")
+    assert left_out(real, cluster.client(), refused, "ERR syntax error") == [[b"jobs"]]
+
+
+def test_a_hash_whose_expiry_is_not_shown_is_named(cluster, real):
+    real.hset("session", "a", 1)
+    assert left_out(real, cluster.client(), "HPTTL", "NOPERM no") == [[b"session"]]
+
+
+@pytest.mark.parametrize("life_s", [None, 1_000])
+def test_a_draft_that_is_evicted_at_the_last_moment_is_named(cluster, real, life_s):
+    real.set("plain", 1, ex=life_s)
+    assert left_out(real, cluster.client(), "RENAMENX", "ERR no such key") == [[b"plain"]]

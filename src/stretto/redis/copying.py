@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from time import monotonic
 from typing import Any, Final, TypeAlias
-from urllib.parse import parse_qs, unquote, urlsplit
+from urllib.parse import unquote, urlsplit
 
 from hiredis import Reader, ReplyError, pack_command
 
@@ -88,14 +88,14 @@ async def connect(url: str, name: str = "") -> tuple[Connection, int | None]:
     """
     try:
         parts = urlsplit(url)
-        port = parts.port or _DEFAULT_PORT
+        port = _DEFAULT_PORT if parts.port is None else parts.port
         database = int(parts.path[1:]) if parts.path[1:] else None
     except ValueError:
         parts, port, database = urlsplit(""), 0, None
     if parts.scheme not in ("redis", "rediss") or not parts.hostname:
         raise ConfigurationError(f"{url!r} is not an address like redis://HOST:PORT")
-    if "db" in parse_qs(parts.query):
-        raise ConfigurationError("name the database as in redis://HOST:PORT/DATABASE, not by ?db=")
+    if parts.query or parts.fragment:
+        raise ConfigurationError("an address takes no options after ? or #; name the database as in redis://HOST:PORT/DATABASE")
     name = name or f"{parts.hostname}:{port}"
     try:
         streams = await asyncio.open_connection(parts.hostname, port, ssl=True if parts.scheme == "rediss" else None)
@@ -104,9 +104,9 @@ async def connect(url: str, name: str = "") -> tuple[Connection, int | None]:
         raise ConfigurationError(f"{name} cannot be reached: {reason}") from None
     connection = Connection(name, *streams)
     try:
-        if parts.password is not None:
+        if parts.username or parts.password is not None:
             user = [unquote(parts.username)] if parts.username else []
-            [answer] = await connection.attempt([("AUTH", *user, unquote(parts.password))])
+            [answer] = await connection.attempt([("AUTH", *user, unquote(parts.password or ""))])
             if isinstance(answer, ReplyError):
                 raise ConfigurationError(f"{name} does not accept the password: {answer}")
         [facts] = await connection.attempt([("INFO", "server")])
@@ -200,21 +200,25 @@ class Copying:
         }
         answers = await self._target.ask([each for key, end in ending.items() for each in ((_SIZES[kinds[key]], _draft(key)), end)])
         written = []
+        evicted = f"evicted or removed by {self._target.name} during the copy"
         for key, size, is_there in zip(ending, answers[::2], answers[1::2], strict=True):
             if size == sizes[key] and (is_there or not size):
                 written.append(key)
             else:
-                self._leave_out(f"evicted or removed by {self._target.name} during the copy", key)
+                self._leave_out(evicted, key)
         renaming = "RENAME" if self._replaces else "RENAMENX"
         answers = await self._target.attempt([(renaming, _draft(key), key) for key in written])
         await self._target.ask(dropping)  # what could not be renamed
+        passed_ms = round((monotonic() - asked_s) * 1_000)
         for key, answer in zip(written, answers, strict=True):
             if answer == 0:
                 self._leave_out("already there, and only replaced with --replace", key)
             elif not isinstance(answer, ReplyError):
                 self.copied += 1
-            elif not str(answer).startswith("ERR no such key"):  # else there is no draft, as the key has gone or expired meanwhile
+            elif not str(answer).startswith("ERR no such key"):
                 self._leave_out(f"refused: {answer}", key)
+            elif (sizes[key] or kinds[key] == b"stream") and not 0 <= lives[key] <= passed_ms + 1:  # else it has gone or expired meanwhile
+                self._leave_out(evicted, key)
 
     async def _copy_groups(self, stream: bytes) -> None:
         """Copy the consumer groups of a stream to its draft: how far each has read, and what its consumers have not acknowledged."""
@@ -224,7 +228,7 @@ class Copying:
             name = known[b"name"]
             read = known.get(b"entries-read")
             creating = ("XGROUP", "CREATE", draft, name, known[b"last-delivered-id"])
-            await self._attempt_first((*creating, *(() if read is None else ("ENTRIESREAD", read))), creating)
+            await self._attempt_first(stream, (*creating, *(() if read is None else ("ENTRIESREAD", read))), creating)
             place = b"-"
             while pending := await self._about_stream("XPENDING", stream, name, place, "+", _PAGE):
                 claims = [
@@ -237,7 +241,9 @@ class Copying:
             consumers = await self._about_stream("XINFO", "CONSUMERS", stream, name)
             names = [dict(zip(facts[::2], facts[1::2], strict=True))[b"name"] for facts in consumers]
             # An older Redis refuses this, and makes a consumer when it gets something.
-            await self._target.attempt([("XGROUP", "CREATECONSUMER", draft, name, consumer) for consumer in names])
+            answers = await self._target.attempt([("XGROUP", "CREATECONSUMER", draft, name, consumer) for consumer in names])
+            if any(isinstance(answer, ReplyError) for answer in answers):
+                self._leave_out("copied, but without the consumers that have nothing pending", stream)
 
     async def _copy_counters(self, stream: bytes) -> None:
         """Let the draft of a stream go on where the stream does. Else an ID could be given again, and a group would not get that entry."""
@@ -248,7 +254,7 @@ class Copying:
         setting = ("XSETID", _draft(stream), known[b"last-generated-id"])
         if b"entries-added" in known:
             counts = ("ENTRIESADDED", known[b"entries-added"], "MAXDELETEDID", known[b"max-deleted-entry-id"])
-            await self._attempt_first((*setting, *counts), setting)
+            await self._attempt_first(stream, (*setting, *counts), setting)
         else:
             await self._target.ask([setting])
 
@@ -262,18 +268,22 @@ class Copying:
             return []
         raise answer
 
-    async def _attempt_first(self, command: Command, otherwise: Command) -> None:
-        """Let the target execute a command, or another one if it is too old for that."""
+    async def _attempt_first(self, stream: bytes, command: Command, otherwise: Command) -> None:
+        """Let the target execute a command, or one without the counts of entries if it is too old for those."""
         [answer] = await self._target.attempt([command])
         if isinstance(answer, ReplyError):
             await self._target.ask([otherwise])
+            self._leave_out("copied, but without the counts from which the lag of groups is computed", stream)
 
     async def _find_expiring(self, key: bytes, fields: Sequence[bytes]) -> None:
         """Name a hash of which some of these fields expire, which Redis has since 7.4."""
         if self._fields_expire and fields:
             [lives] = await self._source.attempt([("HPTTL", key, "FIELDS", len(fields), *fields)])
-            self._fields_expire = not isinstance(lives, ReplyError)
-            if self._fields_expire and lives and max(lives) >= 0:
+            if str(lives).startswith("ERR unknown command"):
+                self._fields_expire = False
+            elif isinstance(lives, ReplyError):
+                self._leave_out(f"copied, but their fields will not expire, if any did: {lives}", key)
+            elif lives and max(lives) >= 0:
                 self._leave_out("copied, but their fields will not expire", key)
 
     async def _copy_values(self, kinds: dict[bytes, bytes]) -> tuple[dict[bytes, int], dict[bytes, ReplyError]]:
