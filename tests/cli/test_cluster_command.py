@@ -11,8 +11,10 @@ import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
+from typing import TypedDict
 
 import click
 import msgspec
@@ -21,6 +23,7 @@ import pytest
 from forks import forked, use_forks
 from stretto.cli.call import _as_json, _value
 from stretto.cli.main import run
+from stretto.cli.output import print_table
 from stretto.core.config import load_config
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.ports import free_ports
@@ -77,11 +80,12 @@ def test_the_store(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("incr", "n", "5") == (0, "5\n", "")
     assert kv("incr", "n", "-7") == (0, "-2\n", "")
     assert kv("scan") == (0, "a\tx\nb\ty\nn\t-2\n", "")
-    assert kv("scan", "--limit", "1", "--json") == (0, '{"result":[["a","x"]]}\n', "")
+    assert kv("scan", "--limit", "1", "--json") == (0, '{"result":[["a","x"]]}\n', "stretto: there may be more keys than --limit 1\n")
     assert kv("delete", "b") == (0, "", "")
     assert kv("delete", "b") == (1, "", "stretto: 'b' had no value\n")
     assert kv("put", "--hex", "ff00", "0aFE") == (0, "", "")
     assert kv("get", "--hex", "ff00") == (0, "0afe\n", "")
+    assert kv("get", "--json", "\udcff\0")[2] == "stretto: bytes that are no text are shown as \\xNN; --hex shows them exactly\n"
 
 
 def test_values_go_through_the_shell_as_they_are(kv, running, capsys):
@@ -94,6 +98,8 @@ def test_values_go_through_the_shell_as_they_are(kv, running, capsys):
     assert call("put", "colour", "-shade") == (0, "")
     assert kv("get", "colour")[1] == "-shade\n"
     assert kv("incr", "-hits")[:2] == (0, "1\n")
+    assert call("", "colour")[0] == 2
+    assert msgspec.json.decode(call("--json")[1]) == {"methods": call()[1].splitlines()}
     assert call("-h")[1].startswith("Usage:")
     assert (kv("delete", "colour")[0], kv("delete", "--", "-hits")[0]) == (0, 0)
 
@@ -117,6 +123,43 @@ def test_a_misspelt_field_of_an_argument_is_refused():
     assert _value("orders", dict[str, list[Order]], '{"a": [{"item": "tea", "count": 5}]}') == {"a": [Order("tea", 5)]}
     with pytest.raises(click.UsageError, match="there is no field 'cuont'"):
         _value("orders", dict[str, list[Order]], '{"a": [{"item": "tea", "cuont": 5}]}')
+
+
+@dataclass(frozen=True)
+class Plain:
+    count: int = 1
+
+
+class Typed(TypedDict, total=False):
+    count: int
+
+
+class Short(msgspec.Struct, frozen=True, array_like=True, tag="short"):
+    order: Order
+
+
+@pytest.mark.parametrize(
+    ("kind", "good", "bad"),
+    [
+        (Plain, '{"count": 5}', '{"cuont": 5}'),
+        (Typed, '{"count": 5}', '{"cuont": 5}'),
+        (frozenset[Order], '[{"item": "a"}, {"item": "a"}]', '[{"item": "a"}, {"item": "a", "cuont": 5}]'),
+        (Short, '["short", {"item": "a"}]', '["short", {"item": "a"}, 5]'),
+        (Short, '["short", {"item": "a"}]', '["short", {"item": "a", "cuont": 5}]'),
+        (dict[int, Order], '{1: {"item": "a"}}', '{1: {"item": "a", "cuont": 5}}'),
+    ],
+)
+def test_no_kind_of_argument_drops_a_field(kind, good, bad):
+    _value("name", kind, good)
+    with pytest.raises(click.UsageError, match="there is no field"):
+        _value("name", kind, bad)
+
+
+def test_a_table_shows_brackets_and_colons_as_they_are(capsys):
+    print_table([{"place": "[fe80:ab:1]"}, {"place": "02:cd:00"}])
+    shown = capsys.readouterr().out
+    assert "[fe80:ab:1]" in shown
+    assert "02:cd:00" in shown
 
 
 def test_an_argument_that_is_no_text_is_bytes():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from ast import literal_eval
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from decimal import Decimal, InvalidOperation
 from pathlib import Path
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
+from msgspec import inspect
 
 from stretto.cli.options import TakingDashes, config_option, json_option
 from stretto.core.errors import ConfigurationError
@@ -22,10 +23,10 @@ if TYPE_CHECKING:
 
 @click.command(cls=TakingDashes)
 @config_option
-@click.argument("method", default="", metavar="[METHOD]")
+@click.argument("method", required=False, metavar="[METHOD]")
 @click.argument("arguments", nargs=-1, metavar="[ARGUMENT]...")
 @json_option
-def command(config_file: Path, method: str, arguments: tuple[str, ...], as_json: bool) -> None:
+def command(config_file: Path, method: str | None, arguments: tuple[str, ...], as_json: bool) -> None:
     """Call a METHOD of the replicated service, and print what it returns. Without METHOD, list the methods.
 
     Each ARGUMENT is a Python or JSON literal, or plain text where the method takes text or bytes. Within a list or dict, put a Decimal
@@ -45,9 +46,9 @@ def command(config_file: Path, method: str, arguments: tuple[str, ...], as_json:
     if not issubclass(service, Service):
         raise ConfigurationError(f"{config.service} is a plain state machine, without methods to call", key="service", file=config_file)
     methods = service.__stretto_methods__
-    if not method:
-        for known in methods.values():
-            click.echo(known.signature())
+    if method is None:
+        signatures = [known.signature() for known in methods.values()]
+        click.echo(json.dumps({"methods": signatures}) if as_json else "\n".join(signatures))
         return
     if method not in methods:
         raise click.UsageError(f"{service.__name__} has no method {method!r}; it has {', '.join(sorted(methods))}")
@@ -86,7 +87,7 @@ def _value(name: str, kind: Any, text: str) -> Any:
         except (msgspec.ValidationError, UnicodeEncodeError) as error:
             reason = reason or str(error)
         else:
-            if unknown := _unknown_fields(meaning, value):
+            if unknown := _unknown_fields(meaning, inspect.type_info(kind)):
                 raise click.UsageError(f"{name}: there is no field {unknown[0]!r}")
             with suppress(InvalidOperation):  # the text has quotes
                 return Decimal(text) if isinstance(value, Decimal) else value  # a literal is rounded to a float
@@ -94,18 +95,34 @@ def _value(name: str, kind: Any, text: str) -> Any:
     raise click.UsageError(f"{name}: {text!r} does not fit: {reason}")
 
 
-def _unknown_fields(given: Any, value: Any) -> list[Any]:
-    """The keys of the dicts in `given` that were dropped when it became the structs in `value`."""
-    if isinstance(given, dict) and isinstance(value, msgspec.Struct):
-        fields = {field.encode_name: getattr(value, field.name) for field in msgspec.structs.fields(value)}
-        known = {*fields, value.__struct_config__.tag_field}
-        inner = [unknown for key in given.keys() & fields for unknown in _unknown_fields(given[key], fields[key])]
-        return [key for key in given if key not in known] + inner
-    if isinstance(given, dict) and isinstance(value, dict):
-        given, value = list(given.values()), list(value.values())
-    if isinstance(given, list | tuple) and isinstance(value, list | tuple):
-        return [unknown for pair in zip(given, value, strict=False) for unknown in _unknown_fields(*pair)]
-    return []
+def _unknown_fields(given: Any, kind: inspect.Type) -> list[Any]:
+    """The names, or else positions, of the fields in `given` that are dropped when it gets this type."""
+    unknown: list[Any] = []
+    parts: Iterable[tuple[Any, inspect.Type]] = ()
+    match kind, given:
+        case inspect.Metadata(), _:
+            parts = [(given, kind.type)]
+        case inspect.UnionType(), _:
+            parts = [(given, each) for each in kind.types]
+        case inspect.StructType(array_like=False, tag_field=str(name)), dict() if given.get(name, kind.tag) != kind.tag:
+            pass  # it is another struct of a union
+        case inspect.StructType(array_like=True), list() | tuple() if kind.tag is None or given[0] == kind.tag:
+            items = given[kind.tag is not None :]
+            unknown = list(range(len(kind.fields) + 1, len(items) + 1))
+            parts = zip(items, (field.type for field in kind.fields), strict=False)
+        case inspect.StructType(array_like=False) | inspect.DataclassType() | inspect.TypedDictType(), dict():
+            fields = {field.encode_name: field.type for field in kind.fields}
+            unknown = [key for key in given if key not in fields and key != getattr(kind, "tag_field", None)]
+            parts = [(item, fields[key]) for key, item in given.items() if key in fields]
+        case inspect.DictType(), dict():
+            parts = [(item, kind.value_type) for item in given.values()]
+        case inspect.CollectionType(), list() | tuple():
+            parts = [(item, kind.item_type) for item in given]
+        case inspect.TupleType(), list() | tuple():
+            parts = zip(given, kind.item_types, strict=False)
+        case inspect.NamedTupleType(), list() | tuple():
+            parts = zip(given, (field.type for field in kind.fields), strict=False)
+    return unknown + [field for part in parts for field in _unknown_fields(*part)]
 
 
 def _meanings(text: str) -> Iterator[Any]:

@@ -35,6 +35,7 @@ class Store:
         self._config_file = config_file
         self._as_hex = as_hex
         self._as_json = as_json
+        self._has_escaped = False
 
     def encode(self, text: str) -> bytes:
         """A key or a value as it was given."""
@@ -47,7 +48,11 @@ class Store:
 
     def decode(self, data: bytes) -> str:
         """A key or a value as it is printed."""
-        return data.hex() if self._as_hex else data.decode("utf-8", "backslashreplace")
+        if self._as_hex:
+            return data.hex()
+        text = data.decode("utf-8", "backslashreplace")
+        self._has_escaped |= text.encode() != data
+        return text
 
     def call(self, name: str, *arguments: Any) -> Any:
         """Call this method of the KeyValueStore. Raises StrettoError if it fails."""
@@ -68,6 +73,8 @@ class Store:
             print_json({"result": result})
         elif line is not None:
             click.echo(line, color=True)  # else click removes escape sequences from a value
+        if self._has_escaped:
+            click.echo("stretto: bytes that are no text are shown as \\xNN; --hex shows them exactly", err=True)
 
     def fail(self, result: Any, reason: str) -> int:
         """Print a result that is a failure. Returns the exit status."""
@@ -165,3 +172,5 @@ def scan(store: Store, prefix: str, limit: int) -> None:
     """Print the keys that begin with PREFIX, in order, each with a tab and its value."""
     items = [(store.decode(key), store.decode(value)) for key, value in store.call("scan", store.encode(prefix), limit)]
     store.show(items, "\n".join(f"{key}\t{value}" for key, value in items) or None)
+    if len(items) == limit:
+        click.echo(f"stretto: there may be more keys than --limit {limit}", err=True)

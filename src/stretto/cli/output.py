@@ -49,6 +49,7 @@ def console() -> Console:
 def print_table(lines: Sequence[dict[str, Any]]) -> None:
     """Rows of one kind as a table on stdout."""
     from rich.table import Table
+    from rich.text import Text
 
     if not lines:
         click.echo("nothing to show")
@@ -57,7 +58,7 @@ def print_table(lines: Sequence[dict[str, Any]]) -> None:
     for key in lines[0]:
         table.add_column(key.replace("_", " "), overflow="fold")
     for line in lines:
-        table.add_row(*("-" if value is None else str(value) for value in line.values()))
+        table.add_row(*(Text("-" if value is None else str(value)) for value in line.values()))  # a str would be read as markup
     console().print(table)
 
 
