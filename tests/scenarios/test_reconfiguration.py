@@ -36,7 +36,7 @@ from stretto.replication.records import EpochBegan
 from stretto.replication.replica import Replica
 from stretto.replication.sealing import needed_to_end, needed_to_stay
 from stretto.services.service import ServiceCodec, ServiceMachine, newest
-from stretto.testing.stage import InFlight
+from stretto.testing.stage import InFlight, Stage
 
 PROTOCOLS = ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos"]
 CODEC = ServiceCodec(KeyValueStore)
@@ -491,3 +491,43 @@ def test_a_change_that_was_given_up_is_another_one_than_the_next() -> None:
     assert second is not None
     assert first.position == second.position
     assert first != second
+
+
+@pytest.mark.parametrize("name", ["adaptive", "multipaxos"])
+@pytest.mark.parametrize("calls", [1, 2, 5, 6, 7, 8, 20])
+def test_an_old_copy_that_has_served_alone_stops_no_member_of_a_later_epoch(name, calls):
+    """A group of one has grown. Its first member starts with a copy from before that, and is a majority of the members that it knows."""
+    epochs = Epochs(protocol(name), 1, machine, durable=True)
+    first, client = epochs.stages[0], epochs.client()
+
+    def put(stage, client, value):
+        handle = stage.call(client, CODEC.encode("put", (b"a", value)))
+        stage.run(200 * MS)
+        assert isinstance(stage.results[handle], bytes)
+
+    put(first, client, b"copied")
+    copy = list(first.ports[0].records)
+    for _ in range(5):
+        put(first, client, b"true")
+    for place in places(1, 2):
+        epochs.wait_to_join(place)
+    assert epochs.reconfigure(*places(0, 1, 2)) == ""
+    epochs.run(1_000 * MS)
+    stage, incarnation = epochs.last, epochs.incarnations[places(0)[0]]
+    stage.crash(0)
+    stage.run(1_000 * MS)
+    put(stage, client, b"latest")
+
+    alone = Stage(protocol(name), 1, machine, durable=True)
+    alone.crash(0)
+    former = alone._begin(0, Start(records=copy))
+    stray = alone.client()
+    for _ in range(calls - 1):
+        put(alone, stray, b"stray")
+    stage.enter(0, Start(membership=stage.membership, incarnation=incarnation, former=former))
+    stage.run(2_000 * MS)
+    assert [stage.ports[index].stopped for index in (1, 2)] == [None, None]
+    assert stage.ports[0].stopped is not None or calls == 1
+    read = stage.call(client, CODEC.encode("get", (b"a",)))
+    stage.run(1_000 * MS)
+    assert CODEC.decode("get", stage.results[read]) == b"latest"

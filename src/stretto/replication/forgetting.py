@@ -5,6 +5,9 @@
 A replica that loses its state takes a new incarnation and recovers. A replica whose data is replaced by an older copy does not notice the
 loss: it votes and leads with less than it has promised. If a majority does so, a view starts without committed entries. A replica that
 still has those entries tells the others. A replica in a later view whose log lacks them believes it, and stops.
+
+An old copy from before a change of members may be a majority of the former members, and commit entries of its own. The present members
+name their history by a hash, so the copy is the one that stops.
 """
 
 from __future__ import annotations
@@ -44,11 +47,28 @@ class Forgetting(Part):
     def tell(self) -> None:
         """Tell all peers our last position that was committed in a view that we entered; at most once per retransmission interval."""
         group, state, now = self.group, self.state, self.port.now_ns
+        if self.lacks_beginning:
+            return self.stop_as_old_copy()
         position = state.committed_in_view
         if now - self._last_told_ns >= self._interval_ns and position >= state.log.start:
             self._last_told_ns = now
             self.port.report("others lack what is committed", position=position, view=group.last_normal_view)
             group.send_to_peers(Remember(group.incarnations, group.last_normal_view, position, state.log.hash_at(position)))
+        return None
+
+    @property
+    def lacks_beginning(self) -> bool:
+        """Whether the change of members with which this epoch began is not committed here."""
+        membership = self.state.membership
+        return (0 if membership is None else membership.epoch) < self.group.epoch
+
+    def stop_as_old_copy(self) -> None:
+        """Stop, since other entries are committed here than those that led to the present members."""
+        self.port.stop(
+            "the members have changed without what is committed here: this data, or that of the others, was restored from an old copy and"
+            " has served since. --repair gives it up, and recovers from the others",
+            distrust=True,
+        )
 
     def on_remember(self, source: Address, message: Remember) -> None:
         """Stop if our log must have the sender's committed position, and does not.

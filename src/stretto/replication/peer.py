@@ -138,6 +138,8 @@ class PeerReplica(Replica):
         if self.view_change.has_entered:
             return self.view_change.resume()
         self.state.end_epoch(self._membership)
+        if self.forgetting.lacks_beginning and self.state.committed > self.group.begins_after:
+            return self.forgetting.stop_as_old_copy()
         if self.port.durable:
             for record in (EpochBegan(self.group.epoch, self.state.log.last > 0), *self.startup.records()):
                 self.port.persist(record)
