@@ -10,7 +10,6 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import closing
-from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -185,17 +184,38 @@ def test_a_stream_that_never_had_an_entry_is_copied_and_lost_pending_entries_are
     assert ours.xadd("empty", {"first": 1}, "0-1") == b"0-1"
 
 
-def test_a_slow_copy_lets_no_key_live_longer(cluster, real, monkeypatch):
+@pytest.mark.thorough
+@pytest.mark.parametrize("slow", ["PTTL", "PEXPIRE"])
+def test_a_slow_copy_changes_no_expiry(cluster, real, slow):
     real.set("session", "x", ex=1_000)
-    monkeypatch.setattr("stretto.redis.copying.monotonic", partial(next, count(0, 600)))
+
+    def delaying(attempt):
+        async def delayed(commands):
+            is_slow = any(command[0].startswith(slow) for command in commands)
+            await asyncio.sleep(1.5 * is_slow)
+            answers = await attempt(commands)
+            await asyncio.sleep(1.5 * is_slow)
+            return answers
+
+        return delayed
 
     async def copy():
         (source, _), (target, _) = [await connect(url_of(end)) for end in (real, cluster.client())]
+        source.attempt, target.attempt = delaying(source.attempt), delaying(target.attempt)
         with closing(source), closing(target):
             await Copying(source, target, False, lambda: None).copy(0)
 
     asyncio.run(copy())
-    assert 0 < cluster.client().ttl("session") <= 400
+    assert cluster.client().pexpiretime("session") == pytest.approx(real.pexpiretime("session"), abs=1_200)
+
+
+def test_keys_that_the_target_evicts_after_they_were_copied_are_counted(cluster, real):
+    cluster.client().mset({f"key {number}": "x" * 2_000 for number in range(1_000)})
+    real.config_set("maxmemory-policy", "allkeys-lru")
+    real.config_set("maxmemory", real.info("memory")["used_memory"] + 1_500_000)
+    status, _, errors = stretto(cluster.cluster.folder, "export", url_of(real))
+    assert status == 2
+    assert f"raise its maxmemory: {real.info('stats')['evicted_keys']} keys" in errors
 
 
 def test_a_value_that_is_refused_leaves_the_one_that_is_there(cluster: Server, real: redis.Redis) -> None:

@@ -34,6 +34,8 @@ _READ_BYTES = 1 << 18
 _DEFAULT_PORT = 6379
 _LONGEST_MS = 1 << 62
 """The longest time to live that is copied, in milliseconds. A longer one might not fit 64 bits when the target adds its time."""
+_CLOCK_SAMPLES = 5
+"""The number of times that a server is asked for its clock. An answer that an outage has delayed says little."""
 _DRAFT = b"stretto draft: "
 _DRAFT_MS = 3_600_000
 """A draft that was left behind is gone after this time. It is not copied: it would replace the draft of its key."""
@@ -74,6 +76,20 @@ class Connection:
         [text] = await self.ask([("INFO", "keyspace")])
         lines = [line.partition(b":keys=") for line in text.splitlines()]
         return {int(name[2:]): int(facts.partition(b",")[0]) for name, separator, facts in lines if separator}
+
+    async def evicted(self) -> int:
+        """How many keys the server has evicted since its start."""
+        [text] = await self.ask([("INFO", "stats")])
+        return int(text.partition(b"\nevicted_keys:")[2].partition(b"\r")[0] or 0)
+
+    async def clock_ms(self) -> int:
+        """How far the server's clock is ahead of our monotonic one, by the quickest of a few answers."""
+        samples = []
+        for _ in range(_CLOCK_SAMPLES):
+            asked_s = monotonic()
+            [time] = await self.ask([("TIME",)])
+            samples.append((monotonic() - asked_s, _in_ms(time) - round(asked_s * 1_000)))
+        return min(samples)[1]
 
     def close(self) -> None:
         """Close it."""
@@ -135,6 +151,7 @@ class Copying:
         self._source, self._target = source, target
         self._replaces = replaces
         self._progress = progress
+        self._ahead_ms = 0  # how far the target's clock is ahead of the source's
         self._fields_expire = True  # until the source says that it does not know of that
 
     async def copy(self, database: int) -> None:
@@ -143,6 +160,8 @@ class Copying:
             [answer] = await end.attempt([("SELECT", database)])
             if isinstance(answer, ReplyError):
                 raise ConfigurationError(f"{end.name} has no database {database}: {answer}")
+        self._ahead_ms = await self._target.clock_ms() - await self._source.clock_ms()
+        evicted = await self._target.evicted()
         seen: set[bytes] = set()  # as SCAN may give a key twice
         cursor = b"0"
         while True:
@@ -154,7 +173,9 @@ class Copying:
                 self.seen += len(new)
                 self._progress()
             if cursor == b"0":
-                return
+                break
+        if evicted := await self._target.evicted() - evicted:
+            self._leave_out(f"{self._target.name} has evicted keys during the copy; raise its maxmemory", b"%d keys" % evicted)
 
     async def copy_functions(self) -> None:
         """Copy the libraries of functions. Those of the source replace those of the same names, if keys do so too."""
@@ -171,8 +192,9 @@ class Copying:
                 self._leave_out(f"functions refused: {answer}", facts[b"library_name"])
 
     async def _copy(self, keys: list[bytes]) -> None:
-        facts = await self._source.ask([(name, key) for key in keys for name in ("TYPE", "PTTL")])
         asked_s = monotonic()
+        time, *facts = await self._source.ask([("TIME",), *((name, key) for key in keys for name in ("TYPE", "PTTL"))])
+        then_ms = _in_ms(time) + self._ahead_ms  # by the target's clock
         kinds: dict[bytes, bytes] = {}
         lives: dict[bytes, int] = {}
         for key, kind, life_ms in zip(keys, facts[::2], facts[1::2], strict=True):
@@ -192,9 +214,8 @@ class Copying:
                     failed[key] = error
         for key, reason in failed.items():
             self._leave_out(f"refused: {reason}", key)
-        passed_ms = round((monotonic() - asked_s) * 1_000)
         ending = {
-            key: ("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIRE", _draft(key), min(lives[key], _LONGEST_MS) - passed_ms)
+            key: ("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIREAT", _draft(key), then_ms + min(lives[key], _LONGEST_MS))
             for key in kinds
             if key not in failed
         }
@@ -321,6 +342,11 @@ class Copying:
         keys = self.left_out.setdefault(reason, [])
         if not keys or keys[-1] != key:  # pages of one value have the same reason
             keys.append(key)
+
+
+def _in_ms(time: Sequence[bytes]) -> int:
+    """An answer to TIME, in milliseconds."""
+    return int(time[0]) * 1_000 + int(time[1]) // 1_000
 
 
 def _draft(key: bytes) -> bytes:
