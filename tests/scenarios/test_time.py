@@ -237,3 +237,30 @@ def test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_
         assert cluster.ahead_s() <= behind_s + 0.2
         cluster.lifecycle.restart(down)
         cluster.run(1)
+
+
+@pytest.mark.parametrize("name", ["multipaxos", "adaptive"])
+@pytest.mark.parametrize("idle_s", [0, 20])
+def test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_not_count_later(name, idle_s):
+    """The others went on with the former time, which a replica that was not restarted still had."""
+    cluster = Cluster(name, durability="disk")
+    cluster.set_clocks(HOUR_S)
+    cluster.call()
+    *restarted, witness = cluster.replicas
+    life = witness.hold()
+    for machine in restarted:
+        cluster.lifecycle.crash(machine)
+    for machine in restarted:
+        cluster.lifecycle.restart(machine)
+    while not (timed := [machine for machine in restarted if machine.node.clock.keeper.offset_ns is not None]):
+        cluster.world.run(cluster.world.next_ns, 1_000)
+    (leader,) = timed
+    leader_life = leader.hold()
+    cluster.run(4)
+    witness.release(life)
+    cluster.run(4)
+    assert cluster.ahead_s() < 1
+    cluster.run(idle_s)
+    leader.release(leader_life)
+    cluster.run(2)
+    assert cluster.ahead_s() < 2

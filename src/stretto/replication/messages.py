@@ -462,7 +462,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     """The answer. Times are nanoseconds since 1970, and 0 if the sender does not know them.
 
     - `wall_ns`: the sender's wall clock; `median_ns`: the median of all replicas' wall clocks;
-    - `cluster_ns`, `quality`, `era`: the cluster's time, how reliable it is, and when it was taken from the clocks (see `timekeeping`);
+    - `cluster_ns`, `quality`, `era`: the cluster's time, how reliable it is, and when a leader took it over (see `timekeeping`);
     - `life`, `committed`: in this life of the cluster, the log is committed up to this position.
     """
 

@@ -6,8 +6,8 @@ The leader counts the time by its boot clock, and steers it towards the median o
 passes. So a lease is never much shorter or longer than was asked for, whatever happens to the wall clocks; `stretto.core.leases` has the
 margin. A new leader goes on with the highest time that it and f others have. Only if none of them has a time does it use the wall clocks.
 
-That begins a new *era*, whose time may be behind that of the former one. A replica or client may still have the former time, which would
-end the new era's leases at once. So everybody counts only the times of the latest era that it hears of.
+A replica or client that was away may thus have another time than the rest, which would end their leases at once. So each leader begins an
+*era* when it takes the time over, and everybody counts only the times of the latest era that it hears of.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -36,7 +36,7 @@ _PLAUSIBLE_NS = range(1_600_000_000 * 10**9, 4_000_000_000 * 10**9)
 _NEVER = 1 << 63
 
 Era: TypeAlias = tuple[int, ...]
-"""When a leader took the time from the wall clocks: its epoch, view and write counter. Empty if an earlier release did.
+"""When a leader took the time over: its epoch, view and write counter. Empty if an earlier release did.
 
 The counter is needed because a leader with a disk may go on in its view after a restart.
 """
@@ -132,7 +132,7 @@ class Timekeeper:
         told = [(reading.era, quality, reading.offset_ns) for peer, reading in heard.items() if (quality := self._qualities[peer])]
         if self.offset_ns is not None:
             told.append((self.era, self.quality(now_ns), self.offset_ns))
-        latest = max((era for era, _, _ in told), default=(group.epoch, group.view, group.port.written or 0))
+        latest = max((era for era, _, _ in told), default=())
         times = [(quality, offset_ns) for era, quality, offset_ns in told if era == latest]
         fresh = [offset_ns for quality, offset_ns in times if quality is not TimeQuality.STALE]
         if not fresh and waits_for_all and len(heard) < len(group.peers):
@@ -142,6 +142,8 @@ class Timekeeper:
             group.port.report("cluster's time taken from the clocks")
         if latest != self.era:
             self.era, self._steered_ns = latest, None
+        if self._kept_view != group.view:
+            self.era = max(latest, (group.epoch, group.view, group.port.written or 0))
         self._keep(now_ns, max(known, default=median_ns), median_ns, log_time_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view

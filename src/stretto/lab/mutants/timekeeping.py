@@ -57,8 +57,16 @@ MUTANTS = (
         "time-of-a-former-era",
         "A leader counts only the times of the latest era",
         _TIMEKEEPING,
-        "in told if era == latest]",
-        "in told]",
+        "self.era = max(latest, (group.epoch, group.view, group.port.written or 0))",
+        "self.era = ()",
         scenario("test_time.py::test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_time_back"),
+    ),
+    Mutant(
+        "time-era-not-renewed",
+        "Each leader begins an era, also if it goes on with the time of the former one",
+        _TIMEKEEPING,
+        "if self._kept_view != group.view:",
+        "if not known:",
+        scenario("test_time.py::test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_not_count_later"),
     ),
 )
