@@ -524,3 +524,14 @@ def test_a_leader_that_dies_while_the_members_change_is_replaced_without_a_timeo
     longest_s = max(later - earlier for earlier, later in pairwise(ended))
     print(f"killed at {event}: the longest call took {longest_s * 1e3:.0f} ms")
     assert longest_s < 20, "a call has waited for leader_timeout_ms"
+
+
+def test_a_removal_that_was_interrupted_is_finished_by_running_it_again(monkeypatch, tmp_path):
+    (file := tmp_path / "cluster.toml").write_text(TABLES)
+    former = load_config(file)
+    present = former.with_members(Membership(1, former.cluster_digest(), b"life", former.places[:1], (1,), 0, 0, b""))
+    monkeypatch.setattr(member_command, "_present", lambda _: (present, []))
+    monkeypatch.setattr(member_command, "_await_state", lambda *_: "")
+    leaving = [f"{host}:{port}" for host, port in former.places[1:]]
+    member_command.command.main(["remove", *leaving, "--config", str(file)], standalone_mode=False)
+    assert load_config(file).places == former.places[:1]

@@ -112,9 +112,12 @@ def add(places: tuple[Place, ...], config_file: Path, timeout: float, as_json: b
 @json_option
 def remove(places: tuple[Place, ...], config_file: Path, timeout: float, as_json: bool) -> None:
     """Let the replicas at these PLACES leave. Their processes end by themselves; they need not run."""
+    from stretto.core.config import load_config
+
     config, _ = _present(config_file)
     for place in places:
-        _require_member(config, place)
+        if place not in config.places and place not in load_config(config_file).places:  # an interrupted command may have removed it
+            _require_member(config, place)
     _change(config_file, config, [place for place in config.places if place not in places], (), timeout, as_json)
 
 
