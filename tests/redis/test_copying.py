@@ -416,3 +416,27 @@ def test_a_hash_whose_expiry_is_not_shown_is_named(cluster, real):
 def test_a_draft_that_is_evicted_at_the_last_moment_is_named(cluster, real, life_s):
     real.set("plain", 1, ex=life_s)
     assert left_out(real, cluster.client(), "RENAMENX", "ERR no such key") == [[b"plain"]]
+
+
+@pytest.mark.parametrize("change", [("DEL", "jobs"), ("LPOP", "jobs")])
+def test_a_long_value_that_changes_meanwhile_is_named_and_not_cut_short(cluster, real, change):
+    real.rpush("jobs", *range(2_000))
+    pages = count(1)
+
+    async def copy():
+        (source, _), (target, _) = [await connect(url_of(end)) for end in (real, cluster.client())]
+        attempt = source.attempt
+
+        async def changing(commands):
+            if commands and commands[0][0] == "LRANGE" and next(pages) == 2:
+                real.execute_command(*change)
+            return await attempt(commands)
+
+        source.attempt = changing
+        with closing(source), closing(target):
+            copying = Copying(source, target, False, lambda: None)
+            await copying.copy(0)
+        return copying.left_out
+
+    assert asyncio.run(copy()) == {"changed during the copy": [b"jobs"]}
+    assert cluster.client().keys() == []

@@ -211,9 +211,9 @@ class Copying:
                     await self._copy_groups(key)
                     await self._copy_counters(key)
                 except ReplyError as error:
-                    failed[key] = error
+                    failed[key] = f"refused: {error}"
         for key, reason in failed.items():
-            self._leave_out(f"refused: {reason}", key)
+            self._leave_out(reason, key)
         ending = {
             key: ("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIREAT", _draft(key), then_ms + min(lives[key], _LONGEST_MS))
             for key in kinds
@@ -307,12 +307,15 @@ class Copying:
             elif lives and max(lives) >= 0:
                 self._leave_out("copied, but their fields will not expire", key)
 
-    async def _copy_values(self, kinds: dict[bytes, bytes]) -> tuple[dict[bytes, int], dict[bytes, ReplyError]]:
-        """Copy the values of these keys, by their types, into drafts. Returns how many elements each has got, and errors, by the keys."""
+    async def _copy_values(self, kinds: dict[bytes, bytes]) -> tuple[dict[bytes, int], dict[bytes, str]]:
+        """Copy the values of these keys, by their types, into drafts. Returns how many elements each has got, and why some have failed."""
         sizes, counts = dict.fromkeys(kinds, 0), dict.fromkeys(kinds, _PAGE)
-        failed: dict[bytes, ReplyError] = {}
+        failed: dict[bytes, str] = {}
         places: dict[bytes, Any] = dict.fromkeys(kinds, 0)
+        lengths = await self._lengths(kinds)
+        long: dict[bytes, bytes] = {}  # those of more than one page
         while places:
+            long |= {key: kinds[key] for key, place in places.items() if place}
             pages = await self._source.attempt([_reading(kinds[key], key, place, counts[key]) for key, place in places.items()])
             commands: list[Command] = []
             following = {}
@@ -321,7 +324,7 @@ class Copying:
                     if str(page).endswith(_TOO_LARGE) and counts[key] > 1:
                         following[key], counts[key] = place, max(counts[key] // 4, 1)
                     else:
-                        failed[key] = page
+                        failed[key] = f"refused: {page}"
                     continue
                 if kinds[key] == b"hash":
                     await self._find_expiring(key, page[1][::2])
@@ -332,11 +335,16 @@ class Copying:
             for command, answer in zip(commands, await self._target.attempt(commands), strict=True):
                 key = command[2 if command[0] == "XGROUP" else 1].removeprefix(_DRAFT)
                 if isinstance(answer, ReplyError):
-                    failed[key] = answer
+                    failed[key] = f"refused: {answer}"
                 else:
                     sizes[key] += _added(command, answer)
             places = {key: place for key, place in following.items() if key not in failed}
-        return sizes, failed
+        changed = [key for key, length in (await self._lengths(long)).items() if not lengths[key] == length == sizes[key]]
+        return sizes, dict.fromkeys(changed, "changed during the copy") | failed
+
+    async def _lengths(self, kinds: dict[bytes, bytes]) -> dict[bytes, Any]:
+        """How many elements the values of these keys have in the source, or the error that it gives."""
+        return dict(zip(kinds, await self._source.attempt([(_SIZES[kind], key) for key, kind in kinds.items()]), strict=True))
 
     def _leave_out(self, reason: str, key: bytes) -> None:
         keys = self.left_out.setdefault(reason, [])
