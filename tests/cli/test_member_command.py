@@ -257,6 +257,33 @@ def test_a_program_that_has_followed_the_members_goes_on_after_a_restore(machine
     assert machines.processes[observer].wait(60) == 1
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
+def test_a_machine_that_left_a_former_life_joins_the_epoch_of_the_same_number(machines):
+    *staying, left, other = machines.places[:4]
+    settings = (machines.folder / "first.toml").read_text().partition("[[replicas]]")[0]
+
+    def begin_and_replace(former, new):
+        tables = "".join('[[replicas]]\nhost = "{}"\nport = {}\n'.format(*place.split(":")) for place in (*staying, former))
+        for name in ("cluster.toml", "first.toml"):
+            (machines.folder / name).write_text(settings + tables)
+        for place in (*staying, former):
+            machines.start(place, "--bootstrap")
+        wait_for(machines.serving, "the cluster does not serve")
+        machines.start(new)
+        wait_for(machines.joining, "a process does not wait to become a member")
+        machines.member("replace", former, new)
+        assert machines.processes[former].wait(60) == 0
+
+    begin_and_replace(left, other)
+    for place in (*staying, other):
+        machines.processes[place].kill()
+        machines.processes[place].wait()
+        shutil.rmtree(machines.folder / place.replace(":", "-"))
+    begin_and_replace(other, left)
+    wait_for(machines.serving, "the former member does not serve")
+
+
 @pytest.mark.parametrize(("statuses", "has_begun_anew"), [("normal normal", True), ("normal sealed", False), ("normal", False)])
 def test_a_client_goes_back_only_with_a_majority_that_serves_in_an_earlier_epoch(monkeypatch, statuses, has_begun_anew):
     """Members that have not yet seen the end of their epoch do not count."""

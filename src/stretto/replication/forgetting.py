@@ -59,8 +59,8 @@ class Forgetting(Part):
     @property
     def lacks_beginning(self) -> bool:
         """Whether the change of members with which this epoch began is not committed here."""
-        membership = self.state.membership
-        return (0 if membership is None else membership.epoch) < self.group.epoch
+        membership, group = self.state.membership, self.group
+        return (membership.epoch if membership is not None and membership.life == group.life else 0) < group.epoch
 
     def stop_as_old_copy(self) -> None:
         """Stop, since other entries are committed here than those that led to the present members."""

@@ -60,8 +60,12 @@ class Observer:
             return config, None
         membership, incarnation = joined
         member = Start(membership=membership, incarnation=incarnation or 0)
-        is_named = incarnation in membership.incarnations and node.state.committed > 0  # else it recovers, or has nothing to keep
-        member = replace(member, observed=node.state) if is_named else replace(member, records=start.records)
+        if incarnation not in membership.incarnations:  # it recovers
+            member = replace(member, records=start.records)
+        elif node.state.committed > 0:  # a new member has only what it has observed: its records may be of a former life
+            member = replace(member, observed=node.state)
+        if self.place not in config.places:  # our directory may know an epoch of this number from a former life of the cluster
+            config = msgspec.structs.replace(config, epoch=None)
         return config.with_members(membership), member
 
     async def _observe(self, config: ClusterConfig, disk: Disk | None) -> tuple[_Joined, ObservingNode]:
