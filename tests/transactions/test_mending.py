@@ -402,14 +402,16 @@ def test_a_client_that_was_connected_before_the_restore_mends_at_once(groups, mo
 
 
 @pytest.mark.parametrize("splits", [SPLITS, None])
-def test_without_map_and_keys_the_bounds_show_how_the_store_is_spread(splits):
+def test_without_map_and_keys_mending_must_be_told_how_the_store_is_spread(splits):
     """The command knows no splits, and running clients go on placing keys as before."""
     groups = Groups(splits)
     running = groups.client()
     groups.take(running.read_places())
     groups.lose("first")
     groups.splits = None
-    groups.mend()
+    with pytest.raises(ConfigurationError, match="nothing was changed: the map is lost"):
+        groups.mend()
+    groups.take(groups.client().mend(lost=True, by_hash=splits is None))
     groups.take(running.commit({}, {"t": b"\x01"}))
     assert groups.read("t") == [1]
 
@@ -422,8 +424,16 @@ def test_a_store_with_keys_of_an_enum_stays_spread_by_hashes_without_its_map(pla
     groups.take(groups.client().move(hashed("m"), hashed("m") + "\0", "third"))
     groups.take(groups.client().commit({}, dict.fromkeys(keys, b"\x01")))
     groups.lose("first")
-    groups.mend()
+    groups.take(groups.client().mend(lost=True, by_hash=None if plain else True))
     assert groups.read(*keys) == [1] * len(keys)
+
+
+def test_a_key_of_eight_zeros_is_not_taken_for_the_hash_of_the_empty_key(groups):
+    groups.take(groups.client().move("", None, "second"))
+    groups.write(**{"00000000": 7})
+    groups.lose("first")
+    groups.mend()
+    assert groups.read("00000000") == [7]
 
 
 def test_a_version_is_not_given_again_if_all_groups_go_back_twice(groups):

@@ -19,8 +19,9 @@ def command() -> None:
 @command.command()
 @click.argument("groups", nargs=-1, required=True, metavar="NAME=FILE...")
 @click.option("--lost", is_flag=True, help="Go on though some keys become empty, or as old as their last move.")
+@click.option("--by-hash/--by-range", default=None, help="How the store was spread, if the map is lost and no key shows it.")
 @json_option
-def mend(groups: tuple[str, ...], lost: bool, as_json: bool) -> None:
+def mend(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: bool) -> None:
     """Give each key one owner again, after a group has begun with a backup, or empty.
 
     Name all groups as programs do, each with its configuration file, and the one with the map first:
@@ -36,7 +37,7 @@ def mend(groups: tuple[str, ...], lost: bool, as_json: bool) -> None:
     with ExitStack() as opened:
         clusters = {name: opened.enter_context(stretto.connect(file)) for name, file in _files(groups).items()}
         store = opened.enter_context(Store(clusters))
-        mended = store.mend(lost=lost)
+        mended = store.mend(lost=lost, by_hash=by_hash)
     if as_json:
         print_json(mended)
         return

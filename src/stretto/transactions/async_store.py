@@ -86,9 +86,9 @@ class AsyncStore:
         """Which group has which keys."""
         return await self._run(self._coordinator.read_places())
 
-    async def mend(self, *, lost: bool = False, dry_run: bool = False) -> Mended:
+    async def mend(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:
         """See `Store.mend`."""
-        return await self._run(self._coordinator.mend(lost=lost, dry_run=dry_run))
+        return await self._run(self._coordinator.mend(lost=lost, dry_run=dry_run, by_hash=by_hash))
 
     def metrics(self) -> dict[str, int]:
         """Counters of this client: `attempts` to end a transaction, and `aborts`, those that failed, mostly because of others."""

@@ -179,10 +179,10 @@ class Coordinator:
         self._places = places
         return places
 
-    def mend(self, *, lost: bool = False, dry_run: bool = False) -> Steps[Mended]:
+    def mend(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Steps[Mended]:
         """See `stretto.transactions.mending`. It begins anew whenever a group has lost this client's session, as after a restore."""
         self._places = None
-        steps = partial(mend, self._groups, self._splits is None, self._random, lost=lost, dry_run=dry_run)
+        steps = partial(mend, self._groups, by_hash if self._splits is None else False, self._random, lost=lost, dry_run=dry_run)
         for _ in self._groups:
             try:
                 return (yield from steps())

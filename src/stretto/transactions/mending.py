@@ -79,8 +79,8 @@ class _Claim(NamedTuple):
     as_of: AsOf
 
 
-def mend(groups: Sequence[str], by_hash: bool, random: Random, *, lost: bool, dry_run: bool) -> Steps[Mended]:
-    """Mend the store over these groups, the one with the map first. `by_hash` counts only if the map and all keys are lost.
+def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, lost: bool, dry_run: bool) -> Steps[Mended]:
+    """Mend the store over these groups, the one with the map first. `by_hash` counts only if neither the map nor a key shows that.
 
     Without `lost`, refuse if no group owns some keys. With `dry_run`, only return the ranges as they would be.
     """
@@ -92,6 +92,7 @@ def mend(groups: Sequence[str], by_hash: bool, random: Random, *, lost: bool, dr
         return Mended(least, planned, 0)
     if not lost:
         _check_all_owned(planned)
+    by_hash = _is_by_hash(places, found.values(), by_hash)
     generation, places = yield from call(first, Directory.freeze_places, least)
     holdings: dict[str, Holdings] = {}
     for group in groups:
@@ -102,7 +103,6 @@ def mend(groups: Sequence[str], by_hash: bool, random: Random, *, lost: bool, dr
         yield from _give(part, holdings, generation)
     for group in groups:
         yield from call(group, Participant.open_items, generation)
-    by_hash = _is_by_hash(places, holdings.values(), by_hash)
     for part in ranges:
         if _owner(places, part.start) != part.group:
             yield from call(first, Directory.mend_place, generation, part.start, part.stop, part.group, by_hash)
@@ -222,17 +222,24 @@ def _owner(places: Places, key: str) -> str:
     return places.ranges[after - 1][1] if after else ""
 
 
-def _is_by_hash(places: Places, holdings: Collection[Holdings], default: bool) -> bool:
-    """Whether keys stand in the order of their hashes. If the map is lost, the keys themselves show it, or else the ranges."""
+def _is_by_hash(places: Places, holdings: Collection[Holdings], told: bool | None) -> bool:
+    """Whether keys stand in the order of their hashes. If the map is lost, the keys may show it. Raises ConfigurationError if nothing does.
+
+    A guess would not do: clients that run go on placing keys as before.
+    """
     if places.ranges:
         return places.by_hash
-    keys = [held.first_key for held in holdings if held.first_key is not None]
+    keys = [key for held in holdings if (key := held.first_key) is not None and key != hashed("")]  # that may be a number too
     if any(key == hashed(key[len(hashed("")) :]) for key in keys):
         return True
     if not all(re.fullmatch(r"[0-9a-f]{8}\w+\.\w+", key) for key in keys):  # a member of an enum has its name after its value's hash
         return False
-    bounds = [bound for held in holdings for span in held.owned for bound in span if bound]
-    return default and (not bounds or any(re.match("[0-9a-f]{8}", bound) for bound in bounds))
+    if told is None:
+        raise ConfigurationError(
+            "nothing was changed: the map is lost, and no key shows how the store was spread. Repeat this with --by-hash or --by-range,"
+            " or by_hash=True or False; it is by range if it was made with splits"
+        )
+    return told
 
 
 def _joined(ranges: Iterable[MendedRange]) -> tuple[MendedRange, ...]:

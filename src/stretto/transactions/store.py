@@ -120,7 +120,7 @@ class Store:
         """Which group has which keys."""
         return self._run(self._coordinator.read_places())
 
-    def mend(self, *, lost: bool = False, dry_run: bool = False) -> Mended:
+    def mend(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:
         """Give each key one owner again, after groups have begun with a backup, or empty. Returns what has become of each range.
 
         Groups that were not restored keep what they have. A transaction over several groups may be half there afterwards. All groups must
@@ -128,8 +128,9 @@ class Store:
 
         A mending is final: name all groups, and restore the newest backups before. `dry_run` only returns what would become of each range.
         If keys would become empty, or as old as their last move, this raises StrettoError and changes nothing, unless `lost` accepts that.
+        `by_hash` says how the store was spread; it is needed if the map is lost, no key shows it, and this store has no `splits`.
         """
-        return self._run(self._coordinator.mend(lost=lost, dry_run=dry_run))
+        return self._run(self._coordinator.mend(lost=lost, dry_run=dry_run, by_hash=by_hash))
 
     def metrics(self) -> dict[str, int]:
         """Counters of this client: `attempts` to end a transaction, and `aborts`, those that failed, mostly because of others."""
