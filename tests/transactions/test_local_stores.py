@@ -304,3 +304,21 @@ def test_no_keys_move_to_a_group_under_the_name_of_another(world):
     with pytest.raises(GroupReset, match="stands for another group"):
         Store(groups).move("a", "b", "third")
     assert read(connect(world), "a") == [1]
+
+
+def test_what_was_read_in_a_former_life_of_a_group_is_a_conflict(world):
+    """A store that begins empty gives the same versions again."""
+    groups = connect(world)
+
+    def add():
+        with Store(groups, SPLITS) as store, store.transaction() as items:
+            value = items["a"]
+            anew = World()
+            write(connect(anew), a=50, m=1, t=1)
+            for group in groups.values():
+                group.perform, group.life = anew.perform, 2
+            items["a"] = value + 1
+
+    with pytest.raises(Conflict):
+        add()
+    assert read(groups, "a") == [50]

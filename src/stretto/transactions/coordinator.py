@@ -111,6 +111,10 @@ class Coordinator:
                 yield from self._overcome(*obstacle, waiting)
         return seen, at_once
 
+    def lives(self) -> dict[str, int]:
+        """The life of each group, as far as this client knows it."""
+        return {group: life for group in self._groups if (life := self._life(group))}
+
     def check(self, reads: Mapping[str, Seen]) -> Steps[None]:
         """Raise Conflict unless there was an instant, after the last of these reads, at which all of them were right.
 
