@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import threading
 import time
 from collections.abc import Iterable
 from contextlib import ExitStack
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -24,9 +26,13 @@ from stretto.core.config import Durability
 from stretto.core.membership import Membership
 from stretto.replication.messages import Request
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.ports import free_ports
 from stretto.services.service import ServiceCodec
 from stretto.storage.backup import BackupWriter, Header, write
+from waiting import wait_for
+
+KV = "stretto.apps.kv:KeyValueStore"
 
 SERVICE = "stretto.apps.kv:KeyValueStore"
 
@@ -270,7 +276,7 @@ def test_a_restore_that_was_interrupted_goes_on_at_the_next_start(tmp_path, monk
         fault.unlink()
         assert run(["cluster", "up", str(new.directory)]) == 0
         assert run(["kv", "get", "a", "--config", str(new.file)]) == 0
-    assert not (new.directory / "restoring").is_symlink()
+    assert not (new.directory / "restoring").exists()
 
 
 def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoch(monkeypatch):
@@ -310,3 +316,41 @@ def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkey
         assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 1
     assert "started anew" in capsys.readouterr().err
     assert not list(tmp_path.glob("kept*"))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("durability", ["disk", "memory"])
+def test_a_restore_that_was_interrupted_before_any_replica_ran_goes_on(tmp_path, monkeypatch, durability):
+    former, new = (
+        LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", KV, durability=durability))) for n in (1, 3)
+    )
+    with ExitStack() as ending:
+        ending.callback(former.stop)
+        ending.callback(new.stop)
+        former.start()
+        assert run(["kv", "put", "a", "1", "--config", str(former.file)]) == 0
+        assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 0
+        with monkeypatch.context() as failing:
+            failing.setattr(LocalCluster, "_start", Mock(side_effect=KeyboardInterrupt))
+            with pytest.raises(KeyboardInterrupt):
+                new.start(restore=tmp_path / "kept")
+        assert run(["cluster", "up", str(new.directory)]) == 0
+        assert run(["kv", "get", "a", "--config", str(new.file)]) == 0
+
+
+@pytest.mark.thorough
+def test_the_only_data_is_not_set_aside_for_directories_that_a_failed_start_has_made(tmp_path, capsys):
+    cluster = LocalCluster.create(tmp_path, patient(loopback_config(3, "adaptive", KV, durability="disk")))
+    with ExitStack() as ending:
+        ending.callback(cluster.stop)
+        cluster.start()
+        cluster.stop()
+        for data in cluster.data[:2]:
+            shutil.rmtree(data)
+        (cluster.data[2] / "distrusted").write_text("it is damaged")
+        for index in (0, 1):
+            cluster.restart(index)
+            wait_for(lambda index=index: metrics_or_none(cluster.config, index), "a replica does not start")
+        cluster.stop()
+        assert run(["cluster", "up", str(tmp_path), "--repair"]) == 1
+    assert "nothing was set aside" in capsys.readouterr().err

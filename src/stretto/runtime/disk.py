@@ -288,6 +288,11 @@ def is_damaged(data: Path) -> bool:
     return False
 
 
+def has_records(data: Path) -> bool:
+    """Whether anything is persisted in a directory that no replica uses now. Raises Corrupt."""
+    return any(frame.payload for file in read_contents(ReadOnlyDirectory(data)) for frame in file.frames)
+
+
 def open_disk(
     data: Path,
     definition: ProtocolDefinition,

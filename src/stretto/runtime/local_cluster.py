@@ -33,7 +33,7 @@ from stretto.core.membership import Place
 from stretto.core.replacing import replace_file
 from stretto.core.text import read_text
 from stretto.runtime.addresses import endpoint_of, member_endpoint
-from stretto.runtime.disk import is_damaged
+from stretto.runtime.disk import has_records, is_damaged
 from stretto.runtime.epochs import EPOCH, read_epoch
 from stretto.runtime.identity import IDENTITY
 from stretto.runtime.inquiry import later_members, members_in
@@ -50,7 +50,7 @@ datagrams save work. The limit stays lower because a socket's receive buffer mus
 
 _LOST_STATE = "lost state"
 _RESTORING = "restoring"
-"""The name of a link to the backup, from the start of a restore until all replicas serve."""
+"""The name of a file with the path of the backup, from the start of a restore until all replicas serve."""
 
 MOST_REPLICAS = 99
 TELL_SECONDS = 5.0
@@ -210,7 +210,7 @@ class LocalCluster:
                     f" failed, run stretto cluster down and move {self.directory}/replica-*.data away"
                 )
                 raise ConfigurationError(reason, file=self.file)
-            restore = self._note_restore(restore) if is_first else self._unfinished_restore()
+            restore = self._to_restore(restore, tell)
             starts: dict[int, Start] = {}
             waiting: list[int] = []
             try:
@@ -224,20 +224,22 @@ class LocalCluster:
                     self._end([self.pid_files[address] for address in waiting])
             if ended:
                 raise self._failure(starts, ended)
-            self._note_restore(None)
+            if addresses:  # they serve, so the cluster has begun
+                (self.directory / _RESTORING).unlink(missing_ok=True)
             return addresses
 
-    def _note_restore(self, backup: Path | None) -> Path | None:
-        """Note the backup that is being restored, and return it. Replicas that end while they load it need it again."""
-        link = self.directory / _RESTORING
-        link.unlink(missing_ok=True)
+    def _to_restore(self, backup: Path | None, tell: Callable[[str], None]) -> Path | None:
+        """Note this backup and return it; without one, return that of a restore that has not ended, if there is one."""
+        note = self.directory / _RESTORING
         if backup is not None:
-            link.symlink_to(backup.absolute())
+            try:
+                replace_file(note, bytes(backup.absolute()))
+            except OSError as error:
+                raise ConfigurationError(f"cannot be written: {error.strerror}", file=note) from None
+        elif note.exists():
+            backup = Path(os.fsdecode(note.read_bytes()))
+            tell(f"the restore of {backup} has not ended, and goes on; to give it up, remove {note}")
         return backup
-
-    def _unfinished_restore(self) -> Path | None:
-        link = self.directory / _RESTORING
-        return link.readlink() if link.is_symlink() else None
 
     def await_running(self) -> None:
         """Wait some seconds for processes that run and do not serve. Raises ClusterFailure if some still do not."""
@@ -495,7 +497,7 @@ class LocalCluster:
         """Those of the replicas that have damaged data. Raises ClusterFailure if no majority would keep its state without them."""
         n = self.config.n
         damaged = [index for index in addresses if index < n and self._has_data(index) and is_damaged(self.data[index])]
-        left = [index for index in range(n) if index not in damaged and self._has_data(index)]
+        left = [index for index in range(n) if damaged and index not in damaged and self._may_have_state(index)]
         if damaged and len(left) <= n // 2:
             which = f"replica{'s' * (len(damaged) > 1)} {', '.join(map(str, damaged))}"
             raise ClusterFailure(
@@ -503,6 +505,10 @@ class LocalCluster:
                 f"stretto log verify {self.data[damaged[0]]}. To begin a new cluster with what one of them has: stretto backup rescue"
             )
         return damaged
+
+    def _may_have_state(self, index: int) -> bool:
+        """Whether a replica runs, or has records. One that has only waited for the others leaves files without any."""
+        return self.state(index) == "running" or (self._has_data(index) and has_records(self.data[index]))
 
     def _stop(self) -> int:
         kinds = ("replica", "sequencer")  # also those that a changed configuration no longer has
