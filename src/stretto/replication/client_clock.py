@@ -9,7 +9,7 @@ from stretto.replication.clock import INTERVAL_NS, ClockSamples
 from stretto.replication.deadlines import Bound
 from stretto.replication.messages import GetTime, TimeQuality, TimeReply
 from stretto.replication.sent_requests import Progress
-from stretto.replication.timekeeping import Reading
+from stretto.replication.timekeeping import Reading, origin_of
 
 _USABLE_NS = 2_000_000_000
 """The age up to which a client stamps with an answer, in nanoseconds since it sent the question."""
@@ -27,7 +27,8 @@ class ClientClock:
     """Asks the replicas for the time once a second. If the host has no wall clock, all nodes share one time, and it never asks.
 
     - `offset_ns`: how far the cluster's time is ahead of the boot clock. Of the times that f+1 replicas have told, it is the highest
-      of the latest era, since a replica whose machine was paused is behind. `until_ns`: when these answers are too old, by the boot clock;
+      of the latest era's origin, since a replica whose machine was paused is behind.
+      `until_ns`: when these answers are too old, by the boot clock;
     - `samples`: the median of the wall clocks, for deadlines;
     - `progress`: the highest committed position that a replica has reported.
 
@@ -109,8 +110,10 @@ class ClientClock:
         elif self._vain_questions == _VAIN_QUESTIONS:
             needed = 1
         if len(usable) >= needed:
-            told = ((reading.era, reading.offset_ns) for replica, reading in usable.items() if not self._wall_only >> replica & 1)
-            _, self.offset_ns = max(told, default=((), self.samples.offset_ns))
+            readings = [reading for replica, reading in usable.items() if not self._wall_only >> replica & 1]
+            origin = origin_of(max((reading.era for reading in readings), default=()))
+            told = (reading.offset_ns for reading in readings if origin_of(reading.era) == origin)
+            self.offset_ns = max(told, default=self.samples.offset_ns)
             self.until_ns = sorted(reading.asked_ns for reading in usable.values())[-needed] + _USABLE_NS
 
     def follow(self, n: int) -> None:

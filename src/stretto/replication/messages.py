@@ -473,7 +473,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     median_ns: Nanoseconds = 0
     life: bytes = b""
     committed: Position = 0
-    era: Annotated[tuple[int, ...], Meta(max_length=3)] = ()
+    era: Annotated[tuple[int, ...], Meta(max_length=4)] = ()
 
 
 class GetResult(Message, frozen=True, array_like=True, tag=81, gc=False):

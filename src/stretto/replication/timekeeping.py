@@ -7,7 +7,8 @@ passes. So a lease is never much shorter or longer than was asked for, whatever 
 margin. A new leader goes on with the highest time that it and f others have. Only if none of them has a time does it use the wall clocks.
 
 A replica or client that was away may thus have another time than the rest, which would end their leases at once. So each leader begins an
-*era* when it takes the time over, and everybody counts only the times of the latest era that it hears of.
+*era* when it takes the time over, and everybody counts only the times that have the same *origin* as the latest era that it hears
+of: those that go back to the same reading of the wall clocks. Among these the highest wins, since a paused machine is behind.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -36,10 +37,15 @@ _PLAUSIBLE_NS = range(1_600_000_000 * 10**9, 4_000_000_000 * 10**9)
 _NEVER = 1 << 63
 
 Era: TypeAlias = tuple[int, ...]
-"""When a leader took the time over: its epoch, view and write counter. Empty if an earlier release did.
+"""When a leader took the time over: its epoch, view and write counter; then the origin, the time that was taken from the wall clocks.
 
-The counter is needed because a leader with a disk may go on in its view after a restart.
+The counter is needed because a leader with a disk may go on in its view after a restart. An earlier release tells none of these.
 """
+
+
+def origin_of(era: Era) -> Era:
+    """What all eras have in common in which one time went on."""
+    return era[3:]
 
 
 class Reading:
@@ -108,7 +114,8 @@ class Timekeeper:
         self._qualities[source] = message.quality if message.cluster_ns else None
         if message.quality is TimeQuality.KEPT and source == self._group.leader:
             own_ns = None if self.quality(now_ns) is TimeQuality.STALE else self.offset_ns
-            if own_ns is None or reading.era > self.era or reading.offset_ns >= own_ns - _LAG_NS:
+            is_another = reading.era > self.era and origin_of(reading.era) != origin_of(self.era)
+            if own_ns is None or is_another or reading.offset_ns >= own_ns - _LAG_NS:
                 self.offset_ns, self._confirmed_ns, self._steered_ns = reading.offset_ns, message.sent_ns, None
                 self.era = reading.era
 
@@ -133,17 +140,18 @@ class Timekeeper:
         if self.offset_ns is not None:
             told.append((self.era, self.quality(now_ns), self.offset_ns))
         latest = max((era for era, _, _ in told), default=())
-        times = [(quality, offset_ns) for era, quality, offset_ns in told if era == latest]
+        times = [(quality, offset_ns) for era, quality, offset_ns in told if origin_of(era) == origin_of(latest)]
         fresh = [offset_ns for quality, offset_ns in times if quality is not TimeQuality.STALE]
         if not fresh and waits_for_all and len(heard) < len(group.peers):
             return
         known = fresh or [offset_ns for _, offset_ns in times]
         if not known:
             group.port.report("cluster's time taken from the clocks")
-        if latest != self.era:
-            self.era, self._steered_ns = latest, None
-        if self._kept_view != group.view:
-            self.era = max(latest, (group.epoch, group.view, group.port.written or 0))
+        if origin_of(latest) != origin_of(self.era):
+            self._steered_ns = None
+        origin = origin_of(latest) if known else (now_ns + median_ns,)
+        begins = (group.epoch, group.view, group.port.written or 0) if self._kept_view != group.view else ()
+        self.era = max(latest[:3], begins) + origin
         self._keep(now_ns, max(known, default=median_ns), median_ns, log_time_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
