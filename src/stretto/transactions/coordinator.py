@@ -164,6 +164,8 @@ class Coordinator:
                     yield from self._check_as_on_map(target)
                 checked += unchecked
                 move = yield from call(self._groups[0], Directory.begin_move, start, stop, target)
+                if not move.source:  # as in a new store, though the map had ranges a moment ago
+                    raise reset("the group with the map has begun again, empty")
                 piece = yield from self._complete(move)
                 if (yield from self._generation()) != generation_of(move.number):  # a mending may have put the piece back
                     continue
