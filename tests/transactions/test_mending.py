@@ -518,3 +518,21 @@ def test_a_move_takes_no_range_out_of_nothing_if_the_map_is_lost_just_before_it_
     assert groups.owners("m") == ["second"]
     groups.mend()
     assert groups.read("m") == [1]
+
+
+def test_a_group_that_began_empty_during_a_move_gives_away_nothing_that_it_lost(groups):
+    def until_given(steps, answers=None):
+        while True:
+            step = steps.send(answers)
+            if step[0].method.__name__ == "take_range":
+                return
+            answers = [groups.perform(ask) for ask in step]
+
+    backup = groups.backup("second")
+    until_given(groups.client().move("b", "m", "second"))
+    groups.lose("second")
+    with pytest.raises(GroupReset):
+        groups.take(groups.client().move("", None, "first"))
+    groups.lose("second", backup)
+    groups.mend()
+    assert groups.read("m") == [1]

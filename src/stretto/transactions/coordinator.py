@@ -160,9 +160,10 @@ class Coordinator:
             else:
                 unchecked = [group for group in (places.ranges[place][1], target) if group not in checked]
                 yield from self._check_map_not_behind(unchecked)
-                if target in unchecked:
-                    yield from self._check_as_on_map(target)
-                checked += unchecked
+                if places.move is None:  # else that move is finished first, and the groups cannot be compared with the map yet
+                    for group in unchecked:
+                        yield from self._check_as_on_map(group)
+                    checked += unchecked
                 move = yield from call(self._groups[0], Directory.begin_move, start, stop, target)
                 if not move.source:  # as in a new store, though the map had ranges a moment ago
                     raise reset("the group with the map has begun again, empty")
