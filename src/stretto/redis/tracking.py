@@ -54,10 +54,10 @@ class Tracking(NamedTuple):
 
 
 def keys_read(commands: Sequence[Command]) -> list[bytes]:
-    """The keys of the commands that only read."""
+    """The keys of the commands that only read, and those that scripts name."""
     found: dict[bytes, None] = {}
     for command in commands:
         entry = COMMANDS.get(command[0].upper())
-        if entry is not None and "readonly" in entry.flags and entry.least < len(command):
+        if entry is not None and ("readonly" in entry.flags or entry.group == "scripting") and entry.least < len(command):
             found.update(dict.fromkeys(named_keys(entry, command)))
     return list(found)

@@ -1,0 +1,11 @@
+"""Which keys a client with a cache is told to forget."""
+
+import pytest
+
+import stretto.redis.store  # noqa: F401 (it fills the table of commands)
+from stretto.redis.tracking import keys_read
+
+
+@pytest.mark.parametrize("name", [b"EVAL", b"EVAL_RO", b"EVALSHA_RO", b"FCALL_RO"])
+def test_a_script_may_have_read_its_keys(name):
+    assert keys_read([[name, b"script", b"2", b"a", b"b", b"argument"], [b"SCRIPT", b"FLUSH"], [b"SET", b"c", b"1"]]) == [b"a", b"b"]
