@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 
 @click.command(cls=TakingDashes)
 @config_option
-@click.argument("method", required=False, metavar="[METHOD]")
+@click.argument("method", default="", metavar="[METHOD]")
 @click.argument("arguments", nargs=-1, metavar="[ARGUMENT]...")
 @json_option
-def command(config_file: Path, method: str | None, arguments: tuple[str, ...], as_json: bool) -> None:
+def command(config_file: Path, method: str, arguments: tuple[str, ...], as_json: bool) -> None:
     """Call a METHOD of the replicated service, and print what it returns. Without METHOD, list the methods.
 
     Each ARGUMENT is a Python or JSON literal, or plain text where the method takes text or bytes. Within a list or dict, put a Decimal
@@ -46,7 +46,7 @@ def command(config_file: Path, method: str | None, arguments: tuple[str, ...], a
     if not issubclass(service, Service):
         raise ConfigurationError(f"{config.service} is a plain state machine, without methods to call", key="service", file=config_file)
     methods = service.__stretto_methods__
-    if method is None:
+    if click.get_current_context().get_parameter_source("method") is click.core.ParameterSource.DEFAULT:
         signatures = [known.signature() for known in methods.values()]
         click.echo(json.dumps({"methods": signatures}) if as_json else "\n".join(signatures))
         return
