@@ -8,7 +8,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -256,6 +256,17 @@ class Frail(KeyValueStore):
 """
 
 
+@contextmanager
+def running_with_a_key(former, new):
+    """The cluster `former` runs, and has the key "a". Both clusters end with the block."""
+    with ExitStack() as ending:
+        ending.callback(former.stop)
+        ending.callback(new.stop)
+        former.start()
+        assert run(["kv", "put", "a", "1", "--config", str(former.file)]) == 0
+        yield
+
+
 @pytest.mark.thorough
 def test_a_restore_that_was_interrupted_goes_on_at_the_next_start(tmp_path, monkeypatch):
     """The replicas have agreed on their first start, and die while they load the backup."""
@@ -266,11 +277,7 @@ def test_a_restore_that_was_interrupted_goes_on_at_the_next_start(tmp_path, monk
     former, new = (
         LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", "frail:Frail", durability="disk"))) for n in (1, 3)
     )
-    with ExitStack() as ending:
-        ending.callback(former.stop)
-        ending.callback(new.stop)
-        former.start()
-        assert run(["kv", "put", "a", "1", "--config", str(former.file)]) == 0
+    with running_with_a_key(former, new):
         assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 0
         assert run(["cluster", "up", str(new.directory), "--restore", str(tmp_path / "kept")]) == 1
         fault.unlink()
@@ -308,11 +315,7 @@ def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkey
         return seen
 
     monkeypatch.setattr("stretto.cli.backup._wait_until_committed", begin_anew_after_the_look)
-    with ExitStack() as ending:
-        ending.callback(former.stop)
-        ending.callback(new.stop)
-        former.start()
-        assert run(["kv", "put", "a", "1", "--config", str(former.file)]) == 0
+    with running_with_a_key(former, new):
         assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 1
     assert "started anew" in capsys.readouterr().err
     assert not list(tmp_path.glob("kept*"))
@@ -324,11 +327,7 @@ def test_a_restore_that_was_interrupted_before_any_replica_ran_goes_on(tmp_path,
     former, new = (
         LocalCluster.create(tmp_path / str(n), patient(loopback_config(n, "adaptive", KV, durability=durability))) for n in (1, 3)
     )
-    with ExitStack() as ending:
-        ending.callback(former.stop)
-        ending.callback(new.stop)
-        former.start()
-        assert run(["kv", "put", "a", "1", "--config", str(former.file)]) == 0
+    with running_with_a_key(former, new):
         assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 0
         with monkeypatch.context() as failing:
             failing.setattr(LocalCluster, "_start", Mock(side_effect=KeyboardInterrupt))

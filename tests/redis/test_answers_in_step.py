@@ -3,18 +3,11 @@
 from contextlib import closing
 
 import pytest
-from gateways import config_of, serving
 from oracle import Connection
 
 pytestmark = pytest.mark.xdist_group("redis answers in step")
 
 OK = ("+", b"OK")
-
-
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    with serving(config_of(1, protocol="unreplicated"), tmp_path_factory.mktemp("redis")) as made:
-        yield made
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ import time
 from pathlib import Path
 
 import pytest
-from gateways import config_of, serving
 from oracle import Connection
 from test_gateway import wait_until
 
@@ -16,19 +15,6 @@ from stretto.redis.connection import GIVEN_UP_SECONDS
 from stretto.redis.waiting import RETRY_SECONDS
 
 pytestmark = pytest.mark.xdist_group("redis blocked clients")
-
-
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    with serving(config_of(1, protocol="unreplicated"), tmp_path_factory.mktemp("redis")) as made:
-        yield made
-
-
-@pytest.fixture
-def client(server):
-    made = server.client(retry=None)
-    made.flushall()
-    return made
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ import time
 from contextlib import closing
 
 import pytest
-from gateways import config_of, serving
 from oracle import Connection
 
 from stretto.redis.keyspace import MOST_EXPIRED
@@ -13,18 +12,10 @@ from stretto.redis.store import ENOUGH_REPLY_BYTES
 pytestmark = pytest.mark.xdist_group("redis busy gateway")
 
 
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    with serving(config_of(1, protocol="unreplicated"), tmp_path_factory.mktemp("redis")) as made:
-        yield made
-
-
 @pytest.fixture
-def client(server):
-    made = server.client(retry=None)
-    made.flushall()
-    made.config_set("notify-keyspace-events", "Ex")
-    return made
+def client(client):
+    client.config_set("notify-keyspace-events", "Ex")
+    return client
 
 
 def behind_a_large_answer(server, client, command):

@@ -9,7 +9,7 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -30,13 +30,6 @@ from stretto.redis.users import read_users
 from stretto.redis.waiting import RETRY_SECONDS
 
 pytestmark = pytest.mark.xdist_group("redis gateway")
-
-
-@pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """A gateway of a cluster with one replica."""
-    with serving(config_of(1, protocol="unreplicated"), tmp_path_factory.mktemp("redis")) as made:
-        yield made
 
 
 @pytest.fixture(params=[2, 3])

@@ -193,39 +193,36 @@ def test_a_commit_is_not_answered_while_a_group_has_its_writes_only_as_prepared(
         items["m"] = items["a"] + 1
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-def test_a_commit_is_not_answered_if_a_group_has_lost_what_it_had_prepared(world, is_async):
-    def after_a_restore(ask):
-        if ask.method.__name__ == "commit_transaction":
+def restoring_first(world, before):
+    """Connections whose first group goes back to its present state, and is mended, `before` the second gets a call of that name."""
+
+    def perform(ask):
+        if ask.method.__name__ == before:
             machine.restore(backup)
             machine.restored(0)
             groups["first"].life += 1
             Store(connect(world)).mend()
         return world.perform(ask)
 
+    groups, machine = connect(world), world.groups["first"]._machine
+    backup = machine.snapshot()
+    groups["second"].perform = perform
+    return groups
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_commit_is_not_answered_if_a_group_has_lost_what_it_had_prepared(world, is_async):
     async def write_async():
         async with AsyncStore(groups) as store, store.transaction() as items:
             items["a"] = items["m"] = items["n"] = 2
 
-    groups, machine = connect(world), world.groups["first"]._machine
-    backup = machine.snapshot()
-    groups["second"].perform = after_a_restore
+    groups = restoring_first(world, before="commit_transaction")
     with pytest.raises(OutcomeUnknown, match="the group 'first' has not confirmed"):
         asyncio.run(write_async()) if is_async else write(groups, a=2, m=2, n=2)
 
 
 def test_a_commit_is_not_answered_if_a_group_began_again_while_another_prepared(world):
-    def after_a_restore(ask):
-        if ask.method.__name__ == "prepare_transaction":
-            machine.restore(backup)
-            machine.restored(0)
-            groups["first"].life += 1
-            Store(connect(world)).mend()
-        return world.perform(ask)
-
-    groups, machine = connect(world), world.groups["first"]._machine
-    backup = machine.snapshot()
-    groups["second"].perform = after_a_restore
+    groups = restoring_first(world, before="prepare_transaction")
     with pytest.raises(OutcomeUnknown, match="the group 'first' has not confirmed"):
         write(groups, a=2, m=2, t=2)
 
