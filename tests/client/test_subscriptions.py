@@ -6,6 +6,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest.mock import Mock
 
@@ -251,3 +252,24 @@ def test_a_subscription_waits_as_long_as_connect_says() -> None:
                 await asyncio.wait_for(anext(cluster.subscribe("orders")), 0.3)
 
     asyncio.run(main())
+
+
+def test_threads_share_the_events_of_a_subscription_and_all_end_with_it():
+    events = Subscription(Mock(), Mock(), lambda: None)
+    made = [Event("orders", None, position, 0, b"") for position in range(500)]
+    with ThreadPoolExecutor() as threads:
+        readers = [threads.submit(list, events) for _ in range(3)]
+        for event in made:
+            events._take([event])
+            time.sleep(0)
+        events.fail(StopIteration())
+        assert sorted(event for reader in readers for event in reader.result()) == made
+
+
+def test_a_full_subscription_fetches_again_when_it_is_empty(processes, monkeypatch):
+    monkeypatch.setattr("stretto.client.subscription._MOST_WAITING", 0)
+    config = config_of("unreplicated", 1)
+    processes(config)
+    with stretto.connect(config) as cluster, cluster.subscribe("orders") as orders:
+        for _ in range(5):
+            assert cluster.call(Shop.order, "tea") == next(orders).value["number"]

@@ -7,13 +7,13 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from threading import TIMEOUT_MAX, Condition, RLock
 from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
+from stretto.client.waiter import Changes, Look
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.http import host_and_port
@@ -155,8 +155,7 @@ class Subscription:
         self._check_may_wait = check_may_wait
         self._pid = os.getpid()
         self._events: deque[Event] = deque()
-        self._lock = RLock()  # taken directly: an exception from a signal's handler in `Condition.__enter__` would leave it taken
-        self._changed = Condition(self._lock)
+        self._changes = Changes()
         self._error: StrettoError | None = None
         self.is_closed = self._is_full = self._has_begun = False
         self._feed: Feed | None = None
@@ -167,27 +166,33 @@ class Subscription:
             self._feed = make(self._begun, self._take, self.fail)
 
     def _begun(self) -> None:
-        with self._lock:
-            self._has_begun = True
-            self._changed.notify_all()
+        self._has_begun = True
+        self._changes.tell()
 
     def wait_until_begun(self, seconds: float) -> bool:
         """Wait until the subscription is sure to deliver all later commits, or has failed. Returns False after a timeout."""
-        with self._lock:
-            return self._changed.wait_for(lambda: self._has_begun or self._error is not None, seconds)
+        look = Look(self._changes, seconds)
+        while look.again():
+            if self._has_begun or self._error is not None:
+                return True
+        return False
 
     def _take(self, events: list[Event]) -> bool:
-        with self._lock:
-            self._events += events
-            self._is_full = len(self._events) > _MOST_WAITING
-            self._changed.notify_all()
-            return not self._is_full
+        self._events += events
+        self._is_full = len(self._events) > _MOST_WAITING
+        self._changes.tell()
+        return not self._is_full
+
+    def _go_on(self) -> None:
+        if self._is_full and not self._events:
+            self._is_full = False
+            assert self._feed is not None
+            self._feed.go_on()
 
     def fail(self, error: StrettoError) -> None:
         """Make iteration raise `error` after the queued events."""
-        with self._lock:
-            self._error = error
-            self._changed.notify_all()
+        self._error = error
+        self._changes.tell()
 
     def __iter__(self) -> Subscription:
         return self
@@ -201,30 +206,30 @@ class Subscription:
     def wait(self, seconds: float | None) -> Event | None:
         """The next event. None if there is none in this time, or if the subscription is closed. Raises as iteration does."""
         self._check_may_wait()
-        with self._lock:
-            self._changed.wait_for(lambda: self._events or self._error or self.is_closed, seconds and min(seconds, TIMEOUT_MAX))
-            if self.is_closed or not self._events:
-                if self._error is not None and not self.is_closed:
-                    raise self._error
-                return None
-            event = self._events.popleft()
-            if self._is_full and not self._events:
-                self._is_full = False
-                assert self._feed is not None
-                with suppress(RuntimeError):  # the loop has ended
-                    self._loop.call_soon_threadsafe(self._feed.go_on)
-            return event
+        look = Look(self._changes, seconds)
+        while look.again() and not self.is_closed:
+            error = self._error  # read first: all events are queued before it
+            try:
+                for event in iter(self._events.popleft, None):  # after a plain call, a signal's handler may run and drop the event
+                    return event
+            except IndexError:
+                pass
+            if error is not None:
+                raise error
+            if self._is_full:
+                self._soon(self._go_on)
+        return None
+
+    def _soon(self, callback: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # the loop has ended, and the feed with it
+            self._loop.call_soon_threadsafe(callback)
 
     def close(self) -> None:
         """End the subscription. A thread that waits for an event ends its iteration. In the child of a fork, this does nothing."""
-        if os.getpid() != self._pid:
-            return
-        with self._lock:
-            if not self.is_closed:
-                self.is_closed = True
-                self._changed.notify_all()
-                with suppress(RuntimeError):  # the loop has ended, and the feed with it
-                    self._loop.call_soon_threadsafe(self._end)
+        if os.getpid() == self._pid and not self.is_closed:
+            self.is_closed = True
+            self._changes.tell()
+            self._soon(self._end)
 
     def end(self, error: StrettoError) -> None:
         """Fail the subscription and close its feed, because the event loop is ending."""

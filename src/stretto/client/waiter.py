@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from concurrent.futures import Future
-from threading import Lock
+from contextlib import suppress
+from math import inf
+from threading import TIMEOUT_MAX, Lock
+from time import monotonic
 from typing import Any, Generic, TypeVar
 
 R = TypeVar("R")
@@ -42,6 +45,45 @@ class Waiter(Generic[R]):
         if self._error is not None:
             raise self._error
         return self._result
+
+
+class Changes:
+    """Wakes the threads that wait with a `Look`. They share no lock, as those of a `threading.Condition` do; see `Waiter`."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.sleepers: set[Lock] = set()
+
+    def tell(self) -> None:
+        """Wake all threads, after the change."""
+        self.count += 1
+        for sleeper in self.sleepers.copy():
+            with suppress(RuntimeError):  # it has been woken already
+                sleeper.release()
+
+
+class Look:
+    """One thread's wait for changes, for `seconds` in all. None: for ever."""
+
+    def __init__(self, changes: Changes, seconds: float | None) -> None:
+        self._changes = changes
+        self._deadline = inf if seconds is None else monotonic() + seconds
+        self._seen = -1
+
+    def again(self) -> bool:
+        """Return True at first, and then after each change. Returns False if none comes before the time is over."""
+        changes = self._changes
+        if self._seen == changes.count:
+            sleeper, left = Lock(), min(max(0, self._deadline - monotonic()), TIMEOUT_MAX)
+            sleeper.acquire()
+            try:
+                changes.sleepers.add(sleeper)
+                if self._seen == changes.count and not sleeper.acquire(timeout=left):
+                    return False
+            finally:
+                changes.sleepers.discard(sleeper)
+        self._seen = changes.count
+        return True
 
 
 class StartedCall(Future[Any]):
