@@ -273,3 +273,17 @@ def test_a_full_subscription_fetches_again_when_it_is_empty(processes, monkeypat
     with stretto.connect(config) as cluster, cluster.subscribe("orders") as orders:
         for _ in range(5):
             assert cluster.call(Shop.order, "tea") == next(orders).value["number"]
+
+
+def test_a_subscription_goes_on_from_a_position_only_if_the_log_has_it(processes):
+    config = local_config(1, service=SERVICE, timeouts=Timeouts(request_timeout_ms=1_000))
+    processes(config)
+    with stretto.connect(config) as cluster:
+        cluster.within(60_000).call(Shop.order, "tea")
+        cluster.within(60_000).call(Shop.order, "milk")
+        with cluster.subscribe(after=0) as orders:
+            tea, milk = next(orders), next(orders)
+        with cluster.subscribe(after=tea.position) as orders:
+            assert next(orders) == milk
+        with cluster.subscribe(after=1_000) as orders, pytest.raises(EventsMissed, match="no position 1000"):
+            orders.wait(0)

@@ -113,7 +113,7 @@ def test_a_subscriber_asks_others_when_one_is_silent_or_has_forgotten() -> None:
         heard.extend(place for place, _ in events)
         return True
 
-    subscriber = Subscriber(port, config, (), 5, b"", lambda: None, take, ends.append)
+    subscriber = Subscriber(port, config, (), 5, LIFE, lambda: None, take, ends.append)
 
     def asked() -> tuple[int, Subscribe]:
         [(replica, question)] = port.take_sent()
@@ -124,7 +124,7 @@ def test_a_subscriber_asks_others_when_one_is_silent_or_has_forgotten() -> None:
     subscriber.on_timer("ask")
     second, question = asked()
     assert second == (first + 1) % 3
-    subscriber.on_message(first, Published(question.number, LIFE, 0, 9, ((9, ((0, "late", b"\xc0"),)),)))  # not the one that was asked last
+    subscriber.on_message(first, Published(question.number, LIFE, 0, 9, ()))  # not the one that was asked last
     subscriber.on_message(second, Published(question.number, LIFE, 0, 7, ((7, TEA),)))
     assert heard == [7]
     third, question = asked()
@@ -353,7 +353,7 @@ def subscriber_of(n: int, after: int | None) -> tuple[Subscriber, RecordingPort,
     """A subscriber that wants no more than one answer at a time, its port, and how it has ended."""
     config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)), timeouts=Timeouts(request_timeout_ms=1_000))
     port, ends = RecordingPort(CLIENT), list[StrettoError]()
-    return Subscriber(port, config, (), after, b"", lambda: None, lambda events: False, ends.append), port, ends
+    return Subscriber(port, config, (), after, LIFE, lambda: None, lambda events: False, ends.append), port, ends
 
 
 def asked_of(port: RecordingPort) -> list[tuple[int, int | None]]:

@@ -18,10 +18,10 @@ TEA: MadeEvents = ((0, "orders", b"\xc0"),)
 class Subscription:
     """A subscriber that wants what comes after position 5, and what it has told.
 
-    `source`, `number`: whom it has asked last, and the number of that question; `takes`: whether it takes more after each answer.
+    `source`, `number`, `after`: whom it has asked last, and that question; `takes`: whether it takes more after each answer.
     """
 
-    def __init__(self, n: int, request_timeout_ms: int = 5_000, began_ns: int = 0) -> None:
+    def __init__(self, n: int, request_timeout_ms: int = 5_000, began_ns: int = 0, life: bytes = b"life") -> None:
         members = tuple(Member("127.0.0.1", 1 + index) for index in range(n))
         config = ClusterConfig(members, timeouts=Timeouts(request_timeout_ms=request_timeout_ms))
         self.port = RecordingPort(99)
@@ -30,7 +30,7 @@ class Subscription:
         self.begun = 0
         self.heard = list[int]()
         self.ends = list[type[StrettoError]]()
-        self.node = Subscriber(self.port, config, (), 5, b"", self._begin, self._take, lambda error: self.ends.append(type(error)))
+        self.node = Subscriber(self.port, config, (), 5, life, self._begin, self._take, lambda error: self.ends.append(type(error)))
         self.look()
 
     def _begin(self) -> None:
@@ -45,7 +45,7 @@ class Subscription:
         asked = self.port.take_sent()
         for self.source, question in asked:
             assert isinstance(question, Subscribe)
-            self.number = question.number
+            self.number, self.after = question.number, question.after
         return len(asked)
 
     def answer(self, last: int | None, *events: int, number: int | None = None) -> None:
@@ -145,3 +145,26 @@ def test_it_gets_events_though_its_replica_is_cut_off_from_the_others() -> None:
             elif replica != (cut_off + 1) % 5 and question.after == 5:
                 node.on_message(replica, Published(question.number, b"life", replica, 7, ((7, TEA),)))
     assert subscription.heard == [7]
+
+
+def test_a_position_beyond_the_end_of_the_log_is_refused() -> None:
+    """It is from before a restore. The events up to it would be skipped."""
+    subscription = Subscription(3, life=b"")
+    for _ in range(50):
+        subscription.answer(subscription.after or 2)
+        subscription.wait()
+        if subscription.ends:
+            break
+    assert (subscription.begun, subscription.ends) == (0, [EventsMissed])
+
+
+def test_a_position_that_only_some_replicas_have_reached_is_taken() -> None:
+    subscription = Subscription(3, life=b"")
+    first = subscription.source
+    subscription.answer(4)
+    subscription.wait()
+    assert subscription.source != first
+    subscription.answer(9, 9)
+    assert (subscription.begun, subscription.after) == (0, 5)
+    subscription.answer(9, 7, 9)
+    assert (subscription.begun, subscription.heard) == (1, [7, 9])

@@ -23,7 +23,8 @@ class Subscriber:
     - `on_end(error)`: there will be no more events. EventsMissed: no replica that answers keeps the next ones any more; ClusterReset: the
       cluster was started anew; ClusterUnavailable: no replica has answered for `request_timeout_ms`.
 
-    `life`: the life of the cluster that `after` belongs to; empty if that is not known.
+    `life`: the life of the cluster that `after` belongs to; empty if that is not known. Then the position may be of a former life, so
+    the subscriber first asks where the log ends, and ends with EventsMissed if no replica has come so far.
     """
 
     def __init__(
@@ -41,6 +42,7 @@ class Subscriber:
         self._n = config.n
         self._topics = tuple(topics)
         self._after = after
+        self._doubts = bool(after) and not life
         self._on_begun: Callable[[], None] | None = on_begun
         self._on_events = on_events
         self._on_end = on_end
@@ -58,7 +60,7 @@ class Subscriber:
     def _ask(self, also_another: bool = False) -> None:
         self._number += 1
         self._answered = False
-        question = Subscribe(self._number, self._after, self._topics)
+        question = Subscribe(self._number, None if self._doubts else self._after, self._topics)
         if also_another:
             self._port.send((self._source + 1 + self._number % (self._n - 1)) % self._n, question)
         self._port.send(self._source, question)
@@ -114,8 +116,14 @@ class Subscriber:
         self.life = message.life
         if message.last is None:
             return self._ask_another(source)
+        if self._doubts and message.last < (self._after or 0):  # this replica may only lag, so the timer asks the others
+            self._answered = False
+            return self._missing.add(source)
         self._heard_ns = self._port.now_ns
         self._missing.clear()
+        if self._doubts:
+            self._doubts = False
+            return self._ask()
         if self._on_begun is not None:
             self._on_begun()
             self._on_begun = None
@@ -139,6 +147,8 @@ class Subscriber:
 
     def _end_as_missed(self) -> None:
         what = f"the events after position {self._after} are not kept any more"
+        if self._doubts:
+            what = f"the log has no position {self._after}, which may be from before the cluster was started anew"
         self._end(EventsMissed(f"{what}; subscribe from now on, and then read the state"))
 
     def _end(self, error: StrettoError) -> None:
@@ -148,7 +158,8 @@ class Subscriber:
 
     def snapshot(self) -> Any:
         """See `stretto.core.node.Node`."""
-        return [self.life, self._source, self._after, self._on_begun is None, self._answered, sorted(self._missing), self._waits]
+        flags = self._doubts, self._on_begun is None, self._answered, self._waits
+        return [self.life, self._source, self._after, sorted(self._missing), *flags]
 
     def check_invariants(self) -> None:
         """See `stretto.core.node.Node`."""
