@@ -120,7 +120,7 @@ def test_a_part_that_calls_super_calls_no_other_part() -> None:
 class Numbers:
     """Stands for a cluster."""
 
-    life = 1
+    life, resets = 1, 0
 
     def __init__(self) -> None:
         self.taken = 0

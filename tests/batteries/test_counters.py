@@ -76,7 +76,7 @@ def test_ids_of_an_earlier_life_are_not_used_in_the_present_one(kind) -> None:
     """The new life has given the same ones to another client."""
 
     class Cluster:
-        life, counters = 1, local(Counters)
+        life, resets, counters = 1, 0, local(Counters)
 
         def call(self, method, *arguments):
             first = self.counters.take_ids(*arguments)
@@ -101,7 +101,7 @@ def test_ids_are_of_the_life_in_which_they_were_asked_for(kind) -> None:
     """Another call of the program meets a new life before the caller has looked at its answer."""
 
     class Cluster:
-        life = 1
+        life, resets = 1, 0
 
         def call(self, method, *arguments):
             first, self.life = (1 if self.life == 1 else 11), 2
@@ -112,3 +112,28 @@ def test_ids_are_of_the_life_in_which_they_were_asked_for(kind) -> None:
         return [next(ids) if kind is Ids else await anext(ids) for _ in range(3)]
 
     assert asyncio.run(main()) == [1, 11, 12]
+
+
+@pytest.mark.parametrize("kind", [Ids, AsyncIds])
+def test_ids_are_dropped_when_a_subscription_finds_another_life(kind, processes: Start) -> None:
+    config = config_of(1)
+    processes(config)
+    former = stretto.Event("orders", None, 1, 0, b"former")
+
+    def plain() -> list[int]:
+        with stretto.connect(config) as cluster:
+            ids = Ids(cluster, "orders", block=10)
+            first = next(ids)
+            with pytest.raises(stretto.ClusterReset):
+                next(cluster.subscribe(after=former))
+            return [first, next(ids), next(ids)]
+
+    async def main() -> list[int]:
+        async with stretto.connect_async(config) as cluster:
+            ids = AsyncIds(cluster, "orders", block=10)
+            first = await anext(ids)
+            with pytest.raises(stretto.ClusterReset):
+                await anext(cluster.subscribe(after=former))
+            return [first, await anext(ids), await anext(ids)]
+
+    assert (plain() if kind is Ids else asyncio.run(main())) == [1, 11, 12]

@@ -93,8 +93,8 @@ class Ids:
     """Unique numbers: `next(ids)`, from any thread, returns a number that no other caller gets for this name.
 
     `block`: how many are taken with one call of the cluster. They increase in each client, but not from one client to another; those that
-    are left when the program ends, or when `cluster.life` changes, are never used. `next` raises what `cluster.call` raises, and can be
-    tried again.
+    are left when the program ends, or when a call or subscription finds the cluster started anew, are never used. `next` raises what
+    `cluster.call` raises, and can be tried again.
     """
 
     def __init__(self, cluster: Cluster, name: str, block: int = 1_000) -> None:
@@ -102,7 +102,7 @@ class Ids:
         self._name = name
         self._block = block
         self._left = iter(range(0))
-        self._life = 0  # of the cluster that gave the block
+        self._known = 0, 0  # the cluster's `life` and `resets` when it gave the block
         self._process = os.getpid()
         self._lock = threading.Lock()
 
@@ -113,10 +113,10 @@ class Ids:
         if self._process != os.getpid():  # the process that forked this one has the same block, and may have held the lock just then
             self._left, self._lock, self._process = iter(range(0)), threading.Lock(), os.getpid()
         with self._lock:
-            if self._life != self._cluster.life or (number := next(self._left, None)) is None:
-                life = self._cluster.life  # another call may find a new one before this caller wakes
+            life, resets = self._cluster.life, self._cluster.resets  # another call may find a new life before this caller wakes
+            if self._known != (life, resets) or (number := next(self._left, None)) is None:
                 number = self._cluster.call(Counters.take_ids, self._name, self._block)
-                self._left, self._life = iter(range(number + 1, number + self._block)), life or self._cluster.life
+                self._left, self._known = iter(range(number + 1, number + self._block)), (life or self._cluster.life, resets)
             return number
 
 
@@ -128,7 +128,7 @@ class AsyncIds:
         self._name = name
         self._block = block
         self._left = iter(range(0))
-        self._life = 0  # of the cluster that gave the block
+        self._known = 0, 0  # the cluster's `life` and `resets` when it gave the block
         self._process = os.getpid()
         self._lock = asyncio.Lock()
 
@@ -139,8 +139,8 @@ class AsyncIds:
         if self._process != os.getpid():  # see `Ids.__next__`
             self._left, self._lock, self._process = iter(range(0)), asyncio.Lock(), os.getpid()
         async with self._lock:
-            if self._life != self._cluster.life or (number := next(self._left, None)) is None:
-                life = self._cluster.life  # another call may find a new one before this caller wakes
+            life, resets = self._cluster.life, self._cluster.resets  # another call may find a new life before this caller wakes
+            if self._known != (life, resets) or (number := next(self._left, None)) is None:
                 number = await self._cluster.call(Counters.take_ids, self._name, self._block)
-                self._left, self._life = iter(range(number + 1, number + self._block)), life or self._cluster.life
+                self._left, self._known = iter(range(number + 1, number + self._block)), (life or self._cluster.life, resets)
             return number

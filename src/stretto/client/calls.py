@@ -37,6 +37,11 @@ class Calls:
         """A number that changes when a call finds that the cluster was started anew, empty or from a backup. 0 while it is not known."""
         return int(getattr(self._host.node, "life", 0))
 
+    @property
+    def resets(self) -> int:
+        """How many subscriptions have found that the cluster was started anew. One replica's word does not change `life`."""
+        return self._host.resets
+
     @cached_property
     def _service(self) -> type[Service]:
         return self._load_service()

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from stretto.client.waiter import Changes, Look
 from stretto.core.config import ClusterConfig
-from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.core.errors import ClusterReset, ConfigurationError, StrettoError
 from stretto.core.http import host_and_port
 from stretto.core.membership import Membership
 from stretto.core.node import Message
@@ -103,11 +103,11 @@ class Feed:
         fail: Callable[[StrettoError], None],
     ) -> None:
         self._seen = after if isinstance(after, Event) else None
-        self._take = take
+        self._take, self._fail = take, fail
         config, message_types, self._client = source
         position, life = (after.position - 1, after.life) if isinstance(after, Event) else (after, b"")
         self._host = NodeHost(loop, config, message_types, sockets, member=None, report=lambda event, details: None, succeeded=self._follow)
-        self._subscriber = Subscriber(self._host, config, topics, position, life, begun, self._on_events, fail)
+        self._subscriber = Subscriber(self._host, config, topics, position, life, begun, self._on_events, self._on_end)
         self._host.start(self._subscriber)
 
     def _follow(self, membership: Membership) -> None:
@@ -122,6 +122,10 @@ class Feed:
             last = self._seen.position, self._seen.number
             events = [event for event in events if (event.position, event.number) > last]
         return self._take(events)
+
+    def _on_end(self, error: StrettoError) -> None:
+        self._client.resets += isinstance(error, ClusterReset)
+        self._fail(error)
 
     def go_on(self) -> None:
         """Resume fetching events."""

@@ -43,6 +43,8 @@ class ClientHost:
         self.loop = loop
         self.timeout_ns = config.timeouts.ns("request_timeout") if request_timeout_ms is None else timeout_in_ns(request_timeout_ms)
         """The timeout of calls that do not give their own, in nanoseconds."""
+        self.resets = 0
+        """How many of the program's subscriptions have ended with ClusterReset."""
         self.host = NodeHost(
             loop,
             config,
