@@ -9,6 +9,8 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
+from tempfile import TemporaryFile
 from typing import Any, NamedTuple, cast
 
 import msgspec
@@ -30,6 +32,9 @@ class Call(NamedTuple):
 _PROGRAM = "from stretto.testing.calls import serve; serve()"
 """What the other process runs."""
 
+_SHOWN_BYTES = 20_000
+"""The most output of the other process that an error repeats."""
+
 
 class OtherProcess:
     """A process with another hash seed that executes operations on a fresh instance of the service each time."""
@@ -45,25 +50,28 @@ class OtherProcess:
         seed = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
         environment = os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
         names = [self._class.__module__, inspect.getfile(self._class), self._class.__qualname__]
+        self._output = TemporaryFile()  # a pipe would fill, and then block a service that prints
         self._process = subprocess.Popen(
-            [sys.executable, "-c", _PROGRAM, *names], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+            [sys.executable, "-c", _PROGRAM, *names], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._output
         )
         return self
 
     def __exit__(self, *exception: object) -> None:
         self._process.kill()
         self._process.communicate()
+        self._output.close()
 
     def execute(self, operations: Sequence[tuple[bytes, int, int]]) -> tuple[list[bytes], bytes]:
-        """The results, and the snapshot after the last operation."""
+        """The results, and the snapshot after the last operation. Once the process has failed, each call raises the same error."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        try:
+        with suppress(BrokenPipeError, EOFError):
             _write(self._process.stdin, _encode(operations))
             return msgspec.msgpack.decode(_read(self._process.stdout), type=tuple[list[bytes], bytes])
-        except (BrokenPipeError, EOFError):
-            errors = self._process.communicate()[1].decode(errors="replace")
-            raise RuntimeError(f"another process could not import and run {self._class.__qualname__}:\n{errors}") from None
+        self._process.wait()
+        self._output.seek(0)
+        errors = self._output.read()[-_SHOWN_BYTES:].decode(errors="replace")
+        raise RuntimeError(f"another process could not import and run {self._class.__qualname__}:\n{errors}")
 
 
 def serve() -> None:
