@@ -287,3 +287,12 @@ def test_a_subscription_goes_on_from_a_position_only_if_the_log_has_it(processes
             assert next(orders) == milk
         with cluster.subscribe(after=1_000) as orders, pytest.raises(EventsMissed, match="no position 1000"):
             orders.wait(0)
+
+
+@pytest.mark.parametrize("stored", [("7", 0, b"life"), (7, "0", b"life"), (7, 0, "bGlmZQ=="), (0, 0, b"life"), (1 << 70, 0, b"life")])
+def test_an_event_that_was_changed_by_its_storage_is_refused(stored):
+    """It would end the client for all of its callers, or look like one of another life."""
+    with stretto.connect(local_config(1, service=SERVICE, timeouts=Timeouts(request_timeout_ms=10))) as cluster:
+        with pytest.raises((TypeError, ValueError), match="after="):
+            cluster.subscribe(after=Event("orders", None, *stored))
+        assert cluster.metrics()

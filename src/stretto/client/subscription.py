@@ -55,6 +55,11 @@ def check_subscription(topics: Sequence[str], after: Event | int | None) -> None
         raise TypeError(f"after= is an Event or a position, an int, not {after!r}")
     if isinstance(after, int) and not 0 <= after <= _LAST_POSITION:
         raise ValueError(f"after={after} is no position; these begin at 0")
+    if isinstance(after, Event):  # a program may have stored it, and made it again
+        if (type(after.position), type(after.number)) != (int, int) or not isinstance(after.life, bytes | bytearray | memoryview):
+            raise TypeError(f"after= is an Event whose position and number are ints, and whose life is bytes, not {after!r}")
+        if not 0 < after.position <= _LAST_POSITION:
+            raise ValueError(f"after= is an Event at {after.position}, where none can be")
     for topic in topics:
         if not isinstance(topic, str):
             raise TypeError(f"a topic is a str, not {topic!r}; to go on after an event, write after=...")
