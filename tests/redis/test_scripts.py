@@ -5,6 +5,7 @@ import pytest
 from oracle import Store
 
 from stretto.redis.lua import runtime
+from stretto.redis.replies import CommandError
 from stretto.redis.store import Answer, RedisStore
 from stretto.services.service import ServiceMachine
 
@@ -82,12 +83,62 @@ def test_a_script_that_needs_more_memory_has_its_effect_once(monkeypatch):
 @pytest.mark.parametrize(("version", "end", "count"), [(3, b"what it has changed remains", b"1"), (4, b"it has changed nothing", b"0")])
 def test_a_script_cannot_go_on_without_memory(monkeypatch, version, end, count):
     """Replicas stop it at different instructions, so its changes must not stay."""
-    monkeypatch.setattr(runtime, "MOST_BYTES", runtime.KEPT_BYTES)
+    monkeypatch.setattr(runtime, "MOST_BYTES", 16 << 20)
     store = Store()
     store.machine = ServiceMachine(RedisStore)
     store.machine.change_version(version, 0, 0)
     assert store.call([b"EVAL", BUILDING.encode(), b"0", b"300"], 2) == ("-", b"ERR the script needs too much memory; " + end)
     assert store.call([b"EXISTS", b"count"], 2) == (":", count)
+
+
+HOLES = b"""
+local tables, sum = {}, 0
+for n = 1, 200 do
+  local t = {[2] = 1, [3] = 1, [4] = 1, [n .. 'a'] = 1}
+  t[n .. 'a'], tables[n] = nil, t
+end
+for _ = 1, 2000 do local garbage = {} end
+for n, t in ipairs(tables) do
+  t[n .. 'a'] = 1
+  sum = sum + #t
+end
+return sum
+"""
+
+
+def test_the_length_of_a_table_with_holes_does_not_depend_on_earlier_scripts():
+    """A collection frees the places of removed keys, which decides when a table is laid out anew."""
+    store, answers = Store(), set()
+    building = "local t = {} for i = 1, %d do t[i] = {} end"
+    for earlier in (*(building % count for count in (0, 1_000, 20_000)), "return '__mode'", "--" + "x" * (runtime.KEPT_BYTES - 200_000)):
+        runtime._kept.clear()
+        run(store.machine, b"EVAL", earlier.encode(), b"0")
+        answers.add(run(store.machine, b"EVAL", HOLES, b"0")[0])
+    assert len(answers) == 1
+
+
+@pytest.mark.parametrize("item", [b"('x'):rep(500 + n % 300) .. n", b"cjson.decode('[{\"a\": \"' .. n .. ('y'):rep(900) .. '\"}]')"])
+def test_a_script_reaches_the_limit_of_memory_at_the_same_place_wherever_its_objects_lie(monkeypatch, item):
+    monkeypatch.setattr(runtime, "MOST_INSTRUCTIONS", 100_000_000)
+    monkeypatch.setattr(runtime, "KEPT_BYTES", 200_000)
+    monkeypatch.setattr(runtime, "MOST_BYTES", 2 << 20)
+    script = b"local t = {} for n = 1, 1e9 do t[n] = %b redis.call(n) end" % item
+    calls, ends, in_the_way = [], set(), []
+    for size in range(600, 12_000, 1_000):
+        in_the_way.append(bytearray(size))
+        with pytest.raises(CommandError, match="too much memory"):
+            runtime.run(RedisStore.version, script, script, [], [], runtime.Host(calls.extend, None, lambda: None))
+        ends.add(calls[-1])
+    assert len(ends) == 1
+
+
+def test_the_garbage_of_scripts_does_not_end_the_kept_state():
+    store = Store()
+    run(store.machine, b"EVAL", b"return '__mode'", b"0")
+    (state,) = runtime._kept
+    for number in range(100):
+        run(store.machine, b"EVAL", b"return #ARGV[1]:rep(100):rep(1000)", b"0", b"%d" % number)
+    assert runtime._kept == [state]
 
 
 def test_functions_of_numbers_are_the_nearest_to_the_true_ones():
@@ -198,8 +249,9 @@ def test_no_answer_depends_on_addresses_or_on_the_collector(script, expected):
     assert run(Store().machine, b"EVAL", script.encode(), b"0")[0].startswith(expected)
 
 
-def test_garbage_is_collected_again_after_a_script_with_weak_tables():
-    machine = Store().machine
+def test_version_4_collects_garbage_again_after_a_script_with_weak_tables():
+    machine = ServiceMachine(RedisStore)
+    machine.change_version(4, 0, 0)
     run(machine, b"EVAL", WEAK.encode(), b"0")
     (state,) = runtime._kept
     run(machine, b"EVAL", b"for i = 1, 100 do local text = string.rep('x', 1e6) .. i end", b"0")

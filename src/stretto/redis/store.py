@@ -107,15 +107,15 @@ class News(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RedisStore(Service):
-    """The state of a Redis. Version 2 writes numbers as Redis 7.2 does, and runs scripts by `stretto.redis.lua`. Versions 3 and 4
-    correct rare cases, each of which tests `version > 2` or `version > 3`.
+    """The state of a Redis. Version 2 writes numbers as Redis 7.2 does, and runs scripts by `stretto.redis.lua`. Versions 3 to 5
+    correct rare cases, each of which tests the version.
 
     What others may want to know of is an *event*, and gets a number, which only rises: that a marked key has changed, or that a message was
     published. Keys are marked by those who watch them, for whom the number of the last change is the version of a key; and by those who
     wait for an element.
     """
 
-    version = 4
+    version = 5
 
     def __init__(self) -> None:
         self.scripts = Map[bytes, bytes]()

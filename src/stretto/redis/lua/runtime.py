@@ -3,7 +3,12 @@
 A state of Lua takes longer to make than most scripts take to run. So one is kept, with the scripts that it has compiled, and `sandbox.lua`
 sees to it that nothing else is left of a run. Only its memory differs between replicas. So it may use little: a script that needs more is
 taken back, with all that it has changed, and runs once more in a state of its own, whose memory has the same limit everywhere.
-If it reaches that limit, it is taken back too: the instruction at which it does depends on the collector, whose steps depend on addresses.
+If it reaches that limit, it is taken back too.
+
+A script can tell when garbage is collected: by `#` of a table with holes, by the instructions of a loop over keys, and by reaching the
+limit. So from version 5 on, the kept state collects only between runs, and a state of its own only after the script has used more than
+the kept one could give. Each collection is done at once, since the steps of a gradual one depend on addresses. What still depends on them
+is the size of a table from which keys that are tables or functions are removed.
 
 `version` is everywhere the active one of the store.
 """
@@ -43,13 +48,20 @@ INSTRUCTIONS_OF_CALL: Final = 1_000
 """The instructions that a command counts as."""
 MOST_BYTES: Final = 256 << 20
 """The memory of a script, in bytes."""
-KEPT_BYTES: Final = 16 << 20
-"""The memory of the state that is kept, in bytes."""
+KEPT_BYTES: Final = 3 << 20
+"""The memory of the state that is kept, in bytes. Another number needs another version, since it decides when garbage is first collected.
+
+It is small because Lua hashes only 32 bytes of a string, and compares a new one with all the garbage that has the same hash.
+"""
+_FORMER_KEPT_BYTES = 16 << 20
+"""The same before version 5."""
 MOST_PARTS: Final = 4 << 20
 """The most parts that the answer of a script has."""
 _MOST_COMPILED = 1_000
 """The most scripts that stay compiled."""
 _STEP = 10_000
+_USUAL_PAUSE, _ENDLESS_PAUSE = 200, 100_000_000
+"""The memory at which Lua collects garbage again, in percent of what the last collection has left."""
 _SCRIPT, _LIBRARY_OF_FUNCTIONS = 0, 1
 _LEAST, _MOST = -(1 << 63), (1 << 63) - 1
 _DEEPEST = 100
@@ -90,7 +102,7 @@ class _State:
     """A state of Lua. `host` belongs to the running script. `failure`: an error of ours, which no script may catch."""
 
     def __init__(self, version: int, is_kept: bool) -> None:
-        most_bytes = KEPT_BYTES if is_kept else MOST_BYTES
+        self._most_bytes = most_bytes = (KEPT_BYTES if version > 4 else _FORMER_KEPT_BYTES) if is_kept else MOST_BYTES
         self.version = version
         self.host = _NOWHERE
         self.failure: BaseException | None = None
@@ -118,6 +130,27 @@ class _State:
         self.begin = lua.execute(
             _sandbox(), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, version, is_kept
         )
+        self._collector = lua.eval(b"collectgarbage")
+        if version > 4:
+            self._collector(b"setstepmul", 0)  # a step is a whole collection
+            self._collector(b"setpause", _ENDLESS_PAUSE)
+            self._collect()
+            if not is_kept:  # twice, as the kept state may have compiled the script in an earlier run
+                self._collector(b"setpause", 100 + 100 * 2 * KEPT_BYTES // self._live_bytes)
+                self._collect()
+                self._collector(b"setpause", _USUAL_PAUSE)
+
+    def _collect(self) -> None:
+        """Collect all garbage, and let the pause that is set begin."""
+        self._collector(b"collect")
+        self._live_bytes: int = self.lua.get_memory_used()
+
+    def tidy(self) -> bool:
+        """Collect garbage if that is due. Returns whether there is room for another run."""
+        used_bytes: int = self.lua.get_memory_used()
+        if self.version > 4 and used_bytes > min(2 * self._live_bytes, (self._live_bytes + self._most_bytes) // 2):
+            self._collect()
+        return used_bytes < self._most_bytes  # compiling has no limit
 
     def run(self, host: Host, kind: int, code: bytes, *arguments: Any) -> tuple[bytes, Any]:
         """How a script has ended, and with what. Raises LuaError if it takes too long."""
@@ -182,7 +215,7 @@ def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name
         if status == b"memory":
             host.take_back()
             status, result = _State(version, is_kept=False).run(host, kind, code, *arguments)
-        elif state.lua.get_memory_used() < KEPT_BYTES:  # compiling has no limit
+        elif state.tidy():
             _kept.append(state)
     except lua51.LuaError:  # all others are caught in Lua, where this one stops everything
         raise CommandError("ERR the script takes too long; what it has changed remains") from None
