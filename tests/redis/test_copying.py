@@ -311,6 +311,64 @@ def test_what_an_interrupted_copy_has_left_is_not_part_of_the_next(cluster: Serv
     assert cluster.client().lrange("jobs", 0, -1) == [b"a", b"b"]
 
 
+@pytest.mark.parametrize("stop", ["RPUSH", "RENAME"])
+def test_a_copy_removes_the_drafts_of_its_keys_that_another_has_left(cluster, real, stop):
+    cluster.client().rpush("jobs", *range(1_200))
+    real.set("stretto draft: of another source 0123456789abcdef", 1)
+
+    async def interrupt(commands):
+        if commands[0][0] == stop and real.dbsize() == 2:
+            raise ConnectionResetError
+
+    with pytest.raises(ConnectionResetError):
+        asyncio.run(exported(cluster, real, interrupt))
+    assert asyncio.run(exported(cluster, real, lambda _: asyncio.sleep(0))).left_out == {}
+    assert sorted(real.keys()) == [b"jobs", b"stretto draft: of another source 0123456789abcdef"]
+
+
+async def exported(cluster, real, before):
+    """A copy that awaits `before(commands)` whenever it is about to send some to the target."""
+    (source, _), (target, _) = [await connect(url_of(end)) for end in (cluster.client(), real)]
+    attempt = target.attempt
+
+    async def held(commands):
+        if commands:
+            await before(commands)
+        return await attempt(commands)
+
+    target.attempt = held
+    with closing(source), closing(target):
+        copying = Copying(source, target, True, lambda: None)
+        await copying.copy(0)
+    return copying
+
+
+def test_a_copy_does_not_give_a_key_the_draft_of_another(cluster, real):
+    cluster.client().rpush("jobs", *range(1_200))
+    first_is_complete, second_has_begun, first_has_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def hold_first(commands):
+        if commands[0][0] == "RENAME":
+            first_is_complete.set()
+            await second_has_begun.wait()
+
+    async def hold_second(commands):
+        if b"700" in commands[0]:
+            second_has_begun.set()
+            await first_has_ended.wait()
+
+    async def both():
+        first = asyncio.create_task(exported(cluster, real, hold_first))
+        await first_is_complete.wait()
+        second = asyncio.create_task(exported(cluster, real, hold_second))
+        assert (await first).copied * 1_200 == real.llen("jobs")
+        first_has_ended.set()
+        assert (await second).copied == 1
+
+    asyncio.run(both())
+    assert (real.keys(), real.llen("jobs"), real.ttl("jobs")) == ([b"jobs"], 1_200, -1)
+
+
 def test_what_the_source_does_not_show_is_named(cluster, real):
     real.function_load(FUNCTION)
     real.xgroup_create("jobs", "workers", "$", mkstream=True)
@@ -338,7 +396,7 @@ def test_a_value_that_the_target_loses_meanwhile_is_named(cluster, real, kind, p
         async def evicting(commands):
             answers = await attempt(commands)
             if commands and commands[0][0] == kind and next(written) == pages:
-                real.delete("stretto draft: jobs")
+                real.delete(commands[0][1])
             return answers
 
         target.attempt = evicting

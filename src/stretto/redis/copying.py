@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from secrets import token_hex
 from time import monotonic
 from typing import Any, Final, TypeAlias
 from urllib.parse import unquote, urlsplit
@@ -25,6 +27,7 @@ OLDEST: Final = 5
 """The first version of Redis that has all types."""
 
 _KEYS = 100
+_SEARCHED_KEYS = 2_000
 _PAGE = 500
 """The number of elements of a value that are read at once."""
 _TOO_LARGE = "ask for less at once"
@@ -43,7 +46,9 @@ _CLOCK_SAMPLES = 5
 """The number of times that a server is asked for its clock. An answer that an outage has delayed says little."""
 _DRAFT = b"stretto draft: "
 _DRAFT_MS = 3_600_000
-"""A draft that was left behind is gone after this time. It is not copied: it would replace the draft of its key."""
+"""A draft that was left behind is gone after this time. It is not copied, as its value may be incomplete."""
+_parts_of_draft = re.compile(rb"(?s)%b(.*?)(?: [0-9a-f]{16})?" % _DRAFT).fullmatch
+"""The name of a draft has its key and, unless an older release has left it, the mark of its copy."""
 
 
 class Connection:
@@ -158,6 +163,7 @@ class Copying:
         self._replaces = replaces
         self._progress = progress
         self._ahead_ms = 0  # how far the target's clock is ahead of the source's
+        self._mark = token_hex(8).encode()  # so that no other copy writes into the drafts of this one
         self._fields_expire = True  # until the source says that it does not know of that
 
     async def select(self, database: int) -> None:
@@ -175,6 +181,7 @@ class Copying:
         ahead_ms = round(target_ms - source_ms)
         self._ahead_ms = ahead_ms if abs(ahead_ms) >= _SAME_CLOCK_MS + target_error_ms + source_error_ms else 0
         evicted = await self._target.evicted()
+        leftovers = await self._leftovers()
         seen: set[bytes] = set()  # as SCAN may give a key twice
         cursor = b"0"
         while True:
@@ -182,6 +189,7 @@ class Copying:
             new = [key for key in dict.fromkeys(keys) if key not in seen and not key.startswith(_DRAFT)]
             seen.update(new)
             if new:
+                await self._target.ask([("DEL", draft) for key in new for draft in leftovers.pop(key, ())])
                 await self._copy(new)
                 self.seen += len(new)
                 self._progress()
@@ -204,6 +212,21 @@ class Copying:
             if isinstance(answer, ReplyError):
                 self._leave_out(f"functions refused: {answer}", facts[b"library_name"])
 
+    async def _leftovers(self) -> dict[bytes, list[bytes]]:
+        """The drafts that the target shows, by their keys. Their copies were interrupted, or will name the keys whose drafts they lose."""
+        found: dict[bytes, list[bytes]] = {}
+        cursor = None
+        while cursor != b"0":
+            [page] = await self._target.attempt([("SCAN", cursor or 0, "MATCH", _DRAFT + b"*", "COUNT", _SEARCHED_KEYS)])
+            cursor, drafts = (b"0", []) if isinstance(page, ReplyError) else page
+            for draft in drafts:
+                found.setdefault(_key_of(draft), []).append(draft)
+        return found
+
+    def _draft(self, key: bytes) -> bytes:
+        """The key under which a value is written until it is complete."""
+        return b"%b%b %b" % (_DRAFT, key, self._mark)
+
     async def _copy(self, keys: list[bytes]) -> None:
         asked_s = monotonic()
         time, *facts = await self._source.ask([("TIME",), *((name, key) for key in keys for name in ("TYPE", "PTTL"))])
@@ -219,8 +242,6 @@ class Copying:
         for key, end_ms in zip(expiring, await self._source.attempt([("PEXPIRETIME", key) for key in expiring]), strict=True):
             if isinstance(end_ms, int) and end_ms > _in_ms(time):  # exact, but unknown before Redis 7
                 lives[key] = end_ms - _in_ms(time)
-        dropping = [("DEL", _draft(key)) for key in kinds]
-        await self._target.ask(dropping)  # what an interrupted copy has left
         sizes, failed = await self._copy_values(kinds)
         for key in kinds:
             if kinds[key] == b"stream" and key not in failed:
@@ -232,11 +253,11 @@ class Copying:
         for key, reason in failed.items():
             self._leave_out(reason, key)
         ending = {
-            key: ("PERSIST", _draft(key)) if lives[key] < 0 else ("PEXPIREAT", _draft(key), min(then_ms + lives[key], _LATEST_MS))
+            key: ("PERSIST", self._draft(key)) if lives[key] < 0 else ("PEXPIREAT", self._draft(key), min(then_ms + lives[key], _LATEST_MS))
             for key in kinds
             if key not in failed
         }
-        answers = await self._target.ask([each for key, end in ending.items() for each in ((_SIZES[kinds[key]], _draft(key)), end)])
+        answers = await self._target.ask([each for key, end in ending.items() for each in ((_SIZES[kinds[key]], self._draft(key)), end)])
         written = []
         evicted = f"evicted or removed by {self._target.name} during the copy"
         for key, size, is_there in zip(ending, answers[::2], answers[1::2], strict=True):
@@ -245,8 +266,8 @@ class Copying:
             else:
                 self._leave_out(evicted, key)
         renaming = "RENAME" if self._replaces else "RENAMENX"
-        answers = await self._target.attempt([(renaming, _draft(key), key) for key in written])
-        await self._target.ask(dropping)  # what could not be renamed
+        answers = await self._target.attempt([(renaming, self._draft(key), key) for key in written])
+        await self._target.ask([("DEL", self._draft(key)) for key in kinds])  # what could not be renamed
         passed_ms = round((monotonic() - asked_s) * 1_000)
         for key, answer in zip(written, answers, strict=True):
             if answer == 0:
@@ -260,7 +281,7 @@ class Copying:
 
     async def _copy_groups(self, stream: bytes) -> None:
         """Copy the consumer groups of a stream to its draft: how far each has read, and what its consumers have not acknowledged."""
-        draft = _draft(stream)
+        draft = self._draft(stream)
         for facts in await self._about_stream("XINFO", "GROUPS", stream):
             known = dict(zip(facts[::2], facts[1::2], strict=True))
             name = known[b"name"]
@@ -289,7 +310,7 @@ class Copying:
         if not facts:
             return
         known = dict(zip(facts[::2], facts[1::2], strict=True))
-        setting = ("XSETID", _draft(stream), known[b"last-generated-id"])
+        setting = ("XSETID", self._draft(stream), known[b"last-generated-id"])
         if b"entries-added" in known:
             counts = ("ENTRIESADDED", known[b"entries-added"], "MAXDELETEDID", known[b"max-deleted-entry-id"])
             await self._attempt_first(stream, (*setting, *counts), setting)
@@ -348,12 +369,12 @@ class Copying:
                     await self._find_expiring(key, page[1][::2])
                 elif kinds[key] == b"list":
                     checksums[key] = _checksum(page, checksums.get(key, 0))
-                writing, next_place = _writing(kinds[key], _draft(key), place, counts[key], page)
-                commands += [*writing, ("PEXPIRE", _draft(key), _DRAFT_MS)]
+                writing, next_place = _writing(kinds[key], self._draft(key), place, counts[key], page)
+                commands += [*writing, ("PEXPIRE", self._draft(key), _DRAFT_MS)]
                 if next_place is not None:
                     following[key] = next_place
             for command, answer in zip(commands, await self._target.attempt(commands), strict=True):
-                key = command[2 if command[0] == "XGROUP" else 1].removeprefix(_DRAFT)
+                key = _key_of(command[2 if command[0] == "XGROUP" else 1])
                 if isinstance(answer, ReplyError):
                     failed[key] = f"refused: {answer}"
                 else:
@@ -395,9 +416,11 @@ def _checksum(elements: Iterable[bytes], checksum: int) -> int:
     return crc32(b"".join(b"%d %b" % (len(element), element) for element in elements), checksum)
 
 
-def _draft(key: bytes) -> bytes:
-    """The key under which a value is written until it is complete."""
-    return _DRAFT + key
+def _key_of(draft: bytes) -> bytes:
+    """The key that a draft is for."""
+    parts = _parts_of_draft(draft)
+    assert parts is not None
+    return parts[1]
 
 
 # Types. A place is where the next page of a value begins: an index, a cursor or an ID; 0 is the first.
