@@ -358,6 +358,27 @@ def test_a_range_that_moves_while_a_mending_looks_shows_no_group_that_was_left_o
     assert {part.as_of for part in paused.end().ranges} == {"now"}
 
 
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_ranges_that_move_while_a_mending_looks_are_not_taken_for_empty(world, dry_run):
+    program = Program(world)
+    paused = program.begin(program.coordinator.mend(dry_run=dry_run)).until("inspect_places")
+    for start, stop in ("mn", "no"):
+        Program(world).move(start, stop, "first").end()
+    assert {part.as_of for part in paused.end().ranges} == {"now"}
+
+
+def test_a_mending_says_so_if_ranges_move_during_all_its_looks(world):
+    program = Program(world)
+    paused = program.begin(program.coordinator.mend())
+    with pytest.raises(StrettoError, match="ranges keep moving"):  # noqa: PT012
+        for number in range(100, 200):
+            paused.until("inspect_places")
+            Program(world).move(f"m{number}", f"m{number + 1}", "first").end()
+            for _ in range(5):
+                paused.step()
+    world.check()
+
+
 def test_a_piece_that_leaves_after_a_mending_has_looked_is_unchanged(world):
     program = Program(world)
     paused = program.begin(program.coordinator.mend()).until("freeze_places")

@@ -42,6 +42,8 @@ _SKIPPED = range(1_024, 4_096)
 """How many generations are skipped if no group remembers the last one."""
 _SKIPPED_BELOW = 1 << 22
 """Half of the generations that fit the numbers. None of the other half is skipped."""
+_LOOKS = 20
+"""How often the groups are inspected at most, while ranges move."""
 
 
 class MendedRange(msgspec.Struct, frozen=True):
@@ -86,7 +88,7 @@ def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_spl
     reach the same life of it.
     """
     first = groups[0]
-    found, places = yield from _inspect(groups)
+    found, places = yield from (_inspect(groups) if lost and not dry_run else _inspect_between_moves(groups))
     least = _next_generation(found.values(), random)
     planned = _joined(_plan(found, places, first))
     if dry_run:
@@ -137,6 +139,21 @@ def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]
     return found, maps[0][0]
 
 
+def _inspect_between_moves(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]:
+    """Inspect the groups until all keys have an owner, or nothing has moved since the last look.
+
+    The groups are asked in turn, so a look misses the keys that move meanwhile to a group that it has passed.
+    """
+    former = None
+    for _ in range(_LOOKS):
+        found, places = yield from _inspect(groups)
+        moves = [held.last_move for held in found.values()]
+        if moves == former or not _unowned(_plan(found, places, groups[0])):
+            return found, places
+        former = moves
+    raise StrettoError("nothing was changed, because ranges keep moving: mend the store when the moves have ended")
+
+
 def _next_generation(holdings: Collection[Holdings], random: Random) -> int:
     """A generation that has not been used. If all groups have begun again, later ones may be forgotten, so it is a random one."""
     least = max(max(held.generation, generation_of(held.last_move)) for held in holdings) + 1
@@ -171,9 +188,14 @@ def _check_none_left_out(holdings: Mapping[str, Holdings]) -> Steps[None]:
             )
 
 
+def _unowned(ranges: Iterable[MendedRange]) -> list[str]:
+    """The ranges that no group owns, in words."""
+    return [str(part) for part in ranges if part.as_of in ("move", "empty")]
+
+
 def _check_all_owned(ranges: Iterable[MendedRange]) -> None:
     """Raise if there are keys that no group owns: a group may be missing, or a newer backup may have them."""
-    if unowned := [str(part) for part in ranges if part.as_of in ("move", "empty")]:
+    if unowned := _unowned(ranges):
         raise StrettoError(
             f"nothing was changed, because no group owns some keys. The result would be: {'; '.join(unowned)}. That is final."
             " Finish a move that is under way first."
