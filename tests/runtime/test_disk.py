@@ -541,6 +541,29 @@ def test_a_directory_that_is_renamed_stays_in_use(tmp_path):
         assert not files.is_deleted()
 
 
+def test_no_write_is_confirmed_once_a_copy_has_the_place_of_a_renamed_directory(tmp_path):
+    """The next start would take the copy, and lack the write."""
+    data, moved = tmp_path / "data", tmp_path / "moved"
+    with closing(DirectoryFiles(data)) as files:
+        files.replace("1.seg", [b"a"])
+        data.rename(moved)
+        files.sync("1.seg")
+        shutil.copytree(moved, data)
+        files.append("1.seg", b"b")
+        with pytest.raises(StorageFailure, match="another directory has its place"):
+            files.sync("1.seg")
+
+
+def test_a_deleted_directory_gets_its_ballast_again(tmp_path):
+    with closing(DirectoryFiles(data := tmp_path / "data")) as files:
+        files.ballast.hold(0)
+        size = (data / "ballast").stat().st_size
+        shutil.rmtree(data)
+        files.replace("other", [b"b"])
+        files.ballast.hold(0)
+        assert (data / "ballast").stat().st_size == size
+
+
 def test_a_deleted_directory_is_made_again_unless_others_have_taken_its_place(tmp_path):
     with closing(DirectoryFiles(data := tmp_path / "data")) as files:
         files.replace("epoch", [b"a"])

@@ -79,14 +79,18 @@ class Ballast:
         self._reserve = 0  # the reserve's target size; 0 if there can be no ballast
         self._copy = 0  # the room that a copy of the data needs, less what the running compaction has got
         self._grown = 0  # by how much the data has grown since the last compaction
-        self._size = 0
-        with suppress(FileNotFoundError):
-            self._size = os.stat(BALLAST, dir_fd=descriptor).st_size
+        self._size = self._size_on_disk()
         self._looks = 0
         self._is_short = False  # whether the disk had too little room at the last attempt
         self.waits = self._ends = False
         self._changing = Lock()
         self._log = logging.getLogger("stretto.replica")
+
+    def _size_on_disk(self) -> int:
+        try:
+            return os.stat(BALLAST, dir_fd=self._descriptor).st_size
+        except OSError:
+            return 0
 
     @property
     def _left(self) -> int:
@@ -98,7 +102,7 @@ class Ballast:
         disk = os.statvfs(self._descriptor)
         with self._changing:
             self._reserve, self._copy = min(_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _SHARE), data_bytes
-            self._grown = 0
+            self._grown, self._size = 0, self._size_on_disk()  # another program may have deleted the file
             if self._left > self._reserve + _BLOCK_BYTES:
                 self._shrink(self._copy + self._reserve + _BLOCK_BYTES)
             self._refill()

@@ -114,7 +114,8 @@ def is_in_use(directory: Path) -> bool:
 class DirectoryFiles(ReadOnlyDirectory):
     """The files of `directory`, which is made if needed. This process has exclusive use of it until `close`.
 
-    Files are reached through the directory's descriptor, so renaming it changes nothing. If it is deleted, it is made again.
+    Files are reached through the directory's descriptor, so it stays in use if it is renamed, until another directory takes its place.
+    If it is deleted, it is made again.
 
     `ballast` releases room for writes when the disk is full.
 
@@ -210,6 +211,20 @@ class DirectoryFiles(ReadOnlyDirectory):
         self._sync_ns.append(self.last_sync_ns)
         self._sync_times.add(self.last_sync_ns)
         self._count(fsyncs=1)
+        if self._is_displaced():
+            raise StorageFailure(
+                f"{self.place} was moved while the replica ran, and another directory has its place. The moved one has the newest data:"
+                " move it back, or name it in --data"
+            )
+
+    def _is_displaced(self) -> bool:
+        """Whether the directory still exists, but a start would take another one: a copy, perhaps, which gets no further writes."""
+        try:
+            with self._making:
+                own = os.fstat(self._descriptor)
+                return own.st_nlink > 0 and not os.path.samestat(os.stat(self.place), own)
+        except OSError:
+            return False
 
     def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
         """See `Files`."""
