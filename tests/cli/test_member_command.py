@@ -11,7 +11,7 @@ import time
 import tomllib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from itertools import pairwise
 from pathlib import Path
 from threading import Event
@@ -30,7 +30,7 @@ from stretto.core.config import Epoch, Member, load_config, parse
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.replication.messages import ReconfigureReply
-from stretto.runtime.inquiry import life_in_earlier_epoch, members_to_follow
+from stretto.runtime.inquiry import life_in_earlier_epoch, members_to_follow, present_members
 from stretto.runtime.local_cluster import loopback_config
 from stretto.runtime.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.ports import free_ports
@@ -364,9 +364,51 @@ def test_nobody_follows_one_member_into_the_life_before_a_restore(machines, capl
         assert cluster.call(Counters.read_counter, "calls") == 27
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
+def test_former_members_that_began_empty_keep_no_clients_after_a_restart(machines):
+    *former, staying = old = machines.places[:3]
+    file = machines.folder / "first.toml"
+    tables = "".join('[[replicas]]\nhost = "{}"\nport = {}\n'.format(*place.split(":")) for place in old)
+    for name in ("cluster.toml", "first.toml"):
+        (machines.folder / name).write_text(file.read_text().partition("[[replicas]]")[0] + tables)
+    config = load_config(file)
+
+    def are_serving(count):
+        return all((metrics_or_none(config, index) or {}).get("status") == "normal" for index in range(count))
+
+    for place in machines.places:
+        machines.start(place, *["--bootstrap"] * (place in old))
+    wait_for(lambda: machines.serving() and len(machines.joining()) == 2, "the cluster does not serve")
+    for leaving, new in zip(former, machines.places[3:], strict=True):
+        machines.member("replace", leaving, new)
+    machines.end(*machines.places)
+    real = machines.data(staying).rename(machines.folder / "real")
+    for place in old:
+        shutil.rmtree(machines.data(place), ignore_errors=True)
+        machines.start(place, "--bootstrap")
+    wait_for(lambda: are_serving(3), "no empty cluster begins")
+    machines.end(*old)
+    shutil.rmtree(machines.data(staying))
+    real.rename(machines.data(staying))
+    for place in former:
+        machines.start(place)
+    wait_for(lambda: are_serving(2), "the empty cluster does not go on")
+    machines.start(staying)
+    with stretto.connect(file) as cluster:
+
+        def has_left():
+            with suppress(stretto.ClusterUnavailable, stretto.OutcomeUnknown):
+                cluster.within(1_000).call(Counters.read_counter, "calls")
+                return False
+            return present_members(config)[0].places == load_config(machines.folder / "cluster.toml").places
+
+        wait_for(has_left, "the client stays with the empty cluster")
+
+
 @pytest.mark.parametrize(
     ("majority", "follows"),
-    [({}, False), ({"began_empty_s": 1.0}, True), ({"in_service": False}, True), ({"life": b"real".hex()}, True)],
+    [({}, False), ({"is_unattended": True}, True), ({"in_service": False}, True), ({"life": b"real".hex()}, True)],
 )
 def test_later_members_are_followed_unless_a_majority_serves_another_life_on_purpose(majority, follows):
     config = parse(tomllib.loads(TABLES))

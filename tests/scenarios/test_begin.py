@@ -180,6 +180,26 @@ def test_start_lines_begin_a_cluster_only_if_all_have_the_flag(flagged):
     assert (stage.replicas[0].metrics()["began_empty_s"] is not None) == (flagged == 3)
 
 
+@pytest.mark.parametrize("by_operator", [False, True])
+def test_replicas_remember_across_restarts_that_start_lines_began_them_empty(by_operator):
+    """Clients leave such a cluster for the real one, and stay with one that an operator has begun."""
+    stage = blank(durable=True)
+    made_new(stage, *range(2 if by_operator else 3), start=FLAG)
+    stage.run(100 * MS)
+    if by_operator:
+        operator(stage)
+    stage.run(500 * MS)
+    made_new(stage, 2)
+    stage.run(500 * MS)
+    for index in range(3):
+        stage.crash(index)
+    for index in range(3):
+        stage.restart(index)
+    stage.run(1_000 * MS)
+    assert statuses(stage) == [SERVING] * 3
+    assert [replica.metrics()["is_unattended"] for replica in stage.replicas] == [not by_operator] * 3
+
+
 @pytest.mark.parametrize("durable", [False, True])
 def test_a_first_start_that_cannot_complete_is_begun_anew(durable):
     """Only r0 has heard of all, and the other two have been replaced since."""

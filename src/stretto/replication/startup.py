@@ -39,6 +39,8 @@ from stretto.replication.records import Known
 
 _NONCE_BITS = 32
 _TICKET_BITS = 62
+_UNATTENDED = 1 << RANDOM_BITS
+"""The bit of a first incarnation that says that only a command line began it, empty. A first incarnation has no bits of a life there."""
 _TICKS_PER_REPORT = 100
 _PATIENT_TICKS = 10
 
@@ -165,6 +167,8 @@ class Startup(Part):
         group = self.group
         incarnation = new_incarnation(number, group.life, self.port.random.getrandbits(RANDOM_BITS))
         if group.status is Status.BOOTSTRAPPING:
+            if self._is_unattended and self.backup is None:
+                incarnation |= _UNATTENDED
             self._set_first(tuple(incarnation if member == group.index else 0 for member in range(group.n)))
             if self.port.durable:
                 self.port.persist(Bootstrap(self._backup_mark))
@@ -416,8 +420,15 @@ class Startup(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`. `began_empty_s`: the seconds since this process began an empty cluster by its command line; None if it has not."""
-        return {"began_empty_s": None if self._began_empty_ns is None else (self.port.now_ns - self._began_empty_ns) / 1e9}
+        """See `Part`.
+
+        - `began_empty_s`: the seconds since this process began an empty cluster by its command line; None if it has not.
+        - `is_unattended`: whether command lines began this life empty, and no operator has changed its members. That outlasts restarts.
+        """
+        return {
+            "began_empty_s": None if self._began_empty_ns is None else (self.port.now_ns - self._began_empty_ns) / 1e9,
+            "is_unattended": not self.group.epoch and all(first & _UNATTENDED for first in self.group.first),
+        }
 
     def snapshot(self) -> Any:
         """See `Part`."""

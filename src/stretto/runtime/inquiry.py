@@ -3,11 +3,8 @@
 A member that goes to the next epoch tells the nodes that it heard lately. Others learn it here: a client that was idle, or a replica that
 was down. Any member answers, in whichever epoch it is.
 
-A member may name a later epoch of another life than the one that the majority serves. Either it has a directory from before a restore, or
-the majority was begun by mistake. Clients and commands then stay with the majority, unless that says that `--bootstrap` has begun it empty.
-If a majority of the other life serves too, nothing shows which is the real one, and they call neither.
-
-A member may also name a later epoch of a clone, which has the same life. Nobody follows it if a majority has never left its epoch.
+A node follows the latest members that any member names, unless the majority of its own members refutes them; see `_is_refuted`. If a
+majority of the refuted members serves too, nothing shows which cluster is the real one, and clients and commands call neither.
 """
 
 from __future__ import annotations
@@ -85,8 +82,7 @@ class Inquiry:
                     continue
                 if membership.epoch > epoch and (endpoint not in strangers or self._place in membership.replicas):
                     answers = _answers(self._config)
-                    life_to_keep = served_life(self._config, answers) if self._place is None else ""  # a replica knows its own
-                    if life_to_keep in ("", membership.life.hex()) and membership not in _named_by_clones(self._config, answers).values():
+                    if not _is_refuted(self._config, answers, membership):
                         return self._tell(partial(self._succeed, membership))
                     objection = objection or why_to_call_neither(self._config, answers)
                 is_confirmed |= membership.epoch == epoch
@@ -114,38 +110,30 @@ def majority_life(config: ClusterConfig, answers: Iterable[dict[str, Any]]) -> s
 
 
 def served_life(config: ClusterConfig, answers: Sequence[dict[str, Any]]) -> str:
-    """The life to stay with: the `majority_life`, unless `--bootstrap` is known to have begun it empty."""
+    """The life to stay with: the `majority_life`, unless `--bootstrap` has begun it empty, which may have been a mistake."""
     life = majority_life(config, answers)
-    return "" if any(metrics.get("life") == life and metrics.get("began_empty_s") is not None for metrics in answers) else life
+    return "" if any(metrics.get("life") == life and metrics.get("is_unattended") for metrics in answers) else life
 
 
-def _named_by_clones(config: ClusterConfig, answers: Sequence[dict[str, Any]]) -> dict[int, Membership]:
-    """By replica, the later members that it names although the change cannot have happened here.
+def _is_refuted(config: ClusterConfig, answers: Sequence[dict[str, Any]], members: Membership) -> bool:
+    """Whether the replicas' metrics show that the cluster of `config` has not changed to these members.
 
-    A change needs a majority, and ends its normal service. Old copies would have forgotten that. But a replica that has heard the other
-    one's write counter in this epoch has not restarted since that one was in it.
+    Members of another life than the `served_life` come from a directory from before a restore. Later members of the same life come from a
+    clone, if a majority still serves without knowing them: a change ends that service. Old copies would have forgotten the change, so a
+    replica counts only if it has heard, in this epoch, the write counter of one that names the members: it has not restarted since.
     """
-    epoch = 0 if config.epoch is None else config.epoch.number
+    life, epoch = members.life.hex(), 0 if config.epoch is None else config.epoch.number
+    if served_life(config, answers) not in ("", life):
+        return True
+    naming = {str(index) for index, metrics in enumerate(answers) if members_in(metrics) == members}
     unaware = [each for each in answers if is_normal(each) and each.get("epoch") == epoch and not later_members(config, [members_in(each)])]
-    return {
-        index: later
-        for index, metrics in enumerate(answers)
-        if (later := later_members(config, [members_in(metrics)])) is not None
-        and sum(each["life"] == later.life.hex() and str(index) in each.get("written_by_others", ()) for each in unaware) > config.n // 2
-    }
-
-
-def _not_believed(config: ClusterConfig, answers: Sequence[dict[str, Any]]) -> dict[int, Membership]:
-    """By replica, the members that it names, if they are of a clone or of another life than the `served_life`."""
-    life = served_life(config, answers)
-    named = {index: each for index, each in enumerate(map(members_in, answers)) if life and each is not None and each.life.hex() != life}
-    return named | _named_by_clones(config, answers)
+    witnesses = [each for each in unaware if each["life"] == life and naming.intersection(each.get("written_by_others", ()))]
+    return members.epoch > epoch and len(witnesses) > config.n // 2
 
 
 def members_to_follow(config: ClusterConfig, answers: Sequence[dict[str, Any]]) -> Membership | None:
     """The latest members that the replicas name, except those of an `other_life`. See `later_members`."""
-    others = _not_believed(config, answers)
-    return later_members(config, (members_in(metrics) for index, metrics in enumerate(answers) if index not in others))
+    return later_members(config, (each for each in map(members_in, answers) if each and not _is_refuted(config, answers, each)))
 
 
 def other_life(config: ClusterConfig, answers: Sequence[dict[str, Any]]) -> tuple[Membership, str] | None:
@@ -153,7 +141,7 @@ def other_life(config: ClusterConfig, answers: Sequence[dict[str, Any]]) -> tupl
 
     `answers`: the metrics of each replica; empty for one that does not answer.
     """
-    named = _not_believed(config, answers)
+    named = {index: each for index, each in enumerate(map(members_in, answers)) if each and _is_refuted(config, answers, each)}
     later = later_members(config, named.values())
     if later is None:
         return None
