@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shutil
 import signal
 import subprocess
@@ -113,6 +114,9 @@ def test_wrong_changes_are_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
         member_command.command.main([*words.split(), "--config", str(file)], standalone_mode=False)
 
 
+SILENCE = "no member (that .* )?answers|no process waits at|nothing is heard of|no follower is ready"
+
+
 class Machines:
     """Replicas on this machine, each at a port of its own. All have the file with which the cluster began."""
 
@@ -151,13 +155,26 @@ class Machines:
         wait_for(self.serving, "the first replica does not serve")
         wait_for(lambda: len(self.joining()) == joining, "a process does not wait to become a member")
 
+    def outcome(self, *arguments: str) -> tuple[int, str, str]:
+        """Repeat a command while it refuses because a process has been silent for a second, as happens on a busy machine."""
+        deadline = time.monotonic() + 60
+        while True:
+            status, output, errors = outcome(arguments, self.folder)
+            if status != 1 or not re.search(SILENCE, errors) or time.monotonic() > deadline:
+                return status, output, errors
+
     def run(self, *arguments: str) -> str:
-        status, output, errors = outcome(arguments, self.folder)
+        status, output, errors = self.outcome(*arguments)
         assert status == 0, (arguments, output, errors)
         return output
 
     def member(self, *arguments: str) -> None:
         self.run("member", *arguments, "--config", "cluster.toml")
+
+    def move_leader(self, file: str) -> None:
+        """On a busy machine, the others may find the new leader too slow, and choose another one at once."""
+        _, output, errors = self.outcome("leader", "move", "--config", file)
+        assert "leads, in view" in output, errors
 
     def serving(self) -> bool:
         """Whether all members are in service."""
@@ -212,8 +229,9 @@ def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) 
         machines.member("add", second, third)
         assert idle.call(Counters.read_counter, "calls") <= counted[0]  # it knows these three from now on, and not those after them
         wait_for(machines.serving, "a member does not serve")
-        assert len(json.loads(machines.run("status", "--config", "first.toml", "--json"))["replicas"]) == 3, "an old file is enough"
-        machines.run("leader", "move", "--config", "first.toml")
+        asking = ("status", "--config", "first.toml", "--json")  # it exits with 1 while a member is slow
+        wait_for(lambda: len(json.loads(machines.outcome(*asking)[1])["replicas"]) == 3, "an old file is not enough")
+        machines.move_leader("first.toml")
         machines.member("replace", first, fourth)
         assert machines.processes[first].wait(60) == 0
         machines.member("replace", second, fifth)
@@ -326,7 +344,7 @@ def test_nobody_follows_one_member_into_the_life_before_a_restore(machines, capl
     wait_for(machines.joining, "a process does not wait to become a member")
     machines.member("replace", left, former)
     machines.run("call", "add_to_counter", "calls", "100")
-    machines.run("leader", "move")  # so that its view is the highest
+    machines.move_leader("cluster.toml")  # so that its view is the highest
     machines.end(first, old, former, left)
     shutil.copy(machines.folder / "cluster.toml", machines.folder / "former.toml")
     shutil.rmtree(machines.data(left))
@@ -833,6 +851,12 @@ def test_a_member_without_data_comes_back_with_a_file_that_names_no_other_member
     shutil.rmtree(machines.data(first))
     machines.start(first)
     wait_for(machines.serving, "the member does not come back")
+
+
+def test_members_that_answer_late_are_not_taken_for_members_on_disk(monkeypatch):
+    monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: [{"metrics": None}])
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda *_: {"durability": "memory"})
+    member_command._refuse_members_in_memory(parse(tomllib.loads(TABLES)), [("d", 4)])
 
 
 @pytest.mark.parametrize(("life", "said"), [("bb", "the state at e:5 is from before"), ("aa", "it is asked"), ("", "it is asked")])

@@ -11,7 +11,9 @@ from typing import Any
 
 import pytest
 
+from stretto.cli import leader
 from stretto.cli.main import run
+from stretto.core.errors import StrettoError
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 
 pytestmark = pytest.mark.xdist_group("status")
@@ -157,6 +159,15 @@ def test_watching_goes_on_until_it_is_ended(cluster: LocalCluster, start_stretto
     watching.send_signal(signal.SIGINT)
     assert watching.wait(30) == 130
     assert "Traceback" not in watching.stderr.read()
+
+
+@pytest.mark.parametrize("index", [None, 1])
+def test_a_move_waits_for_a_view_change_but_not_for_a_lost_state(monkeypatch: pytest.MonkeyPatch, index: int | None) -> None:
+    looks = iter([["view change"] * 3, ["leader", "follower", "view change"], ["leader", "lost state", "lost state"]])
+    monkeypatch.setattr(leader, "_replicas", lambda _: [{"index": at, "role": role, "lag": 0} for at, role in enumerate(next(looks))])
+    assert leader._successor(None, index, 60) == 1
+    with pytest.raises(StrettoError, match="ready to lead"):
+        leader._successor(None, index, 60)
 
 
 def test_another_replica_leads_at_an_operators_wish(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:

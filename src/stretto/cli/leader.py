@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 _TRIES = 5
 """The number of view changes that a move may take: on a busy machine one can time out, and the next view has another leader."""
 _PAUSE_SECONDS = 0.02
+_BETWEEN_VIEWS = ("view change", "sealed", "repairing")
+"""The statuses that a healthy replica passes through."""
 
 
 @click.group()
@@ -45,7 +47,7 @@ def move(index: int | None, config_file: Path, timeout: float, as_json: bool) ->
         raise click.UsageError(f"there is no replica {index}: the replicas are 0 to {config.n - 1}")
     if config.n == 1:
         raise click.UsageError("there is one replica, so no other can lead")
-    successor = _successor(config, index)
+    successor = _successor(config, index, timeout)
     for _ in range(_TRIES):
         answer = asyncio.run(ask_leader(config, lambda nonce: HandOver(nonce, successor), HandOverReply, timeout))
         if answer.reason:
@@ -60,18 +62,19 @@ def move(index: int | None, config_file: Path, timeout: float, as_json: bool) ->
     return 0 if leader == successor else 1
 
 
-def _successor(config: ClusterConfig, index: int | None) -> int:
-    """The follower that is to lead. Raises StrettoError if it cannot."""
-    replicas = _replicas(config)
-    ready = {place: replica["lag"] for place, replica in enumerate(replicas) if replica["role"] in ("leader", "follower")}
+def _successor(config: ClusterConfig, index: int | None, timeout_s: float) -> int:
+    """The replica that is to lead. Waits for a candidate that is between two views. Raises StrettoError if none can lead."""
+    deadline, roles = time.monotonic() + timeout_s, ("follower",) if index is None else ("follower", "leader")
+    while True:
+        candidates = [replica for replica in _replicas(config) if index in (None, replica["index"])]
+        if ready := [(replica["lag"], replica["index"]) for replica in candidates if replica["role"] in roles]:
+            return int(min(ready)[1])
+        if time.monotonic() >= deadline or not any(replica["role"] in _BETWEEN_VIEWS for replica in candidates):
+            break
+        time.sleep(_PAUSE_SECONDS)
     if index is None:
-        followers = [place for place in ready if replicas[place]["role"] == "follower"]
-        if not followers:
-            raise StrettoError("no follower is ready to lead; see stretto status")
-        return min(followers, key=ready.__getitem__)
-    if index not in ready:
-        raise StrettoError(f"replica {index} is not ready to lead: {replicas[index].get('problem') or replicas[index]['role']}")
-    return index
+        raise StrettoError("no follower is ready to lead; see stretto status")
+    raise StrettoError(f"replica {index} is not ready to lead: {candidates[0].get('problem') or candidates[0]['role']}")
 
 
 def _wait_for(config: ClusterConfig, view: int, timeout_s: float) -> tuple[int, int]:

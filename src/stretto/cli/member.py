@@ -216,7 +216,8 @@ def _refuse_members_in_memory(config: ClusterConfig, new: Sequence[Place]) -> No
     from stretto.runtime.status import ask_members
 
     in_memory = [_text(place) for place in new if (metrics_or_none(config.observed_at(place), 0) or {}).get("durability") == "memory"]
-    if in_memory and all("fsyncs" in member["metrics"] for member in ask_members(config) if member["metrics"]):
+    answers = [member["metrics"] for member in ask_members(config) if member["metrics"]] if in_memory else []
+    if in_memory and (all("fsyncs" in metrics for metrics in answers) if answers else config.durability == "disk"):
         raise click.UsageError(
             f'the members have durability "disk", but not {", ".join(in_memory)}: a power cut could lose answered calls. Start new'
             ' members with "disk" and --data'
