@@ -127,7 +127,7 @@ def _is_refuted(config: ClusterConfig, answers: Sequence[dict[str, Any]], member
         return True
     naming = {str(index) for index, metrics in enumerate(answers) if members_in(metrics) == members}
     unaware = [each for each in answers if is_normal(each) and each.get("epoch") == epoch and not later_members(config, [members_in(each)])]
-    witnesses = [each for each in unaware if each["life"] == life and naming.intersection(each.get("written_by_others", ()))]
+    witnesses = [each for each in unaware if each.get("life") == life and naming.intersection(each.get("written_by_others", ()))]
     return members.epoch > epoch and len(witnesses) > config.n // 2
 
 
