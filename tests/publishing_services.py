@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from stretto import ApplicationError, Cell, Service, operation, query
 
 
@@ -29,6 +31,20 @@ class Shop(Service):
     def remark(self, text: str) -> None:
         """Publish, and change nothing else."""
         self.publish("remarks", text)
+
+    @operation
+    def remark_in_lists(self, depth: int) -> None:
+        """Publish a deeply nested value."""
+        value = []
+        for _ in range(depth):
+            value = [value]
+        self.publish("remarks", value)
+
+    @operation
+    def remark_encoded(self, values: list[bytes]) -> None:
+        """Publish values that the caller has encoded."""
+        for value in values:
+            self.publish("remarks", msgspec.Raw(value))
 
     @query
     def look(self) -> int:

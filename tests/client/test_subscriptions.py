@@ -296,3 +296,19 @@ def test_an_event_that_was_changed_by_its_storage_is_refused(stored):
         with pytest.raises((TypeError, ValueError), match="after="):
             cluster.subscribe(after=Event("orders", None, *stored))
         assert cluster.metrics()
+
+
+def test_an_event_that_is_hard_to_decode_is_not_skipped(processes):
+    config = config_of("unreplicated", 1)
+    processes(config)
+    with stretto.connect(config) as cluster, cluster.subscribe() as events:
+        cluster.call(Shop.remark_in_lists, 1_200)
+        cluster.call(Shop.remark_encoded, [b"\x01", b"\xc1", b"\x03"])
+        cluster.call(Shop.remark, "last")
+        value, depth = next(events).value, 0
+        while value:
+            value, depth = value[0], depth + 1
+        assert depth == 1_200
+        assert next(events).value == 1
+        with pytest.raises(EventsMissed, match=r"event 1 at position .* cannot be decoded"):
+            next(events)

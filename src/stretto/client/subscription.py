@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from stretto.client.waiter import Changes, Look
 from stretto.core.config import ClusterConfig
-from stretto.core.errors import ClusterReset, ConfigurationError, StrettoError
+from stretto.core.errors import ClusterReset, ConfigurationError, EventsMissed, StrettoError
 from stretto.core.http import host_and_port
 from stretto.core.membership import Membership
 from stretto.core.node import Message
@@ -25,6 +25,7 @@ from stretto.replication.subscribing import Subscriber
 from stretto.runtime.client_host import ClientHost
 from stretto.runtime.host import NodeHost
 from stretto.runtime.sockets import NodeSockets
+from stretto.services.threads import on_own_stack
 
 _MOST_WAITING = 10_000
 """The number of events that may be queued for the program before the subscription stops fetching."""
@@ -39,8 +40,8 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 class Event(NamedTuple):
-    """Something that an operation has published. `position`: of the operation in the log; `number`: of the event there, from 0 on; `life`:
-    which life of the cluster it belongs to."""
+    """Something that an operation has published. `position`: of the log entry, which may hold several operations; `number`: of the
+    event in that entry, from 0 on; `life`: which life of the cluster it belongs to."""
 
     topic: str
     value: Any
@@ -64,6 +65,14 @@ def check_subscription(topics: Sequence[str], after: Event | int | None) -> None
         if not isinstance(topic, str):
             raise TypeError(f"a topic is a str, not {topic!r}; to go on after an event, write after=...")
         topic.encode()
+
+
+def _value(encoded: bytes) -> Any:
+    """Decode an event's value. An operation may nest it deeper than this thread's stack allows."""
+    try:
+        return _decode(encoded)
+    except RecursionError:
+        return on_own_stack(_decode, encoded)
 
 
 class Source(NamedTuple):
@@ -109,6 +118,7 @@ class Feed:
     ) -> None:
         self._seen = after if isinstance(after, Event) else None
         self._take, self._fail = take, fail
+        self._has_ended = False
         config, message_types, self._client = source
         position, life = (after.position - 1, after.life) if isinstance(after, Event) else (after, b"")
         self._host = NodeHost(loop, config, message_types, sockets, member=None, report=lambda event, details: None, succeeded=self._follow)
@@ -121,20 +131,30 @@ class Feed:
         self._client.tell(membership)
 
     def _on_events(self, made: Sequence[tuple[int, MadeEvents]]) -> bool:
-        life = self._subscriber.life
-        events = [Event(topic, _decode(value), position, number, life) for position, several in made for number, topic, value in several]
-        if self._seen is not None:
-            last = self._seen.position, self._seen.number
-            events = [event for event in events if (event.position, event.number) > last]
+        life, seen = self._subscriber.life, self._seen
+        events: list[Event] = []
+        for position, several in made:
+            for number, topic, value in several:
+                try:
+                    if seen is None or (position, number) > (seen.position, seen.number):
+                        events.append(Event(topic, _value(value), position, number, life))
+                except (msgspec.DecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
+                    if events:
+                        self._take(events)
+                    what = f"event {number} at position {position}, of {topic!r}, cannot be decoded ({error})"
+                    self._on_end(EventsMissed(f"{what}; subscribe from now on, and then read the state"))
+                    return False
         return self._take(events)
 
     def _on_end(self, error: StrettoError) -> None:
         self._client.resets += isinstance(error, ClusterReset)
+        self._has_ended = True
         self._fail(error)
 
     def go_on(self) -> None:
         """Resume fetching events."""
-        self._subscriber.go_on()
+        if not self._has_ended:
+            self._subscriber.go_on()
 
     def close(self) -> None:
         """Stop fetching events."""
