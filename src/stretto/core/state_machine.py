@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from types import FrameType
 from typing import Any, Protocol, TypeAlias, runtime_checkable
 from zlib import crc32
@@ -207,6 +207,16 @@ class InterruptibleMachine(StateMachine, Protocol):
         A signal handler calls this with the frame that it has interrupted, and lets its exception propagate. It may have to be called
         again.
         """
+
+
+@runtime_checkable
+class ForgivingMachine(StateMachine, Protocol):
+    """A state machine in which an operation that runs out of memory merely fails.
+
+    While `is_memory_limited()` is true, `execute` raises the MemoryError instead, since another execution could succeed.
+    """
+
+    is_memory_limited: Callable[[], bool]
 
 
 @runtime_checkable

@@ -43,6 +43,7 @@ from stretto.runtime.loop import DatagramLoop
 from stretto.runtime.observer import Observer
 from stretto.runtime.renumbering import present_config
 from stretto.runtime.sealing import holding_keys
+from stretto.runtime.shortage import machine_for_disk
 from stretto.runtime.sockets import NodeSockets, await_network, check_is_ours, open_member_sockets
 from stretto.runtime.status import ask_members
 from stretto.runtime.streams import MOST_CONNECTIONS
@@ -89,6 +90,8 @@ def run_replica(
     """
     if data is None and config.durability == "disk":
         raise ConfigurationError(_NEEDS_DATA, key="durability")
+    if config.durability == "disk":
+        machine_factory = partial(machine_for_disk, machine_factory)
     known = None if data is None else read_epoch(data)
     start = Start(bootstrap=bootstrap, unattended=bootstrap, backup=backup)
     if bootstrap and known is None:

@@ -243,7 +243,8 @@ class ServiceMachine:
     BaseException: a call's exception must not end a replica, since it would end all of them. An operation that recurses too deep is undone
     and run once more on a stack of its own; see `stretto.services.threads`.
 
-    `on_mistake(error, place)` is called with each such exception, before its text is made; it must not raise.
+    `on_mistake(error, place)` is called with each such exception, before its text is made; it must not raise. For
+    `is_memory_limited`, see ForgivingMachine.
 
     It is a LargeMachine, and a VersionedMachine: it begins with version 1 active. It has the methods and containers of the active version
     only: a call of a later one is `NotActive`, whether this code knows it or not.
@@ -256,6 +257,7 @@ class ServiceMachine:
         self._journal = context.journal
         self.events = context.events
         self.on_mistake: Callable[[BaseException, str], None] = MistakeLog()
+        self.is_memory_limited: Callable[[], bool] = lambda: False
         self._is_deep = False
         context.sealed = True
         context.journal.clear()
@@ -307,7 +309,8 @@ class ServiceMachine:
             call = self._decode(operation)
         except RecursionError:
             return self._execute_deep(operation, time_ns, entropy)
-        except Exception:
+        except Exception as error:
+            self._raise_shortage(error, time_ns)
             return self._unknown(name_in(operation)), None
         context = self._context
         context.time_ns = time_ns
@@ -335,6 +338,7 @@ class ServiceMachine:
 
     def _failed(self, error: BaseException, method: CodeType | None) -> bytes:
         """Return the failure for an `error` that `method` has raised. Raises RecursionError if the text needs a deeper stack."""
+        self._raise_shortage(error, self._context.time_ns)
         if isinstance(error, ApplicationError):
             declared = self.service.errors  # a container may have that name
             return failure_of(error, declared if isinstance(declared, tuple) else type(self.service).errors)
@@ -343,6 +347,10 @@ class ServiceMachine:
         if self._context.time_ns is not None or not self._context.asked_for_more:  # else the query goes through the log, and succeeds there
             self.on_mistake(error, place)
         return result
+
+    def _raise_shortage(self, error: BaseException, time_ns: int | None) -> None:
+        if isinstance(error, MemoryError) and time_ns is not None and self.is_memory_limited():
+            raise error
 
     def query(self, operation: bytes) -> bytes | None:
         """See QueryableMachine. An operation that is no query may have changed something, which is undone."""

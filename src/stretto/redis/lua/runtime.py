@@ -197,6 +197,9 @@ class _State:
         try:
             result = self._functions[name](self.lua, null, arguments)
             return (True, *result) if isinstance(result, tuple) else (True, result)
+        except MemoryError as error:
+            self.failure = error
+            raise
         except LibraryError as error:
             return False, str(error).encode("utf-8", "surrogateescape")
 
@@ -214,9 +217,14 @@ def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name
         status, result = state.run(host, kind, code, *arguments)
         if status == b"memory":
             host.take_back()
-            status, result = _State(version, is_kept=False).run(host, kind, code, *arguments)
+            state = _State(version, is_kept=False)
+            status, result = state.run(host, kind, code, *arguments)
+            if status == b"memory":
+                bytes(MOST_BYTES)  # raises MemoryError if the system, and not the script's limit, may have refused the memory
         elif state.tidy():
             _kept.append(state)
+    except MemoryError:
+        raise
     except lua51.LuaError:  # all others are caught in Lua, where this one stops everything
         raise CommandError("ERR the script takes too long; what it has changed remains") from None
     if status == b"ok":
