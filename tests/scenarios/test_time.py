@@ -218,12 +218,13 @@ def test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it
 
 
 @pytest.mark.parametrize("away", [1, 2])
-@pytest.mark.parametrize(("step_s", "most_lost_s"), [(-HOUR_S, 3.2), (0, 0.2)])
-def test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_missed(away, step_s, most_lost_s):
+@pytest.mark.parametrize(("step_s", "own_step_s", "most_lost_s"), [(-HOUR_S, -HOUR_S, 3.2), (-HOUR_S, 0, 3.2), (0, 0, 0.2)])
+def test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_missed(away, step_s, own_step_s, most_lost_s):
     """The leader dies, and the other follower forgets the time. A jump ahead would end leases early."""
     cluster = Cluster(durability="disk")
     life = cluster.replicas[away].hold()
     cluster.set_clocks(step_s)
+    cluster.replicas[away].wall_offset_ns = own_step_s * SECOND
     cluster.run(60)
     before_s = cluster.ahead_s()
     for index in (0, 3 - away):

@@ -172,7 +172,8 @@ class ClusterClock(Part):
         now_ns, wall_ns = self.port.boot_ns, self.port.wall_ns
         assert wall_ns is not None
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
-        self.keeper.update(now_ns, self.samples.offset_ns, self.state.time_ns, waits_for_all=self._questions <= _PATIENCE)
+        lowest_ns = min(self.samples.offsets_ns().values())
+        self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, self.state.time_ns, waits_for_all=self._questions <= _PATIENCE)
         if self._waiting and not self._is_stale():
             for client, sent_ns in self._waiting.items():
                 self._tell(client, sent_ns)

@@ -138,9 +138,11 @@ class Timekeeper:
                 self.offset_ns, self._confirmed_ns, self._steered_ns = reading.offset_ns, message.sent_ns, None
                 self.era = reading.era
 
-    def update(self, now_ns: int, median_ns: int, log_time_ns: int, *, waits_for_all: bool) -> None:
-        """Keep the time, if we lead and f others have answered lately. `median_ns`: the offset of the wall clocks' median.
+    def update(self, now_ns: int, median_ns: int, lowest_ns: int, log_time_ns: int, *, waits_for_all: bool) -> None:
+        """Keep the time, if we lead and f others have answered lately.
 
+        `median_ns`, `lowest_ns`: the offsets of the wall clocks' median, and of the lowest one. Any majority has a clock that is no higher
+        than the true median, whatever has happened to the clocks of the others since we heard them.
         `waits_for_all`: whether more answers may come soon. One of them may have a fresh time, or outvote a wrong clock.
         """
         group = self._group
@@ -164,7 +166,7 @@ class Timekeeper:
         known = [_least_ns(offset_ns, age_ns - unsteered_ns) for age_ns, offset_ns in times]
         if known and len(times) < group.quorums.majority:  # the others may have steered it towards the clocks, and forgotten that
             fully_steered_ns = max(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times)
-            known = [min(max(known), max(median_ns, fully_steered_ns))]
+            known = [min(max(known), max(lowest_ns, fully_steered_ns))]
         if not known:
             group.port.report("cluster's time taken from the clocks")
         origin = origin_of(latest) if known else (now_ns + median_ns,)
