@@ -323,6 +323,30 @@ def test_a_machine_that_left_a_former_life_joins_the_epoch_of_the_same_number(ma
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("disk", False), ("memory", True)], indirect=True)
+def test_a_machine_that_left_a_former_life_joins_although_the_members_that_it_knows_are_gone(machines):
+    left, second, third, restored, other = machines.places
+    machines.begin_alone(2)
+    machines.member("add", second, third)
+    machines.member("remove", left, third)
+    assert machines.processes[left].wait(60) == 0
+    machines.end(second, third)
+    for name in ("cluster.toml", "first.toml"):
+        text = (machines.folder / "first.toml").read_text()
+        (machines.folder / name).write_text(text.replace(f"port = {left.split(':')[1]}", f"port = {restored.split(':')[1]}"))
+    machines.start(restored)
+    machines.run("begin")
+    wait_for(machines.serving, "the new cluster does not serve")
+    assert machines.run("call", "add_to_counter", "calls", "1") == "1\n"
+    for place in (left, other):
+        machines.start(place)
+    wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
+    machines.member("add", left, other)
+    machines.member("remove", restored, other)
+    assert machines.run("call", "read_counter", "calls") == "1\n"
+
+
+@pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", False), ("disk", True)], ids=["open", "sealed"], indirect=True)
 def test_nobody_follows_one_member_into_the_life_before_a_restore(machines, caplog):
     first, old, former, left, fifth = machines.places

@@ -157,7 +157,10 @@ class Reconfiguration(Part):
             return f"{len(staying)} of these are members now; at least {needed} must stay, so change the others one after the other"
         absent = [_text(place) for place in wanted if place not in self._config.places and not self._is_joining(place)]
         if absent:
-            return f"no process waits at {', '.join(absent)} to become a member; start it with: stretto replica --at HOST:PORT"
+            return (
+                f"no process waits at {', '.join(absent)} to become a member; start it with: stretto replica --at HOST:PORT."
+                " If it runs, it asks other members: start it again with the present file, and without data from before a restore"
+            )
         needed = needed_to_end(group.n, n)
         silent = [place for place in staying if not self._is_heard(self._config.places.index(place))]
         if len(staying) - len(silent) < needed:

@@ -16,11 +16,22 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership, Place
 from stretto.runtime.epochs import LastEpoch
-from stretto.runtime.inquiry import members_in
+from stretto.runtime.inquiry import members_in, served_life
 from stretto.runtime.status import ask_members
 
 _AGAIN_S = 1.0
 """The time between two questions whether the members know this process's address, in seconds."""
+
+
+def has_left_former_life(config: ClusterConfig, place: Place, known: LastEpoch) -> bool:
+    """Whether the directory is of a removed member, and the replicas of `config` serve another life, as after a restore. Asks them.
+
+    The members that the directory names may all be gone then, and only those of `config` can hear that this process waits.
+    """
+    if place in config.places or place in known.membership.replicas:
+        return False
+    life = served_life(config, [member["metrics"] or {} for member in ask_members(config)])
+    return life not in ("", known.membership.life.hex())
 
 
 def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: Path | None) -> ClusterConfig:

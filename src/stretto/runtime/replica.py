@@ -41,7 +41,7 @@ from stretto.runtime.lifetime import Show, ended_by_signals, fail, logger, repor
 from stretto.runtime.logs import JsonLine, logging_to
 from stretto.runtime.loop import DatagramLoop
 from stretto.runtime.observer import Observer
-from stretto.runtime.renumbering import present_config
+from stretto.runtime.renumbering import has_left_former_life, present_config
 from stretto.runtime.sealing import holding_keys
 from stretto.runtime.shortage import machine_for_disk
 from stretto.runtime.sockets import NodeSockets, await_network, check_is_ours, open_member_sockets
@@ -96,7 +96,11 @@ def run_replica(
     start = Start(bootstrap=bootstrap, unattended=bootstrap, backup=backup)
     if bootstrap and known is None:
         _check_first_start(config, place, backup is not None)
-    if known is not None and (config.epoch is None or known.membership.epoch >= config.epoch.number):
+    if (
+        known is not None
+        and (config.epoch is None or known.membership.epoch >= config.epoch.number)
+        and not has_left_former_life(config, place, known)
+    ):
         config, start = present_config(config, place, known, data), replace(start, membership=known.membership)
     with (
         _process(log) as (failures, runner),
