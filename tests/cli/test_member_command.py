@@ -347,6 +347,18 @@ def test_a_machine_that_left_a_former_life_joins_although_the_members_that_it_kn
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
+def test_an_observer_compacts_its_data_when_its_host_asks(machines):
+    """The host asks when room is scarce, or as here, when a file is lost."""
+    machines.begin_alone(1)
+    machines.run("call", "add_to_counter", "calls", "1")
+    data = machines.data(machines.places[1])
+    for segment in data.glob("*.seg"):
+        segment.unlink()
+    wait_for(lambda: any(data.glob("*.seg")) and any(data.glob("checkpoint-*[0-9]")), "the data is not written again")
+
+
+@pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", False), ("disk", True)], ids=["open", "sealed"], indirect=True)
 def test_nobody_follows_one_member_into_the_life_before_a_restore(machines, caplog):
     first, old, former, left, fifth = machines.places

@@ -27,7 +27,7 @@ are addresses of clients. The runtime computes a client's address from its IPv4 
 directory of clients; with keys, from its role and name (`stretto.core.roles`)."""
 
 COMPACT_NOW = "compact now"
-"""The timer that a host sets for its replica when the disk is full: the replica should call `Port.compact` soon."""
+"""The timer that a host sets for its replica or observer when room is scarce: the node should call `Port.compact` soon."""
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -27,7 +27,7 @@ import msgspec
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import StrettoError
 from stretto.core.membership import Membership, Place
-from stretto.core.node import Address, Client, Message, Port
+from stretto.core.node import COMPACT_NOW, Address, Client, Message, Port
 from stretto.core.protocol import ObserverDefinition
 from stretto.core.results import too_large
 from stretto.core.roles import Role, role_of
@@ -118,6 +118,7 @@ class Observer:
         self.reads = Reads(own_port, config.observed_at(place), self)
         shared = Shared(port, config, Group(port, config, 0), self.state, PendingRequests(0, ignore_event))
         self._reader = CheckpointReader(shared, ignore_event, self._compact)
+        self._timers = self._reader.timers | {COMPACT_NOW: self._reader.compact_now}
         if port.durable:
             self.state.persist = port.persist
         self._say_join()
@@ -132,7 +133,7 @@ class Observer:
 
     def on_timer(self, name: str) -> None:
         """Give a timer to its part."""
-        self._reader.timers.get(name, self._on_interval)()
+        self._timers.get(name, self._on_interval)()
 
     def _on_interval(self) -> None:
         """Ask another replica if this one is silent: it may be down, or behind, or there is nothing new."""

@@ -46,7 +46,7 @@ class CheckpointReader(Part):
         self._room = max(1, min(shared.config.limits.max_transfer_bytes // 2, PIECE_BYTES))
         self._on_read = on_read
         self._compact = compact
-        self.timers = {"checkpoint": self._go_on, COMPACT_NOW: self._compact_now}
+        self.timers = {"checkpoint": self._go_on, COMPACT_NOW: self._compact_in_service}
 
     def begin_view(self) -> None:
         """See `Part`. An earlier start may have ended before the last checkpoint was read."""
@@ -65,11 +65,15 @@ class CheckpointReader(Part):
             self.state.checkpoints.kept_after[self] = checkpoint.position
         self._go_on()
 
-    def _compact_now(self) -> None:
+    def _compact_in_service(self) -> None:
+        if self.group.in_service:
+            self.compact_now()
+
+    def compact_now(self) -> None:
         """Read a checkpoint at the end of the log once it is committed, though none is due. The host repeats its request."""
         state, checkpoints = self.state, self.state.checkpoints
         is_busy = state.is_sealed or state.arrival is not None or self.checkpoint is not None
-        if is_busy or not self.group.in_service or self._compacted == state.log.last:
+        if is_busy or self._compacted == state.log.last:
             return
         last = checkpoints.uncommitted[-1] if checkpoints.uncommitted else checkpoints.newest
         if last is not None and (last.position == state.log.last or checkpoints.uncommitted):

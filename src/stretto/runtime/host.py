@@ -384,7 +384,7 @@ class NodeHost:
             self.bursts.call_between(self.bursts.sync)
 
     def _ask_for_compaction(self) -> None:
-        if isinstance(self.node, SkippingReplica):  # an observer has no such timer
+        if isinstance(self.node, SkippingReplica | Follower):  # a follower with a disk is an observer
             self.set_timer(COMPACT_NOW, 0)
 
     def succeed(self, membership: Membership) -> None:
