@@ -340,3 +340,21 @@ def test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_n
     leader.release(leader_life)
     cluster.run(2)
     assert cluster.ahead_s() < 2
+
+
+@pytest.mark.parametrize("away", [1, 2])
+def test_replicas_that_were_only_away_do_not_move_the_time_ahead_although_the_clocks_were_set_back_and_forth(away):
+    cluster = Cluster()
+    returning, staying = cluster.replicas[away], cluster.replicas[3 - away]
+    life = returning.hold()
+    cluster.set_clocks(-HOUR_S)
+    cluster.run(30)
+    before_s = cluster.ahead_s()
+    staying_life = staying.hold()
+    cluster.set_clocks(0)
+    cluster.lifecycle.crash(cluster.replicas[0])
+    cluster.run(10)
+    returning.release(life)
+    staying.release(staying_life)
+    cluster.run(1)
+    assert cluster.ahead_s() < before_s + 0.2
