@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import os
+import resource
 import signal
+from contextlib import contextmanager
 
 import pytest
 from test_line import CALM, patient, with_keys  # noqa: F401, a fixture for all tests
@@ -35,6 +37,17 @@ def play(config, story):
 
     asyncio.run(main())
     assert errors == []
+
+
+@contextmanager
+def without_files():
+    """This process can open no file meanwhile."""
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
 async def lent(cluster):
@@ -152,5 +165,20 @@ def test_a_call_outlives_a_follower_and_a_leader(processes, victim):
         children[victim].join()
         for number in range(1, 31):
             assert await store.increment(b"n") == number
+
+    play(config, story)
+
+
+def test_no_answer_is_lost_at_the_limit_of_open_files(processes):
+    """A line needs a copy of the socket."""
+    config = local_config(1, timeouts=CALM)
+    processes(config)
+
+    async def story(cluster, store):
+        cluster._lender.recall()
+        with without_files():
+            async with asyncio.timeout(10):
+                assert [await store.increment(b"n") for _ in range(200)] == list(range(1, 201))
+        await lent(cluster)
 
     play(config, story)

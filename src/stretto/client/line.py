@@ -252,9 +252,15 @@ class Lender:
         config, group = host.config, host.config.multicast
         members = [host.endpoints[member] for member in range(loan.n)]
         destinations = members if group is None else [endpoint_to_int((group.group, group.port))]
-        self._paused = sock = host.sockets.datagrams
+        sock = host.sockets.datagrams
+        try:
+            exchange = Exchange(sock, destinations, members, config.limits.max_datagram_bytes, WAIT_US, *keys)
+        except OSError:  # no file is left for its copy of the socket
+            self._alone = 0
+            node.take_back(loan.session, loan.number, 0, 0)
+            return
+        self._paused = sock
         self._pause(sock)
-        exchange = Exchange(sock, destinations, members, config.limits.max_datagram_bytes, WAIT_US, *keys)
         framing = Framing(config.digest(), host.address, self._message_types, host.largest_datagram)
         most_bytes = min(host.largest_datagram - _REQUEST_BYTES, config.limits.max_request_bytes)
         self.line = line = Line(loan, exchange, framing, most_bytes, self._give_back)
