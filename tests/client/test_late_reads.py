@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import os
 import socket
@@ -231,3 +232,13 @@ def test_a_late_read_ends_in_a_thread_that_outlives_the_main_one() -> None:
     """
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     assert subprocess.check_output([sys.executable, "-c", program], env=environment, timeout=60) == b"ended\n"
+
+
+def test_a_read_ends_if_the_system_refuses_its_sockets(monkeypatch):
+    def refuse(_):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr("stretto.client.late.present_members", lambda *_: (None, [("127.0.0.1", 1)]))
+    monkeypatch.setattr("stretto.client.late.open_client_sockets", refuse)
+    with stretto.connect(local_config(1)) as cluster, pytest.raises(OSError, match="open files"):
+        cluster.late().call(KeyValueStore.get, b"key")

@@ -312,3 +312,16 @@ def test_an_event_that_is_hard_to_decode_is_not_skipped(processes):
         assert next(events).value == 1
         with pytest.raises(EventsMissed, match=r"event 1 at position .* cannot be decoded"):
             next(events)
+
+
+def test_an_event_is_not_skipped_if_the_system_refuses_the_thread_that_decodes_it(processes, monkeypatch):
+    def refuse(*_):
+        raise RuntimeError("can't start new thread")
+
+    config = config_of("unreplicated", 1)
+    processes(config)
+    monkeypatch.setattr("stretto.client.subscription._value", refuse)
+    with stretto.connect(config) as cluster, cluster.subscribe() as events:
+        cluster.call(Shop.remark, "deep")
+        with pytest.raises(EventsMissed, match="new thread"):
+            events.wait(10)

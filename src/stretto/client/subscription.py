@@ -138,7 +138,7 @@ class Feed:
                 try:
                     if seen is None or (position, number) > (seen.position, seen.number):
                         events.append(Event(topic, _value(value), position, number, life))
-                except (msgspec.DecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
+                except Exception as error:  # also if the system refuses memory or a thread
                     if events:
                         self._take(events)
                     what = f"event {number} at position {position}, of {topic!r}, cannot be decoded ({error})"
