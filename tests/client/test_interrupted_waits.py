@@ -2,6 +2,9 @@
 
 import itertools
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -11,6 +14,7 @@ from hosting import local_config
 from stretto import Event
 from stretto.apps.kv import KeyValueStore
 from stretto.client.subscription import Subscription
+from stretto.client.waiter import StartedCall
 
 
 def interrupted(step, work):
@@ -38,6 +42,18 @@ def test_an_interrupted_wait_drops_no_event_and_raises_nothing_else(is_queued):
         events._take([event] * is_queued)
         if interrupted(step, lambda: events.wait(0.001)) != event:  # noqa: B023
             assert events.wait(0) == (event if is_queued else None)
+
+
+@pytest.mark.parametrize("wait", [StartedCall.result, StartedCall.exception])
+def test_an_interrupted_wait_for_a_started_call_raises_nothing_else_and_keeps_no_lock(wait):
+    for step in range(50):
+        call = StartedCall()
+        with suppress(TimeoutError):
+            interrupted(step, partial(wait, call, 0.001))
+        with ThreadPoolExecutor(1) as network:
+            assert network.submit(call.reserve, 0).result()
+            network.submit(call.set_result, 7).result()
+        assert (call.result(0), call.exception(0)) == (7, None)
 
 
 def test_an_interrupted_call_for_one_life_raises_nothing_else(processes):

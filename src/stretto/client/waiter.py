@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from concurrent.futures import Future
+from concurrent.futures._base import FINISHED
 from contextlib import suppress
 from math import inf
 from threading import TIMEOUT_MAX, Lock
 from time import monotonic
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 R = TypeVar("R")
 
@@ -90,13 +91,28 @@ class StartedCall(Future[Any]):
     """A running future, for which the thread that ends it never has to wait.
 
     That thread calls `reserve` before it sets the result. Another thread may keep the future's lock for long: its signal handler raised
-    or made a call while it was in `result`.
+    or made a call while it was in `done` or the like. `result` and `exception` take no lock; see `Waiter`.
     """
 
     def __init__(self) -> None:
         super().__init__()
+        self._changes = Changes()
         self.set_running_or_notify_cancel()
         self.add_done_callback(StartedCall._release)  # the first callback, so the program's callbacks run without the lock
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        """See `Future.exception`."""
+        look = Look(self._changes, timeout)
+        while look.again():
+            if self._state == FINISHED:
+                return self._exception
+        raise TimeoutError
+
+    def result(self, timeout: float | None = None) -> Any:
+        """See `Future.result`."""
+        if (error := self.exception(timeout)) is not None:
+            raise error
+        return self._result
 
     def reserve(self, seconds: float) -> bool:
         """Take the lock until the result is set. Returns False if it does not become free in this time."""
@@ -105,3 +121,4 @@ class StartedCall(Future[Any]):
     @staticmethod
     def _release(future: Future[Any]) -> None:
         future._condition.release()
+        cast(StartedCall, future)._changes.tell()
