@@ -18,13 +18,14 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux" or is_memory_limited(), 
 LIMITED = ("prlimit", f"--as={1 << 40}")
 
 SCRIPT = """
-import resource
+import resource, sys
 from stretto.redis.lua import runtime
 
 used = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
 resource.setrlimit(resource.RLIMIT_AS, (used + (60 << 20), resource.RLIM_INFINITY))
-runtime.run(5, b"", b"local t = {} for i = 1, 100 do t[i] = string.rep('x', 1e6 + i) end", [], [], runtime._NOWHERE)
+runtime.run(5, b"", sys.argv[1].encode(), [], [], runtime._NOWHERE)
 """
+MANY_COPIES = "local s, t = string.rep('x', 1e6), {} for i = 1, 100 do t[i] = s end "
 
 
 @pytest.mark.thorough
@@ -46,6 +47,15 @@ def test_only_a_limited_replica_with_a_disk_ends(tmp_path, monkeypatch, durabili
         cluster.stop()
 
 
-def test_a_script_does_not_take_the_limit_of_the_system_for_its_own():
-    ended = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False)
-    assert ended.stderr.splitlines()[-1] == "MemoryError"
+@pytest.mark.parametrize(
+    "code",
+    [
+        "local t = {} for i = 1, 100 do t[i] = string.rep('x', 1e6 + i) end",
+        MANY_COPIES + "redis.call('RPUSH', 'list', unpack(t))",
+        "cjson.decode('[' .. string.rep('[],', 3e6) .. '[]]')",
+        MANY_COPIES + "pcall(redis.call, 'RPUSH', 'list', unpack(t))",
+    ],
+)
+def test_a_script_does_not_take_the_limit_of_the_system_for_its_own(code):
+    ended = subprocess.run([sys.executable, "-c", SCRIPT, code], capture_output=True, text=True, check=False)
+    assert ended.stderr.splitlines()[-1:] == ["MemoryError"]

@@ -160,11 +160,25 @@ class _State:
             status, result = self.begin[kind](self._boxed(code), *tables)
         except lua51.LuaMemoryError:
             status = b"memory"
+        finally:
+            self._raise_shortage()
         if status == b"memory":
             return status, None
         if self.failure is not None:
             raise self.failure
         return status, _from_lua(self.version, result, [0]) if status == b"ok" else _error(result)
+
+    def _raise_shortage(self) -> None:
+        """Raise the MemoryError of a call out of Lua, which the script gets as a mere error, and may have caught.
+
+        Lupa may meet it while it copies the arguments. It keeps the last exception, and raises that when Lua next fails with any.
+        """
+        self.lua.set_max_memory(0)  # a script that was stopped has left its limit on
+        try:
+            self.lua.globals()[b"error"](Exception())
+        except Exception as error:
+            if type(error) is MemoryError:
+                raise
 
     def _boxed(self, code: bytes) -> Any:
         """A table of Lua that holds this code and, later, what it is compiled to. Passing the code itself would copy it each time."""
@@ -197,9 +211,6 @@ class _State:
         try:
             result = self._functions[name](self.lua, null, arguments)
             return (True, *result) if isinstance(result, tuple) else (True, result)
-        except MemoryError as error:
-            self.failure = error
-            raise
         except LibraryError as error:
             return False, str(error).encode("utf-8", "surrogateescape")
 
