@@ -1,9 +1,14 @@
 """A client gets an answer for each command that wants one, and nothing that it cannot tell from an answer."""
 
+import asyncio
 from contextlib import closing
 
 import pytest
 from oracle import Connection
+
+from stretto.cli.redis import gateway
+from stretto.core.errors import StrettoError
+from stretto.redis.connection import Client
 
 pytestmark = pytest.mark.xdist_group("redis answers in step")
 
@@ -61,3 +66,24 @@ def test_a_cache_forgets_whatever_was_read(connection, commands):
 def test_no_answer_overtakes_that_of_unpause(connection):
     connection._socket.sendall(b"CLIENT PAUSE 60000\r\nCLIENT UNPAUSE\r\nCLIENT GETNAME\r\n")
     assert [connection.answer() for _ in range(3)] == [OK, OK, ("$", None)]
+
+
+def test_a_transaction_may_have_many_commands_that_are_answered_by_messages(connection):
+    *_, confirmed = answers(connection, " | ".join(["MULTI", *["UNSUBSCRIBE"] * 1_000, "EXEC"]))
+    assert confirmed == ("*", [("*", [("$", b"unsubscribe"), ("$", None), (":", b"0")])] * 1_000)
+
+
+def test_a_gateway_that_cannot_pass_an_answer_on_gives_no_later_one(server, monkeypatch):
+    def refuse(*_):
+        raise MemoryError
+
+    async def story():
+        async with asyncio.timeout(10), gateway(server.cluster.config, "127.0.0.1", 0) as made:
+            monkeypatch.setattr(Client, "_on_answer", refuse)
+            reader, writer = await asyncio.open_connection("127.0.0.1", made.port)
+            writer.write(b"GET large\r\nCLIENT ID\r\n")
+            with closing(writer):
+                assert await reader.readline() == b""
+
+    with pytest.raises(StrettoError, match="MemoryError"):
+        asyncio.run(story())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import signal
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -19,7 +20,7 @@ from stretto.cli.options import CONFIG_HELP, config_option, nearest_config
 from stretto.cli.output import Progress, progress_line
 from stretto.cli.redis_clusters import LISTEN, REDIS_STORE
 from stretto.core.config import ClusterConfig, load_config
-from stretto.core.errors import ConfigurationError
+from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.http import host_and_port
 from stretto.runtime.hangup import surviving_hangups
 
@@ -208,23 +209,38 @@ async def gateway(
 ) -> AsyncIterator[Gateway]:
     """A gateway that accepts connections; at port 0, at a free one. Without `users`, everyone may use it.
 
-    Raises ConfigurationError if that cannot be done.
+    Raises ConfigurationError if that cannot be done. If passing an answer on fails, the block is cancelled and raises StrettoError: that
+    answer and those that came with it are lost, so clients would wait for ever, or take later answers for them.
     """
     from stretto.catalog import protocol_for
     from stretto.redis.gateway import PATIENCE_MS, Gateway
     from stretto.redis.users import with_password
     from stretto.runtime.client_host import ClientHost
 
+    task = asyncio.current_task()
+    failures: list[BaseException] = []
+
+    def fail(error: BaseException) -> None:
+        assert task is not None
+        failures.append(error)
+        task.cancel()
+        made.close()
+        logging.getLogger("stretto.redis").critical("gateway failed", exc_info=error)
+
     definition = protocol_for(config)
-    client = ClientHost(definition, config, asyncio.get_running_loop(), request_timeout_ms=PATIENCE_MS)
+    client = ClientHost(definition, config, asyncio.get_running_loop(), request_timeout_ms=PATIENCE_MS, failed=fail)
     made = Gateway(client, definition, config, users or with_password(None))
     try:
         await made.listen(host, port, tls)
         yield made
     finally:
         made.close()
-        await asyncio.sleep(0)
-        client.close()
+        try:
+            await asyncio.sleep(0)
+        finally:
+            client.close()
+            if failures:
+                raise StrettoError(f"the gateway stopped because of {failures[0]!r}; the log has the traceback") from None
 
 
 async def _serve(config: ClusterConfig, host: str, port: int, users: Users, tls: SSLContext | None) -> None:

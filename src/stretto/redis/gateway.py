@@ -135,6 +135,7 @@ class Gateway:
         """Close all connections. The host is the caller's."""
         if self._server is not None:
             self._server.close()
+            self._server = None
         if self._tick is not None:
             self._tick.cancel()
         self.events.close()

@@ -72,15 +72,17 @@ class Answering:
             if not is_own(command[0].upper()):
                 self._parts.append(next(self._others))
                 continue
-            client.collect = self._take
+            answered, client.collect = len(self._parts), self._parts.append  # UNSUBSCRIBE and the like write their answers at once
             try:
                 reply = find(command, OWN).run(client, *command[1:])
             except CommandError as error:
                 reply = error.reply
-            if reply is LATER:
+            if reply is not LATER:
+                self._parts.append(encode(reply, client.protocol))
+            elif len(self._parts) == answered:
+                client.collect = self._take
                 return
             client.collect = None
-            self._parts.append(encode(reply, client.protocol))
         client.write(b"*%d\r\n%b" % (len(self._parts), b"".join(self._parts)))
         held, client.held = client.held, []
         for message in held:
