@@ -1,7 +1,9 @@
 """Ctrl-C at each step of a wait."""
 
+import gc
 import itertools
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -15,6 +17,9 @@ from stretto import Event
 from stretto.apps.kv import KeyValueStore
 from stretto.client.subscription import Subscription
 from stretto.client.waiter import StartedCall
+from stretto.transactions import Store
+from stretto.transactions.steps import Later
+from waiting import wait_for
 
 
 def interrupted(step, work):
@@ -65,3 +70,27 @@ def test_an_interrupted_call_for_one_life_raises_nothing_else(processes):
             outcome = interrupted(step, lambda: cluster.in_life(0).call(KeyValueStore.get, b"key"))
             assert outcome is None or type(outcome) is KeyboardInterrupt
         assert outcome is None
+
+
+def test_an_interrupted_store_goes_on_finishing_transactions():
+    finished = []
+
+    def finish(name):
+        finished.append(name)
+        yield from ()
+
+    def commit(name):
+        yield Later(finish(name))
+
+    for step in range(60):
+        with Store({"only": Mock()}) as store:
+            interrupted(step, partial(store._run, commit("interrupted")))
+            store._run(commit(step))
+        assert step in finished
+
+
+def test_a_store_that_is_forgotten_leaves_no_thread():
+    before = set(threading.enumerate())
+    Store({"only": Mock()})
+    gc.collect()
+    wait_for(lambda: set(threading.enumerate()) <= before, "the threads end")

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from concurrent.futures import Future
+from contextlib import contextmanager
+from functools import partial
 from random import SystemRandom
 from time import sleep, time
 from types import CoroutineType, TracebackType
 from typing import Any, Concatenate, ParamSpec, TypeVar
+from weakref import finalize
 
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ClusterClosed, StrettoError
+from stretto.transactions.background import Background
 from stretto.transactions.coordinator import Coordinator, Waiting
 from stretto.transactions.directory import Places
 from stretto.transactions.mending import Mended
@@ -22,9 +25,6 @@ from stretto.transactions.transaction import MISSING, BadTransaction, Draft
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
-
-_FINISHING = 8
-"""The most transactions that are finished in the background at the same time."""
 
 
 class Transaction(Draft):
@@ -67,7 +67,8 @@ class Store:
         self._groups = Groups(groups)
         self._random = SystemRandom()
         self._coordinator = Coordinator(groups, splits, self._random, lambda group: self._groups[group].life, time)
-        self._background = ThreadPoolExecutor(_FINISHING, "transactions")
+        self._background = Background()
+        finalize(self, self._background.stop)
         self._is_closed = False
 
     @contextmanager
@@ -142,7 +143,7 @@ class Store:
     def close(self) -> None:
         """Wait until all transactions are finished at all groups."""
         self._is_closed = True
-        self._background.shutdown()
+        self._background.close()
 
     def __enter__(self) -> Store:
         return self
@@ -168,8 +169,7 @@ class Store:
             if isinstance(step, Pause):
                 sleep(step.seconds)
             elif isinstance(step, Later):
-                with suppress(RuntimeError):  # the store was closed meanwhile: other clients finish it
-                    self._background.submit(self._run, step.steps)
+                self._background.add(partial(self._run, step.steps))
             else:
                 answers = [_outcome(call) for call in [self._start(ask) for ask in step]]
 

@@ -1,0 +1,62 @@
+"""Threads that finish transactions while their callers go on."""
+
+from __future__ import annotations
+
+import atexit
+from collections.abc import Callable
+from contextlib import suppress
+from queue import SimpleQueue
+from threading import Thread
+from weakref import WeakSet
+
+_FINISHING = 8
+"""The most transactions that are finished at the same time."""
+
+
+class Background:
+    """Does work that other clients do in its place if it fails.
+
+    Ctrl-C may interrupt `add` at any step. That would leave a lock of a `ThreadPoolExecutor` taken, and all later callers waiting.
+    """
+
+    def __init__(self) -> None:
+        self._work: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        self._threads: list[Thread] = []
+        _all.add(self)
+        with suppress(RuntimeError):  # the system gives no more threads
+            for _ in range(_FINISHING):
+                thread = Thread(target=self._run, name="transactions", daemon=True)
+                thread.start()
+                self._threads.append(thread)
+
+    def add(self, work: Callable[[], object]) -> None:
+        """Let a thread call `work`, unless `close` was called."""
+        if self._threads:
+            self._work.put(work)
+
+    def stop(self) -> None:
+        """Let the threads end after the work so far. This does not wait, so the garbage collector may call it anywhere."""
+        for _ in self._threads:
+            self._work.put(None)
+
+    def close(self) -> None:
+        """Wait for the work so far, and end the threads."""
+        self.stop()
+        for thread in self._threads:
+            thread.join()
+        self._threads = []
+
+    def _run(self) -> None:
+        while (work := self._work.get()) is not None:
+            with suppress(Exception):
+                work()
+            del work  # it refers to the store, which the program may have forgotten
+
+
+_all: WeakSet[Background] = WeakSet()
+
+
+@atexit.register
+def _close_all() -> None:
+    for background in list(_all):
+        background.close()
