@@ -74,7 +74,7 @@ class Inquiry:
 
     def _ask(self, endpoints: Collection[int], strangers: Collection[int]) -> None:
         epoch, is_confirmed = 0 if self._config.epoch is None else self._config.epoch.number, False
-        objection = ""
+        objection, is_refuted = "", _is_refuted if self._place is None else _is_of_clone  # a replica judges another life itself
         for endpoint in endpoints:
             with suppress(StrettoError, msgspec.ValidationError):
                 membership = members_in(ask(self._config, "a member", endpoint_of(endpoint), _PATIENCE_S))
@@ -82,7 +82,7 @@ class Inquiry:
                     continue
                 if membership.epoch > epoch and (endpoint not in strangers or self._place in membership.replicas):
                     answers = _answers(self._config)
-                    if not _is_refuted(self._config, answers, membership):
+                    if not is_refuted(self._config, answers, membership):
                         return self._tell(partial(self._succeed, membership))
                     objection = objection or why_to_call_neither(self._config, answers)
                 is_confirmed |= membership.epoch == epoch
@@ -118,13 +118,18 @@ def served_life(config: ClusterConfig, answers: Sequence[dict[str, Any]]) -> str
 def _is_refuted(config: ClusterConfig, answers: Sequence[dict[str, Any]], members: Membership) -> bool:
     """Whether the replicas' metrics show that the cluster of `config` has not changed to these members.
 
-    Members of another life than the `served_life` come from a directory from before a restore. Later members of the same life come from a
-    clone, if a majority still serves without knowing them: a change ends that service. Old copies would have forgotten the change, so a
-    replica counts only if it has heard, in this epoch, the write counter of one that names the members: it has not restarted since.
+    Members of another life than the `served_life` come from a directory from before a restore.
+    """
+    return served_life(config, answers) not in ("", members.life.hex()) or _is_of_clone(config, answers, members)
+
+
+def _is_of_clone(config: ClusterConfig, answers: Sequence[dict[str, Any]], members: Membership) -> bool:
+    """Whether a majority of the same life still serves without knowing these later members, though a change ends that service.
+
+    Old copies would have forgotten the change. So a replica counts only if it has heard, in this epoch, the write counter of one that names
+    the members: it has not restarted since.
     """
     life, epoch = members.life.hex(), 0 if config.epoch is None else config.epoch.number
-    if served_life(config, answers) not in ("", life):
-        return True
     naming = {str(index) for index, metrics in enumerate(answers) if members_in(metrics) == members}
     unaware = [each for each in answers if is_normal(each) and each.get("epoch") == epoch and not later_members(config, [members_in(each)])]
     witnesses = [each for each in unaware if each.get("life") == life and naming.intersection(each.get("written_by_others", ()))]
