@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -31,6 +32,7 @@ from stretto.batteries import (
     watch,
     watch_async,
 )
+from stretto.batteries.locks import HeldLock
 from stretto.testing import check_service, local
 
 
@@ -345,3 +347,11 @@ def test_a_worker_learns_that_its_job_was_lost(cluster):
 
     with pytest.raises(JobLost, match="job 1 of the queue 'mail'"):
         work()
+
+
+def test_a_forked_child_does_not_hold_the_lock_of_its_parent(monkeypatch):
+    """It would go on counting on the lease when the parent has given it back."""
+    lock = HeldLock("report", 1, until=float("inf"))
+    assert lock.is_held
+    monkeypatch.setattr("stretto.batteries.locks.os", SimpleNamespace(getpid=lambda: 0))
+    assert not lock.is_held

@@ -22,6 +22,7 @@ that it has seen (a *fencing token*).
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from math import inf
@@ -174,15 +175,16 @@ class HeldLock:
         self.name = name
         self.token = token
         self._until = until
+        self._process = os.getpid()
 
     @property
     def left_s(self) -> float:
         """The seconds for which the lease lasts still, by this machine's clock and with the margin of `stretto.core.leases`."""
-        return max(0.0, self._until - _now())
+        return max(0.0, self._until - _now()) if self._process == os.getpid() else 0.0
 
     @property
     def is_held(self) -> bool:
-        """Whether any of the lease is left. False after the block."""
+        """Whether any of the lease is left. False after the block, and in a forked child, which would not learn of that."""
         return self.left_s > 0
 
     def check(self) -> None:
