@@ -214,7 +214,8 @@ def take(
     """Take a job, and finish it when the block ends. If that raises, the job is tried again after `retry` seconds.
 
     `lease`: for how many seconds no other worker gets the job if this process dies. It is renewed while the block runs, but not after
-    `longest` seconds: a block that never ends gives its job up then. Raises JobLost at the end of the block if others may have got the job.
+    `longest` seconds: a block that never ends loses its job when that lease ends. Raises JobLost at the end of the block if others may
+    have got the job.
 
     Waits for a job, as long as it takes, or raises NoJob after `timeout` seconds.
     """
