@@ -19,6 +19,7 @@ from stretto.replication.administration import OperatorRequest
 from stretto.replication.group import Status
 from stretto.replication.messages import (
     CONFIGURATION,
+    CheckpointChunk,
     CodeVersion,
     Configuration,
     DoViewChange,
@@ -658,3 +659,23 @@ def test_a_leader_changes_no_configuration_before_it_has_entered_its_view():
     for member, said in list(leader.versions.told.items()):
         leader.on_message(member, msgspec.structs.replace(said, known=msgspec.structs.replace(said.known, max_sessions=5)))
     assert leader.view == 3
+
+
+@pytest.mark.parametrize("name", REPLICATED)
+def test_a_replica_that_fetches_the_state_after_an_upgrade_keeps_no_older_checkpoint(name):
+    """The next release may lack containers that the older one has, and could not start."""
+    cluster = Cluster(name, durable=True, limits=Limits(checkpoint_operations=2))
+    for _ in range(6):
+        cluster.call("add", 1)
+    behind = cluster.replicas[2].state.log.last
+    for index in (1, 0):
+        cluster.restart(index, Second)
+    cluster.stage.crash(2)
+    cluster.stage.run(2_000 * MS)
+    assert ask(cluster, 2).version == 2
+    for _ in range(6):
+        cluster.call("add", 1)
+    cluster.stage.restart(2)
+    cluster.stage.run(2_000 * MS)
+    assert cluster.versions() == [2, 2, 2]
+    assert min(record.position for record in cluster.stage.ports[2].records if type(record) is CheckpointChunk) > behind

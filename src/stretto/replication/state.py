@@ -491,17 +491,17 @@ class ReplicatedState:
 
     def _begin_after(self, position: int, summary: bytes, outcome: int, head: Head, size: int) -> None:
         """Start an empty log after this position. The sessions and the machine already have the state there."""
-        self.configuration = head.configuration
+        is_read = self.persist is not None and self.committed > 0 and head.attempted > self.attempted  # as after an upgrade here
+        self.configuration, self.attempted, self.membership = head.configuration, head.attempted, head.membership
         self.sessions.limit(head.configuration.max_sessions)
-        self.attempted = head.attempted
-        self.membership = head.membership
         self.time_ns = head.time_ns
         self.operations = head.operations
         self.log = Log(position, summary, head.log_bytes)
         self.committed = position
         self.effects = Effects(self.log, head.time_ns, outcome)
-        checkpoint = Checkpoint(position, summary, outcome, head, self.sessions, past_of(self.machine), is_read=False)
+        checkpoint = Checkpoint(position, summary, outcome, head, self.sessions, past_of(self.machine), is_read=is_read)
         self.checkpoints.begin(self.effects, checkpoint, size)
+        self._news.checkpoint |= is_read
         self._news.installed = position
         self._news.events.clear()
         self.has_news = True
