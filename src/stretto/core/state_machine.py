@@ -211,12 +211,10 @@ class InterruptibleMachine(StateMachine, Protocol):
 
 @runtime_checkable
 class ForgivingMachine(StateMachine, Protocol):
-    """A state machine in which an operation that runs out of memory merely fails.
+    """A state machine in which an operation that runs out of memory merely fails."""
 
-    While `is_memory_limited()` is true, `execute` raises the MemoryError instead, since another execution could succeed.
-    """
-
-    is_memory_limited: Callable[[], bool]
+    def raise_shortages(self, is_limited: Callable[[], bool]) -> None:
+        """Let `execute` raise the MemoryError instead whenever `is_limited()` is true, since another execution could succeed."""
 
 
 @runtime_checkable
@@ -296,7 +294,19 @@ class SingleVersion:
         return (f"state machine {self._name}",)
 
 
-_OPTIONAL = ("past", "refill", "weight", "interrupt", "query", "events", "code_version", "change_version", "signature", "restored")
+_OPTIONAL = (
+    "past",
+    "refill",
+    "weight",
+    "interrupt",
+    "query",
+    "events",
+    "code_version",
+    "change_version",
+    "signature",
+    "restored",
+    "raise_shortages",
+)
 """What the protocols above add to StateMachine, except `version`, which changes."""
 
 

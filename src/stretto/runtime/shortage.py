@@ -31,5 +31,5 @@ def machine_for_disk(machine_factory: Callable[[], StateMachine]) -> StateMachin
     """A new state machine whose operations raise MemoryError, instead of failing, while memory is limited."""
     machine = machine_factory()
     if isinstance(machine, ForgivingMachine):
-        machine.is_memory_limited = is_memory_limited
+        machine.raise_shortages(is_memory_limited)
     return machine

@@ -240,11 +240,10 @@ class ServiceMachine:
 
     Every operation ends the same way on every replica: with its result; with its ApplicationError, after its changes are undone; or, if it
     raises anything else, with OperationFailed, after its changes are undone. That includes MemoryError, SystemExit and every other
-    BaseException: a call's exception must not end a replica, since it would end all of them. An operation that recurses too deep is undone
-    and run once more on a stack of its own; see `stretto.services.threads`.
+    BaseException: a call's exception must not end a replica, since it would end all of them. `raise_shortages` makes one exception. An
+    operation that recurses too deep is undone and run once more on a stack of its own; see `stretto.services.threads`.
 
-    `on_mistake(error, place)` is called with each such exception, before its text is made; it must not raise. For
-    `is_memory_limited`, see ForgivingMachine.
+    `on_mistake(error, place)` is called with each such exception, before its text is made; it must not raise.
 
     It is a LargeMachine, and a VersionedMachine: it begins with version 1 active. It has the methods and containers of the active version
     only: a call of a later one is `NotActive`, whether this code knows it or not.
@@ -257,7 +256,7 @@ class ServiceMachine:
         self._journal = context.journal
         self.events = context.events
         self.on_mistake: Callable[[BaseException, str], None] = MistakeLog()
-        self.is_memory_limited: Callable[[], bool] = lambda: False
+        self._is_limited: Callable[[], bool] = lambda: False
         self._is_deep = False
         context.sealed = True
         context.journal.clear()
@@ -348,8 +347,12 @@ class ServiceMachine:
             self.on_mistake(error, place)
         return result
 
+    def raise_shortages(self, is_limited: Callable[[], bool]) -> None:
+        """See ForgivingMachine."""
+        self._is_limited = is_limited
+
     def _raise_shortage(self, error: BaseException, time_ns: int | None) -> None:
-        if isinstance(error, MemoryError) and time_ns is not None and self.is_memory_limited():
+        if isinstance(error, MemoryError) and time_ns is not None and self._is_limited():
             raise error
 
     def query(self, operation: bytes) -> bytes | None:
