@@ -30,6 +30,7 @@ def interrupted(step, work):
         if frame is not here and kind in ("call", "c_return") and next(chances) == step:
             raise KeyboardInterrupt
 
+    gc.disable()  # a finalizer would swallow the interrupt
     sys.setprofile(chance)
     try:
         return work()
@@ -37,6 +38,7 @@ def interrupted(step, work):
         return interrupt
     finally:
         sys.setprofile(None)
+        gc.enable()
 
 
 @pytest.mark.parametrize("is_queued", [False, True])
