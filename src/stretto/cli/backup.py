@@ -158,7 +158,7 @@ def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Ent
         raise ConfigurationError("is in use by a running replica; name its HOST:PORT instead, or use stretto backup make", file=directory)
     if contents[0].header.identity.cluster not in {config.data_digest(), config.former_data_digest(), owner, *former_digests(config)}:
         raise ConfigurationError(
-            "is of a cluster with another name, protocol, service or number of replicas than --config has", file=directory
+            "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's", file=directory
         )
     try:
         check_trust(files)
