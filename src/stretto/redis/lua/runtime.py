@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from lupa import lua51
 
+from stretto.redis.lua.c_locale import C_LOCALE, KEEP, use_locale
 from stretto.redis.lua.functions import compute
 from stretto.redis.lua.libraries import LIBRARY, SINCE_VERSION_3, LibraryError
 from stretto.redis.lua.structs import STRUCT
@@ -221,6 +222,7 @@ _kept: list[_State] = []
 
 def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name: Callable[[], str] = str) -> Reply:
     """Run one of the functions that `sandbox.lua` returns. `name()`: what errors call the script."""
+    former_locale = use_locale(C_LOCALE if version > 4 else KEEP)
     try:
         state = _kept.pop() if _kept else None
         if state is None or state.version != version:
@@ -238,6 +240,8 @@ def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name
         raise
     except lua51.LuaError:  # all others are caught in Lua, where this one stops everything
         raise CommandError("ERR the script takes too long; what it has changed remains") from None
+    finally:
+        use_locale(former_locale)
     if status == b"ok":
         return result
     if status == b"memory" and version > 3:
