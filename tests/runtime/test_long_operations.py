@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 import time
 from collections.abc import Iterator
@@ -66,6 +67,21 @@ def test_a_long_operation_changes_no_view(clusters: list[LocalCluster], tmp_path
     busy = [line for log in cluster.logs for line in log.read_text().splitlines() if "busy for long" in line]
     assert len(busy) >= 3
     assert all(method in line for line in busy), busy
+
+
+@pytest.mark.thorough
+def test_a_long_start_logs_its_progress(clusters: list[LocalCluster], tmp_path: Path) -> None:
+    cluster = LocalCluster.create(tmp_path, loopback_config(1, "adaptive", "slow_services:Slow", durability="disk"))
+    clusters.append(cluster)
+    cluster.start()
+    with stretto.connect(cluster.file, request_timeout_ms=60_000) as client:
+        client.call(Slow.wait, 2_100)
+        client.call(Slow.add, 1)
+    cluster.stop()
+    cluster.start()
+    lines = [json.loads(line) for line in cluster.logs[0].read_text().splitlines() if "replays its log" in line]
+    assert lines
+    assert all(0 < line["records"] < line["of"] for line in lines)
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ A protocol whose replicas have peers extends `stretto.replication.peer.PeerRepli
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from types import FrameType
 from typing import Any, ClassVar, TypeVar
 
@@ -49,6 +49,9 @@ _ASKED_AGAIN_NS = 5_000_000_000
 
 _BATCH_BYTES = 8_192
 """The bytes by which a request of several small operations may exceed the limit of a full disk. A client cannot split a request again."""
+
+_PROGRESS_NS = 2_000_000_000
+"""The least time between two reports of a start that replays its log, in nanoseconds."""
 
 STATE_RECORDS = (Request, RolledBack, Committed, CheckpointChunk)
 
@@ -217,13 +220,7 @@ class Replica(ABC):
         clients_from = self.group.n + len(self.config.sequencers)
         self.gate = Gate(self.group, self.state, self.rules, handlers, clients_from, self.actions())
         self.on_message = self.gate.on_message
-        for record in self.records_that_count(start.records):
-            if isinstance(record, STATE_RECORDS):
-                self.state.replay(record)
-            for part in self.parts:
-                part.replay(record)
-            if self.state.has_news:
-                self.tell(self.state.take_news())
+        self._replay(self.records_that_count(start.records))
         if isinstance(start.former, Replica):
             for part, former in zip(self.parts, start.former.parts, strict=True):
                 part.take_over(former)
@@ -235,11 +232,25 @@ class Replica(ABC):
         if self.state.has_news:
             self.advance()
 
+    def _replay(self, records: Sequence[Message]) -> None:
+        """Redo what these records say, and report the progress if that takes long."""
+        reported_ns = self.port.now_ns
+        for done, record in enumerate(records):
+            if self.port.now_ns - reported_ns >= _PROGRESS_NS:
+                reported_ns = self.port.now_ns
+                self.port.report("replays its log", records=done, of=len(records))
+            if isinstance(record, STATE_RECORDS):
+                self.state.replay(record)
+            for part in self.parts:
+                part.replay(record)
+            if self.state.has_news:
+                self.tell(self.state.take_news())
+
     def actions(self) -> Actions:
         """What the gate does with messages, besides giving them to their handlers."""
         return Actions(accept=self.accept, keep=self.keep, advance=self.advance)
 
-    def records_that_count(self, records: Sequence[Message]) -> Iterable[Message]:
+    def records_that_count(self, records: Sequence[Message]) -> Sequence[Message]:
         """The persisted records to replay. By default all of them."""
         return records
 
