@@ -314,6 +314,27 @@ def test_an_event_that_is_hard_to_decode_is_not_skipped(processes):
             next(events)
 
 
+def test_an_event_is_not_skipped_if_the_program_has_no_memory_to_queue_it(processes, monkeypatch):
+    def take_all_but_one(self, events):
+        if events[0].value == "second":
+            raise MemoryError
+        return take(self, events)
+
+    take = Subscription._take
+    monkeypatch.setattr(Subscription, "_take", take_all_but_one)
+    config = config_of("unreplicated", 1)
+    processes(config)
+    with stretto.connect(config) as cluster, cluster.subscribe() as events:
+        cluster.call(Shop.remark, "first")
+        assert next(events).value == "first"
+        cluster.call(Shop.remark, "second")
+        with pytest.raises(EventsMissed, match="MemoryError"):
+            events.wait(30)
+        cluster.call(Shop.remark, "third")
+        with pytest.raises(EventsMissed):
+            events.wait(0.2)
+
+
 def test_an_event_is_not_skipped_if_the_system_refuses_the_thread_that_decodes_it(processes, monkeypatch):
     def refuse(*_):
         raise RuntimeError("can't start new thread")

@@ -121,7 +121,9 @@ class Feed:
         self._has_ended = False
         config, message_types, self._client = source
         position, life = (after.position - 1, after.life) if isinstance(after, Event) else (after, b"")
-        self._host = NodeHost(loop, config, message_types, sockets, member=None, report=lambda event, details: None, succeeded=self._follow)
+        self._host = NodeHost(
+            loop, config, message_types, sockets, member=None, report=lambda *_: None, succeeded=self._follow, failed=self._on_failure
+        )
         self._subscriber = Subscriber(self._host, config, topics, position, life, begun, self._on_events, self._on_end)
         self._host.start(self._subscriber)
 
@@ -131,6 +133,8 @@ class Feed:
         self._client.tell(membership)
 
     def _on_events(self, made: Sequence[tuple[int, MadeEvents]]) -> bool:
+        if self._has_ended:
+            return False
         life, seen = self._subscriber.life, self._seen
         events: list[Event] = []
         for position, several in made:
@@ -141,10 +145,16 @@ class Feed:
                 except Exception as error:  # also if the system refuses memory or a thread
                     if events:
                         self._take(events)
-                    what = f"event {number} at position {position}, of {topic!r}, cannot be decoded ({error})"
-                    self._on_end(EventsMissed(f"{what}; subscribe from now on, and then read the state"))
+                    self._end_as_missed(f"event {number} at position {position}, of {topic!r}, cannot be decoded ({error})")
                     return False
         return self._take(events)
+
+    def _on_failure(self, error: BaseException) -> None:
+        """The node has failed, as for lack of memory. It may count events as delivered that were not."""
+        self._end_as_missed(f"the subscription has failed ({error!r})")
+
+    def _end_as_missed(self, why: str) -> None:
+        self._on_end(EventsMissed(f"{why}; subscribe from now on, and then read the state"))
 
     def _on_end(self, error: StrettoError) -> None:
         self._client.resets += isinstance(error, ClusterReset)
