@@ -15,7 +15,7 @@ from test_line import CALM, patient, with_keys  # noqa: F401, a fixture for all 
 import stretto
 from hosting import local_config
 from stretto.apps.kv import KeyValueStore
-from stretto.core.errors import OutcomeUnknown
+from stretto.core.errors import ClusterClosed, OutcomeUnknown
 
 
 @pytest.fixture
@@ -150,6 +150,20 @@ def test_close_during_a_call_says_that_it_may_have_happened_and_frees_the_socket
         with pytest.raises(OutcomeUnknown, match="may have happened"):
             await task
         assert sock.removeprefix("socket:") not in " ".join(os.path.realpath(f"/proc/self/fd/{fd}") for fd in os.listdir("/proc/self/fd"))
+
+    play(config, story)
+
+
+def test_no_call_waits_for_ever_after_the_node_has_failed(config):
+    def lack_memory(*_):
+        raise MemoryError
+
+    async def story(cluster, store):
+        cluster._host.node._batching.note_results = lack_memory
+        ends = await asyncio.gather(*(store.increment(b"n") for _ in range(8)), return_exceptions=True)
+        assert any(isinstance(end, OutcomeUnknown) and "MemoryError" in str(end) for end in ends)
+        with pytest.raises(ClusterClosed, match="MemoryError"):
+            await store.increment(b"n")
 
     play(config, story)
 
