@@ -352,7 +352,8 @@ def test_a_mending_needs_consent_for_a_group_that_began_empty_after_it_had_looke
 
 def test_a_range_that_moves_while_a_mending_looks_shows_no_group_that_was_left_out(world):
     program = Program(world)
-    paused = program.begin(program.coordinator.mend()).until("inspect_places")
+    paused = program.begin(program.coordinator.mend()).until("read_holdings")
+    paused.step()
     world.mend()
     Program(world).move("", "m", "third").end()
     assert {part.as_of for part in paused.end().ranges} == {"now"}
@@ -361,7 +362,8 @@ def test_a_range_that_moves_while_a_mending_looks_shows_no_group_that_was_left_o
 @pytest.mark.parametrize("dry_run", [False, True])
 def test_ranges_that_move_while_a_mending_looks_are_not_taken_for_empty(world, dry_run):
     program = Program(world)
-    paused = program.begin(program.coordinator.mend(dry_run=dry_run)).until("inspect_places")
+    paused = program.begin(program.coordinator.mend(dry_run=dry_run)).until("read_holdings")
+    paused.step()
     for start, stop in ("mn", "no"):
         Program(world).move(start, stop, "first").end()
     assert {part.as_of for part in paused.end().ranges} == {"now"}
@@ -372,9 +374,9 @@ def test_a_mending_says_so_if_ranges_move_during_all_its_looks(world):
     paused = program.begin(program.coordinator.mend())
     with pytest.raises(StrettoError, match="ranges keep moving"):  # noqa: PT012
         for number in range(100, 200):
-            paused.until("inspect_places")
+            paused.until("read_holdings").step()
             Program(world).move(f"m{number}", f"m{number + 1}", "first").end()
-            for _ in range(5):
+            for _ in range(4):
                 paused.step()
     world.check()
 
@@ -385,6 +387,45 @@ def test_a_piece_that_leaves_after_a_mending_has_looked_is_unchanged(world):
     Program(world).move("b", "c", "third").until("take_range")
     assert {part.as_of for part in paused.end().ranges} == {"now"}
     assert Program(world).append("b").end()["b"]
+
+
+@pytest.mark.parametrize("options", [{}, {"lost": True}, {"dry_run": True}], ids=str)
+@pytest.mark.parametrize("is_locked", [False, True])
+def test_a_piece_on_its_way_is_not_taken_for_lost(world, options, is_locked):
+    if is_locked:
+        Program(world).append("b", "m").until("commit_transaction")
+    Program(world).move("b", "c", "third").until("give_range").step()
+    program = Program(world)
+    assert {part.as_of for part in program.run(program.coordinator.mend(**options)).ranges} == {"now"}
+    assert Program(world).append("b").end()["b"]
+
+
+@pytest.mark.parametrize("looked", range(11))
+def test_a_piece_that_arrives_while_a_mending_looks_is_not_taken_for_lost(world, looked):
+    program = Program(world)
+    paused = program.begin(program.coordinator.mend(dry_run=True))
+    paused.step()
+    paused.step()
+    moving = Program(world).move("m", "n", "first").until("take_range")
+    for _ in range(looked):
+        if not paused.is_over:
+            paused.step()
+    moving.end()
+    assert {part.as_of for part in paused.end().ranges} == {"now"}
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_a_piece_whose_target_has_lost_it_is_not_taken_for_one_on_its_way(world, is_empty):
+    running = Program(world)
+    running.append("t").end()
+    Program(world).move("t", None, "first").end()
+    backup = world.backup("third")
+    Program(world).move("t", "u", "third").until("end_move")
+    running.append("t").end()  # by its old map
+    world.lose("third", None if is_empty else backup)
+    program = Program(world)
+    with pytest.raises(StrettoError, match="before 'u': in first, as of the move"):
+        program.run(program.coordinator.mend())
 
 
 def test_a_mending_needs_consent_for_a_loss_that_another_thread_has_found(world):

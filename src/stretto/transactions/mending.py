@@ -24,7 +24,7 @@ from typing import Literal, NamedTuple, TypeAlias
 import msgspec
 
 from stretto.core.errors import ConfigurationError, NotActive, StrettoError
-from stretto.transactions.directory import Directory, Places
+from stretto.transactions.directory import Directory, Move, Places
 from stretto.transactions.participant import Holdings, Participant
 from stretto.transactions.ranges import hashed, is_within
 from stretto.transactions.resets import first_number, generation_of
@@ -120,11 +120,11 @@ def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]
     found: dict[str, Holdings] = {}
     maps, named = list[tuple[Places, int]](), set[str]()
     for group in groups:
-        try:
+        try:  # the map comes first, so that it still has each move that a group has not seen end
+            places, moves_begun = yield from call(group, Directory.inspect_places)
             holdings = yield from call(group, Participant.read_holdings)
         except NotActive:
             raise StrettoError(f"the group {group!r} has replicas of an earlier release: update them first; nothing was changed") from None
-        places, moves_begun = yield from call(group, Directory.inspect_places)
         if places.ranges and group != groups[0]:
             raise ConfigurationError(f"the group {group!r} has the map of the store: name it first")
         named |= {owner for _, owner in places.ranges} | {holder.decides for holder in holdings.prepared}
@@ -219,13 +219,26 @@ def _plan(holdings: Mapping[str, Holdings], places: Places, first: str) -> list[
     """Divide all keys into ranges within which neither the claims nor the map change, each with the group that is to own it."""
     spans = [span for held in holdings.values() for span in (*held.owned, held.given)]
     bounds = sorted({"", *(bound for span in spans for bound in span if bound is not None), *(bound for bound, _ in places.ranges)})
-    ranges = []
+    ranges, sender = [], _sender(holdings, places.move)
     for start, stop in pairwise([*bounds, None]):
         assert start is not None
         claims = [claim for group, held in holdings.items() if (claim := _claim(group, held, start)) is not None]
         winner = max(claims, default=_Claim(False, 0, _owner(places, start) or first, "empty"))
-        ranges.append(MendedRange(start, stop, winner.group, winner.as_of))
+        is_on_its_way = (winner.group, winner.as_of) == (sender, "move")
+        ranges.append(MendedRange(start, stop, winner.group, "now" if is_on_its_way else winner.as_of))
     return ranges
+
+
+def _sender(holdings: Mapping[str, Holdings], move: Move | None) -> str | None:
+    """The source of the move, if its piece has left and has certainly not arrived: then the source's copy has all writes.
+
+    A target that was restored, or remembers no move, may have had the piece and answered writes to it.
+    """
+    if move is None or move.source not in holdings or move.target not in holdings:
+        return None
+    source, target = holdings[move.source], holdings[move.target]
+    is_remembered = target.last_move and not target.is_restored and not source.is_restored
+    return move.source if is_remembered and target.last_taken < move.number == source.last_given else None
 
 
 def _claim(group: str, held: Holdings, key: str) -> _Claim | None:
