@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -416,9 +418,21 @@ def test_a_lease_that_ends_after_its_block_was_not_lost(take_it, monkeypatch):
     inside(take_it, cluster, lambda lock: setattr(cluster, "call", slow_call))
 
 
-def test_a_renewal_that_is_answered_after_an_interrupted_end_revives_no_lock(monkeypatch):
+@pytest.fixture
+def threads(monkeypatch):
+    """The threads that renew, as ones that can be joined."""
+
+    def start(run, arguments):
+        started.append(threading.Thread(target=run, args=arguments, daemon=True))
+        started[-1].start()
+
+    started = []
+    monkeypatch.setattr(renewing, "start_new_thread", start)
+    return started
+
+
+def test_a_renewal_that_is_answered_after_an_interrupted_end_revives_no_lock(monkeypatch, threads):
     renews, released = threading.Event(), threading.Event()
-    join, threads = threading.Thread.join, []
 
     class Cluster(Granting):
         def call(self, method, *arguments):
@@ -427,31 +441,53 @@ def test_a_renewal_that_is_answered_after_an_interrupted_end_revives_no_lock(mon
                 return released.wait()
             return super().call(method, *arguments)
 
-    def interrupted_join(thread):
-        threads.append(thread)
-        raise KeyboardInterrupt
+    class InterruptedWait(nullcontext):
+        def __enter__(self):
+            if threading.current_thread() not in threads:
+                raise KeyboardInterrupt
 
     monkeypatch.setattr("stretto.batteries.renewing._RENEWALS", 10_000)
-    monkeypatch.setattr(threading.Thread, "join", interrupted_join)
+    monkeypatch.setattr(renewing, "RLock", InterruptedWait)
     with pytest.raises(KeyboardInterrupt), hold(Cluster(), "report", ttl=60) as lock:
         renews.wait()
     released.set()
-    join(threads[0])
+    threads[0].join()
     assert not lock.is_held
 
 
-def test_a_job_is_not_renewed_after_an_interrupted_beginning(monkeypatch):
-    start, threads = threading.Thread.start, []
+def test_a_job_is_not_renewed_after_an_interrupted_beginning(monkeypatch, threads):
+    start, cluster = renewing.start_new_thread, Worked()
 
-    def interrupted_start(thread):
-        threads.append(thread)
-        start(thread)
+    def interrupted_start(*arguments):
+        start(*arguments)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(threading.Thread, "start", interrupted_start)
-    with pytest.raises(KeyboardInterrupt), take(Worked(), "report"):
+    monkeypatch.setattr(renewing, "start_new_thread", interrupted_start)
+    with pytest.raises(KeyboardInterrupt), take(cluster, "report"):
         pass
-    assert not threads[0].is_alive()
+    threads[0].join()
+    assert cluster.kept == [(1, 3, 1_000)]
+
+
+def test_the_child_of_a_fork_does_not_wait_for_the_thread_that_renews(monkeypatch, threads):
+    renews, released = threading.Event(), threading.Event()
+    with monkeypatch.context() as child, renewing.renewing(lambda: renews.set() or released.wait(), 60, used_s=60):
+        renews.wait()
+        child.setattr("os.getpid", lambda: 0)
+    released.set()
+    threads[0].join()
+
+
+def test_a_program_that_never_leaves_its_block_ends():
+    program = """
+import functools, queue
+from stretto.batteries.renewing import renewing
+renews = queue.SimpleQueue()
+block = renewing(functools.partial(list, map(renews.put, [0])), 60, used_s=60)
+block.__enter__()
+renews.get()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
 @pytest.mark.parametrize("seconds", [float("inf"), float("-inf"), float("nan"), 1e30])

@@ -7,6 +7,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from traceback import walk_stack
 from unittest.mock import Mock
 
 import pytest
@@ -15,6 +16,7 @@ import stretto
 from hosting import local_config
 from stretto import Event
 from stretto.apps.kv import KeyValueStore
+from stretto.batteries.renewing import renewing
 from stretto.client.subscription import Subscription
 from stretto.client.waiter import StartedCall
 from stretto.transactions import Store
@@ -96,3 +98,18 @@ def test_a_store_that_is_forgotten_leaves_no_thread():
     Store({"only": Mock()})
     gc.collect()
     wait_for(lambda: set(threading.enumerate()) <= before, "the threads end")
+
+
+def test_an_interrupted_block_with_a_lease_raises_nothing_else_and_leaves_no_thread():
+    def block():
+        with renewing(lambda: True, 60, 0):
+            pass
+
+    def renewers():
+        return [frame for top in sys._current_frames().values() for frame, _ in walk_stack(top) if frame.f_code.co_filename == file]
+
+    file = renewing.__wrapped__.__code__.co_filename
+    for step in range(80):
+        interrupted(step, block)
+    gc.collect()  # ends a block that was interrupted just outside its `try`
+    wait_for(lambda: not renewers(), "a thread still renews")

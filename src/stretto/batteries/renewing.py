@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import threading
+import os
+import sys
+from _thread import start_new_thread
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cache
 from math import inf
+from queue import Empty, SimpleQueue
+from threading import RLock
 from time import monotonic
 from typing import TypeVar, cast
 
@@ -59,25 +63,29 @@ def renewing(renew: Callable[[], bool], lease: float, used_s: float) -> Iterator
     """In the block, a thread calls `renew` three times in each `lease`, until it returns False. A call that fails is repeated.
 
     A lease counts from the beginning of the call that asks for it, and so do the intervals. `used_s`: how long ago the first one began.
+    Ctrl-C may come at any step. Inside a `Thread` or an `Event`, it could become a RuntimeError, or leave a lock taken.
     """
-    ends, interval_s = threading.Event(), _interval_s(lease)
+    ends, running, pid, interval_s = SimpleQueue[None](), RLock(), os.getpid(), _interval_s(lease)
 
     def run() -> None:
         began = monotonic() - used_s
-        while not ends.wait(began + interval_s - monotonic()):
-            began = monotonic()
-            with suppress(StrettoError):
-                if not renew():
-                    return
+        with running:
+            while True:
+                with suppress(Empty):
+                    return ends.get(timeout=max(0, began + interval_s - monotonic()))
+                began = monotonic()
+                with suppress(StrettoError):
+                    if not renew():
+                        return None
 
-    thread = threading.Thread(target=run, name="renews a lease", daemon=True)
     try:
-        thread.start()  # Ctrl-C may interrupt this when the thread runs already
+        start_new_thread(run, ())
         yield
     finally:
-        ends.set()
-        if thread.is_alive():
-            thread.join()
+        ends.put(None)
+        if os.getpid() == pid and not sys.is_finalizing():  # else the thread is gone, and may have left its lock taken
+            with running:  # a renewal that came after the lease was given back would take it again
+                pass
 
 
 @asynccontextmanager
