@@ -21,7 +21,7 @@ from stretto.core.errors import (
     RequestTimeout,
     StrettoError,
 )
-from stretto.transactions import AsyncStore, BadTransaction, Conflict, GroupReset, Store
+from stretto.transactions import AsyncStore, BadTransaction, Conflict, GroupReset, GroupUnavailable, Store
 from stretto.transactions.ranges import hashed
 from stretto.transactions.steps import Ask
 
@@ -352,3 +352,12 @@ def test_a_key_of_a_subclass_of_str_is_its_text(world):
 def test_a_view_with_gaps_is_no_value(world):
     with pytest.raises(BadTransaction, match="no plain data"):
         write(connect(world), a=memoryview(b"abcd")[::2])
+
+
+@pytest.mark.parametrize("method", ["read_places", "read_items", "prepare_transaction"])
+def test_an_unavailable_group_is_not_said_to_leave_the_outcome_open(world, method):
+    groups, late = connect(world), RequestTimeout("no quorum; the operation may have happened")
+    groups["first"].perform = lambda ask: late if ask.method.__name__ == method else world.perform(ask)
+    with pytest.raises(GroupUnavailable, match=r"'first' did not answer \(\w+\)$") as raised, Store(groups).transaction() as items:
+        items["m"] = items["n"] = items["a"] + 1
+    assert raised.value.__cause__ is late

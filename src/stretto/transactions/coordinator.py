@@ -22,7 +22,7 @@ from stretto.transactions.mending import Mended, mend
 from stretto.transactions.participant import TOO_LATE, Conflict, Decision, Holder, Holdings, NotHere, Participant, Piece, Seen
 from stretto.transactions.ranges import hashed
 from stretto.transactions.resets import GroupReset, check_open, first_number, generation_of, reset
-from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Steps, call, in_lives, unknown_group
+from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Steps, call, in_lives, unavailable, unknown_group
 
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.000_5, 0.25
 _ASKED_AFTER = 2
@@ -374,7 +374,7 @@ class Coordinator:
     def _overcome(self, group: str, obstacle: Any, waiting: Waiting) -> Steps[None]:
         """Wait for the obstacle to a read, a commit or a move in a group. If it lasts, finish the move or settle the transaction."""
         if isinstance(obstacle, OutcomeUnknown):
-            raise GroupUnavailable(f"the group {group!r} did not answer: {obstacle}") from obstacle
+            raise unavailable(group, obstacle) from obstacle
         if not isinstance(obstacle, Holder | NotHere):
             raise obstacle
         if waiting.is_over:

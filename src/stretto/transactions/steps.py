@@ -18,6 +18,11 @@ class GroupUnavailable(StrettoError):
     """A group did not answer. The transaction has not happened, and will not happen later; a move of a range can be repeated."""
 
 
+def unavailable(group: str, error: OutcomeUnknown) -> GroupUnavailable:
+    """The error for a call without an answer. It omits that call's text, whose "may have happened" does not hold for the transaction."""
+    return GroupUnavailable(f"the group {group!r} did not answer ({type(error).__name__})")
+
+
 class Groups(dict[str, T]):
     """The clusters of a store by their names. An unknown name raises no KeyError, which a program would take for a key without a value."""
 
@@ -58,7 +63,7 @@ def call(group: str, method: Callable[..., Any], *arguments: Any, life: int = 0)
     """One call. Raises the error with which it ended."""
     [answer] = yield [Ask(group, method, arguments, life)]
     if isinstance(answer, OutcomeUnknown):
-        raise GroupUnavailable(f"the group {group!r} did not answer: {answer}") from answer
+        raise unavailable(group, answer) from answer
     if isinstance(answer, StrettoError):
         raise answer
     return answer
