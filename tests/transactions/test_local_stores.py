@@ -361,3 +361,15 @@ def test_an_unavailable_group_is_not_said_to_leave_the_outcome_open(world, metho
     with pytest.raises(GroupUnavailable, match=r"'first' did not answer \(\w+\)$") as raised, Store(groups).transaction() as items:
         items["m"] = items["n"] = items["a"] + 1
     assert raised.value.__cause__ is late
+
+
+def test_the_keys_of_a_transaction_cannot_be_listed(world):
+    with pytest.raises(BadTransaction, match="cannot list its keys"):
+        Store(connect(world)).run(list)
+
+
+@pytest.mark.parametrize("function", [lambda items: items.__setitem__("a", 2), lambda items: items["a"], lambda items: "a" in items])
+def test_an_async_store_refuses_a_plain_function(world, function):
+    with pytest.raises(BadTransaction, match="async def"):
+        asyncio.run(AsyncStore(connect(world)).run(function))
+    assert read(connect(world), "a") == [1]

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager
+from inspect import isawaitable
 from random import SystemRandom
 from time import time
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, Never, NoReturn, ParamSpec, TypeVar
 
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.calls import other_life
@@ -18,7 +19,7 @@ from stretto.transactions.directory import Places
 from stretto.transactions.mending import Mended
 from stretto.transactions.participant import Conflict
 from stretto.transactions.steps import Ask, Groups, Later, Pause, Steps
-from stretto.transactions.transaction import Draft
+from stretto.transactions.transaction import BadTransaction, Draft
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -31,6 +32,9 @@ class AsyncTransaction(Draft):
     def __init__(self, coordinator: Coordinator, run: Callable[[Steps[None]], Coroutine[Any, Any, None]]) -> None:
         super().__init__(coordinator)
         self._run = run
+
+    def __getitem__(self, key: Never) -> NoReturn:
+        raise BadTransaction("with an AsyncStore, a read is `await transaction.get(key)`, in an `async def`")
 
     async def get(self, key: str, default: Any = None) -> Any:
         """The value of a key, or `default` if it has none."""
@@ -69,7 +73,10 @@ class AsyncStore:
             made = AsyncTransaction(self._coordinator, self._run)
             try:
                 try:
-                    result = await function(made, *args, **kwargs)
+                    running = function(made, *args, **kwargs)
+                    if not isawaitable(running):
+                        raise BadTransaction("nothing was written: an AsyncStore needs an `async def`")
+                    result = await running
                 except Exception as error:
                     await self._run(made._abandon(error))
                     raise

@@ -9,7 +9,7 @@ from functools import partial
 from random import SystemRandom
 from time import sleep, time
 from types import CoroutineType, TracebackType
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, NoReturn, ParamSpec, TypeVar
 from weakref import finalize
 
 from stretto.client.cluster import Cluster
@@ -43,6 +43,9 @@ class Transaction(Draft):
 
     def __contains__(self, key: str) -> bool:
         return self.get(key, MISSING) is not MISSING
+
+    def __iter__(self) -> NoReturn:
+        raise BadTransaction("a transaction cannot list its keys; keep a list of them under a key")
 
     def get(self, key: str, default: Any = None) -> Any:
         """The value of a key, or `default` if it has none."""

@@ -17,7 +17,7 @@ MISSING: Any = object()
 
 
 class BadTransaction(StrettoError):
-    """A transaction writes what cannot be stored, or is used after its end. It has not happened."""
+    """A transaction writes what cannot be stored, or is used wrongly, as after its end. It has not happened."""
 
 
 class Draft:
