@@ -17,7 +17,10 @@ MISSING: Any = object()
 
 
 class BadTransaction(StrettoError):
-    """A transaction writes what cannot be stored, or is used wrongly, as after its end. It has not happened."""
+    """A transaction writes what cannot be stored, or is used wrongly, as after its end.
+
+    The step that raised it has no effect. If it leaves the transaction's block or function, the transaction has not happened.
+    """
 
 
 class Draft:
