@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from oracle import Store
 
-from stretto.redis.lua import runtime
+from stretto.redis.lua import memory, runtime
 from stretto.redis.replies import CommandError
 from stretto.redis.store import Answer, RedisStore
 from stretto.services.service import ServiceMachine
@@ -65,8 +65,8 @@ return {tostring(ok), drawn, tostring(math.random()), redis.call('DBSIZE')}
 def test_a_script_that_needs_more_memory_has_its_effect_once(monkeypatch):
     """Replicas whose states have other amounts left give the same answer."""
     answers = []
-    for kept in (runtime.KEPT_BYTES, runtime.MOST_BYTES):
-        monkeypatch.setattr(runtime, "KEPT_BYTES", kept)
+    for kept in (memory.KEPT_BYTES, memory.MOST_BYTES):
+        monkeypatch.setattr(memory, "KEPT_BYTES", kept)
         runtime._kept.clear()
         store = Store()
         run(store.machine, b"SADD", b"members", *(b"%d" % number for number in range(50)))
@@ -83,7 +83,7 @@ def test_a_script_that_needs_more_memory_has_its_effect_once(monkeypatch):
 @pytest.mark.parametrize(("version", "end", "count"), [(3, b"what it has changed remains", b"1"), (4, b"it has changed nothing", b"0")])
 def test_a_script_cannot_go_on_without_memory(monkeypatch, version, end, count):
     """Replicas stop it at different instructions, so its changes must not stay."""
-    monkeypatch.setattr(runtime, "MOST_BYTES", 16 << 20)
+    monkeypatch.setattr(memory, "MOST_BYTES", 16 << 20)
     store = Store()
     store.machine = ServiceMachine(RedisStore)
     store.machine.change_version(version, 0, 0)
@@ -110,7 +110,7 @@ def test_the_length_of_a_table_with_holes_does_not_depend_on_earlier_scripts():
     """A collection frees the places of removed keys, which decides when a table is laid out anew."""
     store, answers = Store(), set()
     building = "local t = {} for i = 1, %d do t[i] = {} end"
-    for earlier in (*(building % count for count in (0, 1_000, 20_000)), "return '__mode'", "--" + "x" * (runtime.KEPT_BYTES - 200_000)):
+    for earlier in (*(building % count for count in (0, 1_000, 20_000)), "return '__mode'", "--" + "x" * (memory.KEPT_BYTES - 200_000)):
         runtime._kept.clear()
         run(store.machine, b"EVAL", earlier.encode(), b"0")
         answers.add(run(store.machine, b"EVAL", HOLES, b"0")[0])
@@ -120,8 +120,8 @@ def test_the_length_of_a_table_with_holes_does_not_depend_on_earlier_scripts():
 @pytest.mark.parametrize("item", [b"('x'):rep(500 + n % 300) .. n", b"cjson.decode('[{\"a\": \"' .. n .. ('y'):rep(900) .. '\"}]')"])
 def test_a_script_reaches_the_limit_of_memory_at_the_same_place_wherever_its_objects_lie(monkeypatch, item):
     monkeypatch.setattr(runtime, "MOST_INSTRUCTIONS", 100_000_000)
-    monkeypatch.setattr(runtime, "KEPT_BYTES", 200_000)
-    monkeypatch.setattr(runtime, "MOST_BYTES", 2 << 20)
+    monkeypatch.setattr(memory, "KEPT_BYTES", 200_000)
+    monkeypatch.setattr(memory, "MOST_BYTES", 2 << 20)
     script = b"local t = {} for n = 1, 1e9 do t[n] = %b redis.call(n) end" % item
     calls, ends, in_the_way = [], set(), []
     for size in range(600, 12_000, 1_000):
@@ -218,7 +218,7 @@ def test_a_script_has_its_answer_however_full_the_kept_state_is(monkeypatch, scr
     store = Store()
     for count in range(2_000, 2_030):
         if count % 2 == 0:
-            monkeypatch.setattr(runtime, "KEPT_BYTES", 100_000 + (count - 2_000) * 15_000)
+            monkeypatch.setattr(memory, "KEPT_BYTES", 100_000 + (count - 2_000) * 15_000)
             monkeypatch.setattr(runtime, "_kept", [])
         numbers = b",".join(b"%d" % number for number in range(count))
         assert store.call([b"EVAL", script % numbers, b"0"], 2) == (":", b"%d" % count)

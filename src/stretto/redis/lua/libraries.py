@@ -427,7 +427,13 @@ LIBRARY: Final[dict[bytes, Callable[[Any, Any, Sequence[Any]], Any]]] = {
     b"bswap": _operation(lambda a, *_: int.from_bytes(a.to_bytes(4, "little"), "big"), 1),
 }
 """What each function does with the state of Lua, its null, and the arguments. A tuple stands for several results."""
-SINCE_VERSION_3: Final[dict[bytes, Callable[..., Any]]] = {b"encode": partial(_encode, version=3), b"decode": _decode_leniently}
+
+
+def library_of(version: int) -> dict[bytes, Callable[..., Any]]:
+    """LIBRARY as it is in this version of the store."""
+    if version == 2:
+        return LIBRARY
+    return LIBRARY | {b"encode": partial(_encode, version=3), b"decode": _decode_leniently}
 
 
 def _sha1_text(value: Any) -> bytes:

@@ -3,12 +3,7 @@
 A state of Lua takes longer to make than most scripts take to run. So one is kept, with the scripts that it has compiled, and `sandbox.lua`
 sees to it that nothing else is left of a run. Only its memory differs between replicas. So it may use little: a script that needs more is
 taken back, with all that it has changed, and runs once more in a state of its own, whose memory has the same limit everywhere.
-If it reaches that limit, it is taken back too.
-
-A script can tell when garbage is collected: by `#` of a table with holes, by the instructions of a loop over keys, and by reaching the
-limit. So from version 5 on, the kept state collects only between runs, and a state of its own only after the script has used more than
-the kept one could give. Each collection is done at once, since the steps of a gradual one depend on addresses. What still depends on them
-is the size of a table from which keys that are tables or functions are removed.
+If it reaches that limit, it is taken back too. `memory` has the limits.
 
 `version` is everywhere the active one of the store.
 """
@@ -26,46 +21,20 @@ from lupa import lua51
 
 from stretto.redis.lua.c_locale import C_LOCALE, KEEP, use_locale
 from stretto.redis.lua.functions import compute
-from stretto.redis.lua.libraries import LIBRARY, SINCE_VERSION_3, LibraryError
+from stretto.redis.lua.libraries import LibraryError, library_of
+from stretto.redis.lua.memory import memory_of
 from stretto.redis.lua.structs import STRUCT
-from stretto.redis.replies import (
-    NO_LIST,
-    BigNumber,
-    CommandError,
-    Distinct,
-    Failure,
-    Fields,
-    Pairs,
-    Reply,
-    Scored,
-    Status,
-    Text,
-    number_text,
-)
+from stretto.redis.lua.values import error_of, from_lua, reply_to, shown, to_lua
+from stretto.redis.replies import CommandError, Reply
 
 MOST_INSTRUCTIONS: Final = 100_000_000
 """The most instructions of a script."""
 INSTRUCTIONS_OF_CALL: Final = 1_000
 """The instructions that a command counts as."""
-MOST_BYTES: Final = 256 << 20
-"""The memory of a script, in bytes."""
-KEPT_BYTES: Final = 3 << 20
-"""The memory of the state that is kept, in bytes. Another number needs another version, since it decides when garbage is first collected.
-
-It is small because Lua hashes only 32 bytes of a string, and compares a new one with all the garbage that has the same hash.
-"""
-_FORMER_KEPT_BYTES = 16 << 20
-"""The same before version 5."""
-MOST_PARTS: Final = 4 << 20
-"""The most parts that the answer of a script has."""
 _MOST_COMPILED = 1_000
 """The most scripts that stay compiled."""
 _STEP = 10_000
-_USUAL_PAUSE, _ENDLESS_PAUSE = 200, 100_000_000
-"""The memory at which Lua collects garbage again, in percent of what the last collection has left."""
 _SCRIPT, _LIBRARY_OF_FUNCTIONS = 0, 1
-_LEAST, _MOST = -(1 << 63), (1 << 63) - 1
-_DEEPEST = 100
 
 
 class Host(NamedTuple):
@@ -91,7 +60,7 @@ def check(version: int, script: bytes) -> None:
 
 def run_function(version: int, library: bytes, name: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
     """Run a function of a library, and return its answer. Raises CommandError if it fails; what it has done remains."""
-    return _run(version, host, _LIBRARY_OF_FUNCTIONS, b"--" + library, name.lower(), keys, arguments, name=lambda: _shown(name))
+    return _run(version, host, _LIBRARY_OF_FUNCTIONS, b"--" + library, name.lower(), keys, arguments, name=lambda: shown(name))
 
 
 def functions_of(version: int, library: bytes) -> list[tuple[bytes, bytes, list[bytes]]]:
@@ -103,7 +72,6 @@ class _State:
     """A state of Lua. `host` belongs to the running script. `failure`: an error of ours, which no script may catch."""
 
     def __init__(self, version: int, is_kept: bool) -> None:
-        self._most_bytes = most_bytes = (KEPT_BYTES if version > 4 else _FORMER_KEPT_BYTES) if is_kept else MOST_BYTES
         self.version = version
         self.host = _NOWHERE
         self.failure: BaseException | None = None
@@ -115,7 +83,9 @@ class _State:
             attribute_handlers=(_hide, _hide),
             max_memory=0,  # it is counted, and `sandbox.lua` says when the limit holds
         )
-        self._functions = LIBRARY | STRUCT | (SINCE_VERSION_3 if version > 2 else {})
+        self.memory = memory_of(version, lua, is_kept)
+        most_bytes = self.memory.most_bytes
+        self._functions = library_of(version) | STRUCT
         self._random: Random | None = None
         self._codes: dict[bytes, Any] = {}
         functions: dict[bytes, Callable[..., Any]] = {
@@ -131,27 +101,7 @@ class _State:
         self.begin = lua.execute(
             _sandbox(), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, version, is_kept
         )
-        self._collector = lua.eval(b"collectgarbage")
-        if version > 4:
-            self._collector(b"setstepmul", 0)  # a step is a whole collection
-            self._collector(b"setpause", _ENDLESS_PAUSE)
-            self._collect()
-            if not is_kept:  # twice, as the kept state may have compiled the script in an earlier run
-                self._collector(b"setpause", 100 + 100 * 2 * KEPT_BYTES // self._live_bytes)
-                self._collect()
-                self._collector(b"setpause", _USUAL_PAUSE)
-
-    def _collect(self) -> None:
-        """Collect all garbage, and let the pause that is set begin."""
-        self._collector(b"collect")
-        self._live_bytes: int = self.lua.get_memory_used()
-
-    def tidy(self) -> bool:
-        """Collect garbage if that is due. Returns whether there is room for another run."""
-        used_bytes: int = self.lua.get_memory_used()
-        if self.version > 4 and used_bytes > min(2 * self._live_bytes, (self._live_bytes + self._most_bytes) // 2):
-            self._collect()
-        return used_bytes < self._most_bytes  # compiling has no limit
+        self.memory.begin()
 
     def run(self, host: Host, kind: int, code: bytes, *arguments: Any) -> tuple[bytes, Any]:
         """How a script has ended, and with what. Raises LuaError if it takes too long."""
@@ -167,7 +117,7 @@ class _State:
             return status, None
         if self.failure is not None:
             raise self.failure
-        return status, _from_lua(self.version, result, [0]) if status == b"ok" else _error(result)
+        return status, from_lua(self.version, result, [0]) if status == b"ok" else error_of(result)
 
     def _raise_shortage(self) -> None:
         """Raise the MemoryError of a call out of Lua, which the script gets as a mere error, and may have caught.
@@ -192,7 +142,7 @@ class _State:
 
     def _call(self, *words: Any) -> Any:
         try:
-            return _to_lua(self.lua, _reply_to(self.host.call, words))
+            return to_lua(self.lua, reply_to(self.host.call, words))
         except BaseException as error:
             self.failure = error
             raise
@@ -233,8 +183,8 @@ def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name
             state = _State(version, is_kept=False)
             status, result = state.run(host, kind, code, *arguments)
             if status == b"memory":
-                bytes(MOST_BYTES)  # raises MemoryError if the system, and not the script's limit, may have refused the memory
-        elif state.tidy():
+                bytes(state.memory.most_bytes)  # raises MemoryError if the system, and not the limit, may have refused the memory
+        elif state.memory.tidy():
             _kept.append(state)
     except MemoryError:
         raise
@@ -277,94 +227,3 @@ def _sandbox() -> bytes:
 
 def _hide(*_: Any) -> Any:
     raise AttributeError("objects of the host have no attributes")
-
-
-def _is_table(value: Any) -> bool:
-    return bool(lua51.lua_type(value) == "table")
-
-
-def _shown(value: Any) -> str:
-    return value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else str(value)
-
-
-def _error(result: Any) -> tuple[str, str]:
-    """The text of an error, and where it has happened, or ""."""
-    if not _is_table(result):
-        return _shown(result), ""
-    text, source, line = (result[name] for name in (b"err", b"source", b"line"))
-    return _shown(text) if isinstance(text, bytes) else "ERR unknown error", f"{_shown(source)}:{line}" if line else ""
-
-
-def _reply_to(call: Callable[[Sequence[bytes]], Reply], words: Sequence[Any]) -> Reply:
-    if not words:
-        return Failure(b"ERR Please specify at least one argument for this redis lib call")
-    command = []
-    for word in words:
-        kind = type(word)
-        if kind is bytes:
-            command.append(word)
-        elif kind is int or kind is float:
-            command.append(number_text(word))
-        else:
-            return Failure(b"ERR Lua redis lib command arguments must be strings or integers")
-    return call(command)
-
-
-def _to_lua(lua: Any, reply: Reply) -> Any:
-    """An answer as scripts get it: as it is in RESP2, with false for null, and tables for a status or an error."""
-    kind = type(reply)
-    if kind is bytes or kind is int:
-        return reply
-    if reply is None or reply is NO_LIST:
-        return False
-    if kind is Status:
-        return lua.table_from({b"ok": bytes(reply)})
-    if kind is Failure:
-        return lua.table_from({b"err": bytes(reply)})
-    if kind is float:
-        return number_text(reply)
-    if isinstance(reply, bytes):
-        return bytes(reply)
-    if kind is Fields:
-        return lua.table_from(list(reply.texts))
-    if kind is dict or kind is Scored:
-        reply = [part for pair in (reply.items() if kind is dict else reply) for part in pair]
-    return lua.table_from([part if type(part) is bytes else _to_lua(lua, part) for part in reply])
-
-
-def _from_lua(version: int, value: Any, count: list[int], depth: int = 0) -> Reply:
-    """What a script returns as an answer. A table is an array up to its first nil, or says what it is. `count`: of the parts so far."""
-    if value is None or value is False or isinstance(value, bytes):
-        return None if value is False else value
-    if isinstance(value, int | float):
-        return int(value) if _LEAST <= value <= _MOST else _LEAST
-    if not _is_table(value):
-        return None
-    count[0] += 1
-    if depth > _DEEPEST or count[0] > MOST_PARTS:
-        raise CommandError("ERR reached lua stack limit")
-    for name, kind in ((b"err", Failure), (b"ok", Status)):
-        if isinstance(text := value[name], bytes):
-            return kind(text.replace(b"\r", b" ").replace(b"\n", b" "))
-    if isinstance(number := value[b"double"], int | float):
-        return float(number)
-    if version > 2 and isinstance(text := value[b"big_number"], bytes):
-        return BigNumber(text.replace(b"\r", b" ").replace(b"\n", b" "))
-    if version > 2 and _is_table(verbatim := value[b"verbatim_string"]) and isinstance(text := verbatim[b"string"], bytes):
-        return Text(text)
-    if _is_table(pairs := value[b"map"]):
-        if version > 2:
-            ordered = sorted((pair for pair in pairs.items() if isinstance(pair[0], bytes | int | float)), key=lambda pair: repr(pair[0]))
-            return Pairs([_from_lua(version, part, count, depth + 1) for part in pair] for pair in ordered)
-        found_pairs = [(key, _from_lua(version, item, count, depth + 1)) for key, item in pairs.items() if type(key) in (bytes, int)]
-        return dict(sorted(found_pairs, key=repr))
-    if _is_table(members := value[b"set"]):
-        return Distinct(sorted((_from_lua(version, member, count, depth + 1) for member in members), key=repr))
-    found: list[Reply] = []
-    while (item := value[len(found) + 1]) is not None:
-        if isinstance(item, bytes):
-            found.append(item)
-        else:
-            found.append(_from_lua(version, item, count, depth + 1))
-    count[0] += len(found)
-    return found

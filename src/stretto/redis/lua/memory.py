@@ -1,0 +1,78 @@
+"""How much memory a state of Lua may use, and when its garbage is collected.
+
+A script can tell when garbage is collected: by `#` of a table with holes, by the instructions of a loop over keys, and by reaching the
+limit. So from version 5 on, the kept state collects only between runs, and a state of its own only after the script has used more than
+the kept one could give. Each collection is done at once, since the steps of a gradual one depend on addresses. What still depends on them
+is the size of a table from which keys that are tables or functions are removed.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+MOST_BYTES: Final = 256 << 20
+"""The memory of a script, in bytes."""
+KEPT_BYTES: Final = 3 << 20
+"""The memory of the state that is kept, in bytes. Another number needs another version, since it decides when garbage is first collected.
+
+It is small because Lua hashes only 32 bytes of a string, and compares a new one with all the garbage that has the same hash.
+"""
+_FORMER_KEPT_BYTES = 16 << 20
+"""The same before version 5."""
+_USUAL_PAUSE, _ENDLESS_PAUSE = 200, 100_000_000
+"""The memory at which Lua collects garbage again, in percent of what the last collection has left."""
+
+
+class Memory:
+    """The memory of a state before version 5, whose garbage Lua collects when it likes. `most_bytes`: its limit."""
+
+    def __init__(self, lua: Any, is_kept: bool) -> None:
+        self._lua = lua
+        self._is_kept = is_kept
+        self.most_bytes = self._kept_bytes() if is_kept else MOST_BYTES
+
+    def _kept_bytes(self) -> int:
+        return _FORMER_KEPT_BYTES
+
+    def begin(self) -> None:
+        """Take over the collector, once the sandbox is loaded."""
+        self._collector = self._lua.eval(b"collectgarbage")  # in every version, since it counts as memory
+
+    def tidy(self) -> bool:
+        """Collect garbage if that is due after a run. Returns whether there is room for another."""
+        return bool(self._lua.get_memory_used() < self.most_bytes)  # compiling has no limit
+
+
+class SteadyMemory(Memory):
+    """The same from version 5 on, when a script meets collections at the same places on all replicas."""
+
+    def _kept_bytes(self) -> int:
+        return KEPT_BYTES
+
+    def begin(self) -> None:
+        """See Memory."""
+        super().begin()
+        self._collector(b"setstepmul", 0)  # a step is a whole collection
+        self._collector(b"setpause", _ENDLESS_PAUSE)
+        self._collect()
+        if not self._is_kept:  # twice, as the kept state may have compiled the script in an earlier run
+            self._collector(b"setpause", 100 + 100 * 2 * KEPT_BYTES // self._live_bytes)
+            self._collect()
+            self._collector(b"setpause", _USUAL_PAUSE)
+
+    def tidy(self) -> bool:
+        """See Memory."""
+        has_room = super().tidy()
+        if self._lua.get_memory_used() > min(2 * self._live_bytes, (self._live_bytes + self.most_bytes) // 2):
+            self._collect()
+        return has_room
+
+    def _collect(self) -> None:
+        """Collect all garbage, and let the pause that is set begin."""
+        self._collector(b"collect")
+        self._live_bytes: int = self._lua.get_memory_used()
+
+
+def memory_of(version: int, lua: Any, is_kept: bool) -> Memory:
+    """The memory of a new state in this version of the store."""
+    return (SteadyMemory if version > 4 else Memory)(lua, is_kept)

@@ -1,0 +1,122 @@
+"""What passes between scripts and the store: commands, answers and errors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from lupa import lua51
+
+from stretto.redis.replies import (
+    NO_LIST,
+    BigNumber,
+    CommandError,
+    Distinct,
+    Failure,
+    Fields,
+    Pairs,
+    Reply,
+    Scored,
+    Status,
+    Text,
+    number_text,
+)
+
+MOST_PARTS: Final = 4 << 20
+"""The most parts that the answer of a script has."""
+_LEAST, _MOST = -(1 << 63), (1 << 63) - 1
+_DEEPEST = 100
+
+
+def _is_table(value: Any) -> bool:
+    return bool(lua51.lua_type(value) == "table")
+
+
+def shown(value: Any) -> str:
+    """A value of Lua in the text of an error."""
+    return value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else str(value)
+
+
+def error_of(result: Any) -> tuple[str, str]:
+    """The text of an error, and where it has happened, or ""."""
+    if not _is_table(result):
+        return shown(result), ""
+    text, source, line = (result[name] for name in (b"err", b"source", b"line"))
+    return shown(text) if isinstance(text, bytes) else "ERR unknown error", f"{shown(source)}:{line}" if line else ""
+
+
+def reply_to(call: Callable[[Sequence[bytes]], Reply], words: Sequence[Any]) -> Reply:
+    """What `call` answers to the arguments of `redis.call`."""
+    if not words:
+        return Failure(b"ERR Please specify at least one argument for this redis lib call")
+    command = []
+    for word in words:
+        kind = type(word)
+        if kind is bytes:
+            command.append(word)
+        elif kind is int or kind is float:
+            command.append(number_text(word))
+        else:
+            return Failure(b"ERR Lua redis lib command arguments must be strings or integers")
+    return call(command)
+
+
+def to_lua(lua: Any, reply: Reply) -> Any:
+    """An answer as scripts get it: as it is in RESP2, with false for null, and tables for a status or an error."""
+    kind = type(reply)
+    if kind is bytes or kind is int:
+        return reply
+    if reply is None or reply is NO_LIST:
+        return False
+    if kind is Status:
+        return lua.table_from({b"ok": bytes(reply)})
+    if kind is Failure:
+        return lua.table_from({b"err": bytes(reply)})
+    if kind is float:
+        return number_text(reply)
+    if isinstance(reply, bytes):
+        return bytes(reply)
+    if kind is Fields:
+        return lua.table_from(list(reply.texts))
+    if kind is dict or kind is Scored:
+        reply = [part for pair in (reply.items() if kind is dict else reply) for part in pair]
+    return lua.table_from([part if type(part) is bytes else to_lua(lua, part) for part in reply])
+
+
+def from_lua(version: int, value: Any, count: list[int], depth: int = 0) -> Reply:
+    """What a script returns as an answer. A table is an array up to its first nil, or says what it is. `count`: of the parts so far."""
+    if value is None or value is False or isinstance(value, bytes):
+        return None if value is False else value
+    if isinstance(value, int | float):
+        return int(value) if _LEAST <= value <= _MOST else _LEAST
+    if not _is_table(value):
+        return None
+    count[0] += 1
+    if depth > _DEEPEST or count[0] > MOST_PARTS:
+        raise CommandError("ERR reached lua stack limit")
+    for name, kind in ((b"err", Failure), (b"ok", Status)):
+        if isinstance(text := value[name], bytes):
+            return kind(text.replace(b"\r", b" ").replace(b"\n", b" "))
+    if isinstance(number := value[b"double"], int | float):
+        return float(number)
+    if version > 2:
+        if isinstance(text := value[b"big_number"], bytes):
+            return BigNumber(text.replace(b"\r", b" ").replace(b"\n", b" "))
+        if _is_table(verbatim := value[b"verbatim_string"]) and isinstance(text := verbatim[b"string"], bytes):
+            return Text(text)
+        if _is_table(pairs := value[b"map"]):
+            ordered = sorted((pair for pair in pairs.items() if isinstance(pair[0], bytes | int | float)), key=lambda pair: repr(pair[0]))
+            return Pairs([from_lua(version, part, count, depth + 1) for part in pair] for pair in ordered)
+    elif _is_table(pairs := value[b"map"]):
+        found_pairs = [(key, from_lua(version, item, count, depth + 1)) for key, item in pairs.items() if type(key) in (bytes, int)]
+        return dict(sorted(found_pairs, key=repr))
+    if _is_table(members := value[b"set"]):
+        return Distinct(sorted((from_lua(version, member, count, depth + 1) for member in members), key=repr))
+    found: list[Reply] = []
+    while (item := value[len(found) + 1]) is not None:
+        if isinstance(item, bytes):
+            found.append(item)
+        else:
+            found.append(from_lua(version, item, count, depth + 1))
+    count[0] += len(found)
+    return found
