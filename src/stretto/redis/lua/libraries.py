@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha1
+from itertools import accumulate
 from math import isfinite
 from struct import pack, unpack_from
 from typing import Any, Final, NoReturn
@@ -144,6 +145,20 @@ def _decode_leniently(lua: Any, null: Any, arguments: Sequence[Any]) -> Any:
             with suppress(LibraryError):
                 return _decode(lua, null, [_texts_and_numbers(_in_strict_json, arguments[0])])
         raise
+
+
+_texts = re.compile(rb'(?s)"[^"\\]*(?:\\.[^"\\]*)*"?').sub
+_LEVELS: Final = {ord("["): 1, ord("{"): 1, ord("]"): -1, ord("}"): -1}
+_NO_BRACKETS: Final = bytes(byte for byte in range(256) if byte not in _LEVELS)
+
+
+def _decode_shallow(lua: Any, null: Any, arguments: Sequence[Any]) -> Any:
+    """The levels are counted first: how deep Python's parser gets before it gives up differs between replicas."""
+    if arguments and isinstance(text := arguments[0], bytes) and text.count(b"[") + text.count(b"{") > _DEEPEST:
+        brackets = _texts(b"", text).translate(None, _NO_BRACKETS)
+        if max(accumulate(map(_LEVELS.__getitem__, brackets), initial=0)) > _DEEPEST:
+            _fail(f"Found too many nested data structures ({_DEEPEST + 1})")
+    return _decode_leniently(lua, null, arguments)
 
 
 def _in_strict_json(found: re.Match[bytes]) -> bytes:
@@ -433,7 +448,7 @@ def library_of(version: int) -> dict[bytes, Callable[..., Any]]:
     """LIBRARY as it is in this version of the store."""
     if version == 2:
         return LIBRARY
-    return LIBRARY | {b"encode": partial(_encode, version=3), b"decode": _decode_leniently}
+    return LIBRARY | {b"encode": partial(_encode, version=3), b"decode": _decode_shallow if version > 5 else _decode_leniently}
 
 
 def _sha1_text(value: Any) -> bytes:

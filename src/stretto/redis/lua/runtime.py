@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from lupa import lua51
 
 from stretto.redis.lua.c_locale import C_LOCALE, KEEP, use_locale
+from stretto.redis.lua.c_stack import require_room
 from stretto.redis.lua.functions import compute
 from stretto.redis.lua.libraries import LibraryError, library_of
 from stretto.redis.lua.memory import memory_of
@@ -99,7 +100,7 @@ class _State:
             b"unlimit": partial(lua.set_max_memory, 0),
         }
         self.begin = lua.execute(
-            _sandbox(), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, version, is_kept
+            _sandbox(version), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, version, is_kept
         )
         self.memory.begin()
 
@@ -172,6 +173,8 @@ _kept: list[_State] = []
 
 def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name: Callable[[], str] = str) -> Reply:
     """Run one of the functions that `sandbox.lua` returns. `name()`: what errors call the script."""
+    if version > 5:
+        require_room()
     former_locale = use_locale(C_LOCALE if version > 4 else KEEP)
     try:
         state = _kept.pop() if _kept else None
@@ -214,14 +217,15 @@ def _refuse(*_: Any) -> NoReturn:
 
 _NOWHERE: Final = Host(_refuse, _refuse, lambda: None)
 
-_SANDBOX: Final = Path(__file__).with_name("sandbox.lua").read_bytes()
-"""The source of the sandbox. It is read now: within an operation, a failure would give this replica another result than the others."""
+_SANDBOX, _GUARDS = (Path(__file__).with_name(name).read_bytes() for name in ("sandbox.lua", "guards.lua"))
+"""The sources of the sandbox. They are read now: within an operation, a failure would give this replica another result than the others."""
 
 
 @cache
-def _sandbox() -> bytes:
+def _sandbox(version: int) -> bytes:
     """The program of the sandbox, compiled, since reading it takes longer than most scripts do."""
-    compiled: bytes = lua51.LuaRuntime(encoding=None).execute(b"return string.dump(assert(loadstring(..., '=sandbox')))", _SANDBOX)
+    source = _SANDBOX.rpartition(b"return ")[0] + _GUARDS if version > 5 else _SANDBOX
+    compiled: bytes = lua51.LuaRuntime(encoding=None).execute(b"return string.dump(assert(loadstring(..., '=sandbox')))", source)
     return compiled
 
 
