@@ -63,6 +63,13 @@ def test_a_cache_forgets_whatever_was_read(connection, commands):
     assert answers(connection, commands)[-1] == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])
 
 
+@pytest.mark.parametrize("options", ["BCAST", "PREFIX a bcast NOLOOP"])
+def test_a_cache_cannot_ask_for_the_writes_of_others(connection, options):
+    refused, redirect, off = answers(connection, f"CLIENT TRACKING ON {options} | CLIENT GETREDIR | CLIENT TRACKING OFF {options}")
+    assert refused[1].startswith(b"ERR BCAST is not supported")
+    assert (redirect, off) == ((":", b"-1"), OK)
+
+
 def test_no_answer_overtakes_that_of_unpause(connection):
     connection._socket.sendall(b"CLIENT PAUSE 60000\r\nCLIENT UNPAUSE\r\nCLIENT GETNAME\r\n")
     assert [connection.answer() for _ in range(3)] == [OK, OK, ("$", None)]

@@ -142,10 +142,10 @@ def _resume(client: Client) -> Reply:
 def _track(client: Client, mode: bytes, *options: bytes) -> Reply:
     if mode.upper() not in (b"ON", b"OFF"):
         raise SyntaxFailure
-    tracking = Tracking.read(options)
-    if tracking.redirect and tracking.redirect not in client.gateway.clients:
+    tracking = Tracking.read(options) if mode.upper() == b"ON" else None
+    if tracking is not None and tracking.redirect and tracking.redirect not in client.gateway.clients:
         fail("ERR The client ID you want redirect to does not exist")
-    client.tracking = tracking if mode.upper() == b"ON" else None
+    client.tracking = tracking
     return OK
 
 
@@ -164,7 +164,7 @@ def _tracking_info(client: Client) -> Reply:
     return {
         b"flags": Distinct(flags),
         b"redirect": -1 if tracking is None else tracking.redirect,
-        b"prefixes": [] if tracking is None else list(tracking.prefixes),
+        b"prefixes": [],
     }
 
 

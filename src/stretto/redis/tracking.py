@@ -2,6 +2,7 @@
 
 A client that keeps what it has read is told when a key may have changed. The gateway says so behind each answer already, which the protocol
 allows at any time. So such clients work, and no read is older than its call; a cache that lasted would have to miss the writes of others.
+BCAST is refused: its clients also keep what they have read elsewhere, and rely on hearing of every write.
 """
 
 from __future__ import annotations
@@ -22,7 +23,6 @@ class Tracking(NamedTuple):
     """What a client has asked for. `redirect`: the number of the connection that is told, or 0 for its own."""
 
     redirect: int = 0
-    prefixes: tuple[bytes, ...] = ()
     flags: tuple[bytes, ...] = ()
 
     @classmethod
@@ -40,13 +40,13 @@ class Tracking(NamedTuple):
                 flags.append(option.lower())
             else:
                 raise SyntaxFailure
-        if prefixes and b"bcast" not in flags:
+        if b"bcast" in flags:
+            fail("ERR BCAST is not supported: the gateway invalidates only the keys that a connection reads")
+        if prefixes:
             fail("ERR PREFIX option requires BCAST mode to be enabled")
         if {b"optin", b"optout"} <= set(flags):
             fail("ERR You can't specify both OPTIN mode and OPTOUT mode")
-        if b"bcast" in flags and len({b"optin", b"optout"} & set(flags)):
-            fail("ERR OPTIN and OPTOUT are not compatible with BCAST")
-        return cls(redirect, tuple(prefixes), tuple(dict.fromkeys(flags)))
+        return cls(redirect, tuple(dict.fromkeys(flags)))
 
     def is_asked_for(self, answer: bytes) -> bool:
         """Whether CLIENT CACHING may say this."""
