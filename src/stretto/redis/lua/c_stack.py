@@ -1,6 +1,7 @@
 """The C stack that a script needs.
 
 Lua nests up to 200 calls through C, of up to 9 KB each, and `guards.lua` allows a pattern 10,000 more of about 100 bytes.
+The size of a stack belongs to a thread. It decides only where a script runs, never what it answers.
 """
 
 from __future__ import annotations
