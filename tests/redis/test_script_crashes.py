@@ -111,3 +111,9 @@ def test_a_request_takes_effect_once_on_a_small_stack(monkeypatch):
     expected = answers_of(RedisStore.version, *turns)
     monkeypatch.setattr(c_stack, "LEAST_BYTES", STACK_BYTES // 2)
     assert answers_of(RedisStore.version, *turns) == expected
+
+
+def test_a_library_that_keeps_a_pattern_function_is_guarded_in_every_call():
+    library = b"#!lua name=l\nlocal find = ('').find redis.register_function('f', function() return find('a', ('a?'):rep(20000)) end)"
+    load, call = [[b"FUNCTION", b"LOAD", library]], [[b"FCALL", b"f", b"0"]]
+    assert b"pattern too complex" in answers_of(RedisStore.version, load, call, call)[0]

@@ -242,11 +242,19 @@ UNORDERED = b"-ERR user_script:1: the keys of a table that is looped over"
             b"-E\r",
         ),
         ("error(setmetatable({}, {__index = function() return 'read by the host' end}))", b"-ERR unknown error"),
-        ("return {map = {[{}] = 1}}", b"*0\r\n"),
+        ("return {set = {[setmetatable({}, {__index = function() return 'read by the host' end})] = true}}", b"*1\r\n*0\r\n"),
+        ("return {map = {[{}] = 1}}", b"*2\r\n*0\r\n:1\r\n"),
     ],
 )
 def test_no_answer_depends_on_addresses_or_on_the_collector(script, expected):
     assert run(Store().machine, b"EVAL", script.encode(), b"0")[0].startswith(expected)
+
+
+@pytest.mark.parametrize("kind", ["set", "map"])
+def test_keys_that_look_alike_in_python_come_in_one_order(kind):
+    script = f"local t = {{}} for _ = 1, 20 do t[{{ok = 'a'}}], t[{{err = 'a'}}] = 1, 1 end return {{{kind} = t}}"
+    answer = run(Store().machine, b"EVAL", script.encode(), b"0")[0]
+    assert answer.rindex(b"+a") < answer.index(b"-a")
 
 
 def test_version_4_collects_garbage_again_after_a_script_with_weak_tables():

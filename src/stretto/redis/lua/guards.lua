@@ -86,6 +86,19 @@ local function handled(handler, ok, ...)
 end
 base.xpcall = function(run, handler) return handled(handler, past(pcall(run))) end
 
+-- The keys of a set or a map are part of an answer too. Their metatables would run while the host reads them, beyond all limits.
+bare = function(value, seen)
+  if type(value) == "table" and not seen[value] then
+    seen[value] = true
+    debug.setmetatable(value, nil)
+    for key, item in next, value do
+      if type(key) == "table" then bare(key, seen) end
+      bare(item, seen)
+    end
+  end
+  return value
+end
+
 of_globals.__index, of_libraries.string.__index = watched(base), watched(libraries.string)
 debug.getmetatable("").__index = watched(string)
 

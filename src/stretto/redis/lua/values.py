@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from lupa import lua51
@@ -19,6 +19,7 @@ from stretto.redis.replies import (
     Scored,
     Status,
     Text,
+    encode,
     number_text,
 )
 
@@ -104,14 +105,10 @@ def from_lua(version: int, value: Any, count: list[int], depth: int = 0) -> Repl
             return BigNumber(text.replace(b"\r", b" ").replace(b"\n", b" "))
         if _is_table(verbatim := value[b"verbatim_string"]) and isinstance(text := verbatim[b"string"], bytes):
             return Text(text)
-        if _is_table(pairs := value[b"map"]):
-            ordered = sorted((pair for pair in pairs.items() if isinstance(pair[0], bytes | int | float)), key=lambda pair: repr(pair[0]))
-            return Pairs([from_lua(version, part, count, depth + 1) for part in pair] for pair in ordered)
-    elif _is_table(pairs := value[b"map"]):
-        found_pairs = [(key, from_lua(version, item, count, depth + 1)) for key, item in pairs.items() if type(key) in (bytes, int)]
-        return dict(sorted(found_pairs, key=repr))
+    if _is_table(pairs := value[b"map"]):
+        return _map_of(version, pairs.items(), lambda part: from_lua(version, part, count, depth + 1))
     if _is_table(members := value[b"set"]):
-        return Distinct(sorted((from_lua(version, member, count, depth + 1) for member in members), key=repr))
+        return Distinct(sorted((from_lua(version, member, count, depth + 1) for member in members), key=_rank))
     found: list[Reply] = []
     while (item := value[len(found) + 1]) is not None:
         if isinstance(item, bytes):
@@ -120,3 +117,18 @@ def from_lua(version: int, value: Any, count: list[int], depth: int = 0) -> Repl
             found.append(from_lua(version, item, count, depth + 1))
     count[0] += len(found)
     return found
+
+
+def _map_of(version: int, pairs: Iterable[tuple[Any, Any]], convert: Callable[[Any], Reply]) -> Reply:
+    """The answer for `{map = ...}`, in an order that does not depend on addresses. Versions before 6 omit some kinds of keys."""
+    if version > 5:
+        return Pairs(sorted(([convert(key), convert(item)] for key, item in pairs), key=_rank))
+    if version > 2:
+        ordered = sorted((pair for pair in pairs if isinstance(pair[0], bytes | int | float)), key=lambda pair: repr(pair[0]))
+        return Pairs([convert(key), convert(item)] for key, item in ordered)
+    return dict(sorted(((key, convert(item)) for key, item in pairs if type(key) in (bytes, int)), key=repr))
+
+
+def _rank(reply: Reply) -> tuple[str, bytes]:
+    """What sorts answers. `repr` alone does not tell a status from an error, which would stay in the order of their addresses."""
+    return repr(reply), encode(reply, 3)
