@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextvars
+import decimal
 import inspect
 import sys
 import threading
@@ -12,7 +14,7 @@ import pytest
 
 from stretto.core.errors import ApplicationError, OperationFailed
 from stretto.services import containers, parted
-from stretto.services.containers import Cell, Map, SortedMap, SortedSet
+from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
 from stretto.services.journal import roll_back
 from stretto.services.service import Service, ServiceCodec, ServiceMachine, operation
 from stretto.services.threads import DEPTH, on_own_stack
@@ -215,3 +217,35 @@ def test_a_change_is_undone_wherever_the_stack_ends(
             assert (container.state(), len(container)) == (state, 2)
         else:
             break
+
+
+class Rounding(Service):
+    version = 2
+
+    def __init__(self) -> None:
+        decimal.setcontext(decimal.Context(prec=2, rounding=decimal.ROUND_HALF_UP))
+        self.prices = List[str]()
+
+    @operation
+    def bill(self, depth: int) -> list[str]:
+        def price(levels: int) -> str:
+            return price(levels - 1) if levels else str(+decimal.Decimal("0.125"))
+
+        self.prices.append(price(depth))
+        return list(self.prices)
+
+    def upgrade(self, old: int) -> None:
+        self.bill(0)
+
+    def restored(self) -> None:
+        self.bill(0)
+
+
+def test_a_service_rounds_as_it_was_set_up_on_any_stack_and_in_any_context():
+    """Each callback of an event loop has context variables of its own, and so has each thread."""
+    machine, codec = contextvars.Context().run(ServiceMachine, Rounding), ServiceCodec(Rounding)
+    machine.change_version(2, 0, 0)
+    machine.restored(0)
+    for depth in (0, 2 * sys.getrecursionlimit()):
+        result, _ = machine.execute(codec.encode("bill", (depth,)), 0, 0)
+    assert codec.decode("bill", result) == ["0.13"] * 4

@@ -38,7 +38,7 @@ from stretto.services.interruption import is_interrupt, raise_interrupted
 from stretto.services.journal import Container, Journal, roll_back
 from stretto.services.pieces import ServicePast, ServiceRefill
 from stretto.services.signatures import Mark, Method, checked, methods_of, restored_of, warn_of_hidden_restored
-from stretto.services.threads import on_own_stack, with_reserve
+from stretto.services.threads import on_own_stack, present_variables, with_reserve
 from stretto.services.values import type_name
 from stretto.services.versions import SINCE_MARK, check_versions, code_version, has, since_of, written
 
@@ -252,6 +252,7 @@ class ServiceMachine:
     def __init__(self, service_class: type[Service]) -> None:
         methods = _methods(service_class)
         self.service = service_class()
+        self._variables = present_variables()
         self._context = context = self.service.__stretto_context__
         self._journal = context.journal
         self.events = context.events
@@ -304,6 +305,9 @@ class ServiceMachine:
 
     def execute(self, operation: bytes, time_ns: int | None, entropy: int) -> tuple[bytes, Undo]:
         """See StateMachine. `time_ns` is None only for `query`."""
+        return self._variables.run(self._execute, operation, time_ns, entropy)
+
+    def _execute(self, operation: bytes, time_ns: int | None, entropy: int) -> tuple[bytes, Undo]:
         try:
             call = self._decode(operation)
         except RecursionError:
@@ -371,7 +375,7 @@ class ServiceMachine:
             return TOO_DEEP, None
         self._is_deep = True
         try:
-            return on_own_stack(with_reserve, self.execute, operation, time_ns, entropy)
+            return on_own_stack(with_reserve, self._execute, operation, time_ns, entropy)
         finally:
             self._is_deep = False
 
@@ -414,7 +418,7 @@ class ServiceMachine:
             return
         context.time_ns, context.entropy, context.random = time_ns, entropy, None
         try:
-            on_own_stack(with_reserve, method, self.service)
+            self._variables.run(on_own_stack, with_reserve, method, self.service)
         except Exception as error:
             raise msgspec.DecodeError(f"restored() has raised {error!r} at {place_of(error, method.__code__)}") from error
         finally:
@@ -466,7 +470,7 @@ class ServiceMachine:
     def change_version(self, version: int, time_ns: int, entropy: int) -> bytes:
         """See VersionedMachine."""
         assert self.version <= version <= self.code_version
-        return on_own_stack(with_reserve, self._upgrade, version, time_ns, entropy)
+        return self._variables.run(on_own_stack, with_reserve, self._upgrade, version, time_ns, entropy)
 
     def _upgrade(self, version: int, time_ns: int, entropy: int) -> bytes:
         old, context, journal = self.version, self._context, self._journal

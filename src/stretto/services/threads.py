@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable
+from contextvars import Context, copy_context
 from typing import ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -28,8 +29,16 @@ RESERVE = 32
 _one_at_a_time = threading.Lock()
 
 
+def present_variables() -> Context:
+    """The context variables as they are now, such as decimal's rounding. A service runs with those of its creation.
+
+    Each thread and each callback of an event loop has other ones, so they would depend on the path to the call, as the depth does.
+    """
+    return copy_context()
+
+
 def on_own_stack(function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-    """Call a function on a new stack, and wait for it. Returns what it returns, and raises what it raises."""
+    """Call a function on a new stack, with the caller's context variables. Returns what it returns, and raises what it raises."""
     ended: list[tuple[R, None] | tuple[None, BaseException]] = []
 
     def run() -> None:
@@ -39,7 +48,7 @@ def on_own_stack(function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs)
             ended.append((None, error))
 
     with _one_at_a_time:  # both settings are process-wide: no other thread may be here meanwhile
-        thread = threading.Thread(target=run, name="stretto deep call", daemon=True)
+        thread = threading.Thread(target=copy_context().run, args=(run,), name="stretto deep call", daemon=True)
         former_size, former_limit = threading.stack_size(STACK_BYTES), sys.getrecursionlimit()
         try:
             sys.setrecursionlimit(max(DEPTH, former_limit))
