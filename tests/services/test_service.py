@@ -641,3 +641,12 @@ def test_a_result_whose_bytes_a_restart_may_change_gets_a_warning() -> None:
     machine, restarted, read = ServiceMachine(Bank), ServiceMachine(Bank), ServiceCodec(Bank).encode("read")
     restarted.restore(machine.snapshot())
     assert machine.query(read) != restarted.query(read)
+
+
+def test_a_service_with_containers_is_no_attribute_of_another():
+    class Shop(Service):
+        def __init__(self):
+            self.registry = Registry()
+
+    with pytest.raises(TypeError, match=r"Shop\.registry is a service.*combine"):
+        Shop()

@@ -160,6 +160,8 @@ class Service:
             raise TypeError(f"{where} is a type, and no container yet; write it with parentheses: {type_name(value)}()")
         elif isinstance(value, (MutableMapping, MutableSequence, MutableSet, bytearray)):
             raise TypeError(f"{where} is a {type(value).__name__}, which cannot be undone; use Map, SortedMap, SortedSet, List or Cell")
+        elif isinstance(value, Service) and value.__stretto_context__.containers:
+            raise TypeError(f"{where} is a service, whose containers would be neither undone nor stored; join the classes with combine")
         object.__setattr__(self, name, value)
 
     def __delattr__(self, name: str) -> None:
