@@ -554,6 +554,15 @@ def test_no_write_is_confirmed_once_a_copy_has_the_place_of_a_renamed_directory(
             files.sync("1.seg")
 
 
+def test_a_segment_that_is_deleted_before_its_first_write_is_only_lost(tmp_path):
+    with closing(DirectoryFiles(tmp_path)) as files:
+        files.replace(name := "log-0000000002.seg", [b"header"])
+        (tmp_path / name).unlink()
+        files.append(name, b"frame")
+        files.sync(name)
+        assert files.lost() == [name]
+
+
 def test_a_deleted_directory_gets_its_ballast_again(tmp_path):
     with closing(DirectoryFiles(data := tmp_path / "data")) as files:
         files.ballast.hold(0)

@@ -251,6 +251,9 @@ class DirectoryFiles(ReadOnlyDirectory):
             self.ballast.waits = False
         self._fsync(self._descriptor, self.place)
         self.watch(name, size)
+        if generation_of(name, SEGMENT):  # once it is open, a write succeeds even if another program has deleted it
+            with self._failing("cannot be opened", name):
+                self._open(name)
         self._keep_spares()
 
     def watch(self, name: str, size: int) -> None:
