@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from stretto.core.errors import ApplicationError, RequestTooLarge, StrettoError
+from stretto.core.errors import ApplicationError, OperationSkipped, RequestTooLarge, StrettoError
 from stretto.redis import own_commands
 from stretto.redis.commands.descriptions import may_wait
 from stretto.redis.commands.table import find
@@ -386,6 +386,8 @@ class Client(Outlet):
             return
         if isinstance(outcome, bytes):
             done(outcome)
+        elif isinstance(outcome, OperationSkipped) and call[0] in ("run", "read"):
+            self._on_skipped(call[-1], outcome)
         elif isinstance(outcome, _REFUSED) and call[0] in ("run", "read") and len(call[-1]) > 1:
             self._queue.extendleft(reversed(call[-1]))
             self._alone = len(call[-1])
@@ -394,6 +396,13 @@ class Client(Outlet):
                 self.watched = [_FAILED_WATCH]
             self._fail(outcome)
         self.go_on()
+
+    def _on_skipped(self, commands: list[Command], error: OperationSkipped) -> None:
+        """An operator has skipped these commands. All fail: the gateway cannot tell which of them must not run again."""
+        for _ in commands:
+            self._fail(error)
+        if b"SELECT" in _names(commands):  # the commands that follow are meant for another database
+            self.close()
 
     def _fail(self, error: StrettoError) -> None:
         """A call was refused, which is an answer; or it may have been executed or not, and the client must not believe either."""

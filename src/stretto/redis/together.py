@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from stretto.core.errors import ApplicationError, StrettoError
+from stretto.core.errors import ApplicationError, OperationSkipped, StrettoError
 
 Done: TypeAlias = Callable[[bytes | StrettoError], None]
 Submit: TypeAlias = Callable[[Sequence[Any], Done], None]
@@ -55,7 +55,8 @@ class Together:
         if isinstance(outcome, bytes):
             for (_, done), answer in zip(turns, _decode(outcome), strict=True):
                 done(bytes(answer))
-        elif isinstance(outcome, ApplicationError) and len(turns) > 1:  # nothing was changed; only the client that caused it gets the error
+        elif isinstance(outcome, ApplicationError) and not isinstance(outcome, OperationSkipped) and len(turns) > 1:
+            # Nothing was changed, and only the client that caused the error gets it. What an operator has skipped must not run again.
             for turn, done in turns:
                 self._submit((self._method, [turn]), partial(self._on_outcome, [(turn, done)]))
         else:
