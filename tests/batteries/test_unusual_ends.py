@@ -554,3 +554,30 @@ def test_a_cancelled_caller_gives_nothing_back_to_a_new_life(take_it):
 
     asyncio.run(main())
     assert len(cluster.calls) == 1
+
+
+class Slow(Missed):
+    """Stands for a cluster whose answers take longer than the lease. Another worker has got the first job meanwhile."""
+
+    def __init__(self):
+        self.taken = 0
+
+    def call(self, method, *arguments):
+        if method.__name__ != "take_job":
+            return arguments[0] != 1
+        time.sleep(0.02)
+        self.taken += 1
+        return Job(self.taken, "report", b"", 0, 1)
+
+
+class AsyncSlow(AsyncMissed, Slow):
+    """The same for asyncio."""
+
+
+def test_no_block_begins_with_a_job_that_was_lost_before_its_answer_came():
+    async def main():
+        async with take_async(AsyncSlow(), "report", lease=0.01) as job:
+            return job
+
+    with take(Slow(), "report", lease=0.01) as job:
+        assert job.number == asyncio.run(main()).number == 2

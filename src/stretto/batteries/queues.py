@@ -227,7 +227,7 @@ def take(
     def ask() -> Job | int:
         nonlocal asked, life
         asked, life = monotonic(), cluster.life
-        return cluster.call(Queues.take_job, queue, round(lease * 1_000))
+        return _take(cluster, queue, lease, life)
 
     job = ask()
     while not isinstance(job, Job):
@@ -264,7 +264,7 @@ async def take_async(
     async def ask() -> Job | int:
         nonlocal asked, life
         asked, life = monotonic(), cluster.life
-        return await _take(cluster, queue, lease, life)
+        return await _take_async(cluster, queue, lease, life)
 
     job: Job | int = 0
     while not isinstance(job, Job):
@@ -295,9 +295,25 @@ def _lost(job: Job) -> JobLost:
     return JobLost(f"the lease of job {job.number} of the queue {job.queue!r} ended before it was done; another worker may do it again")
 
 
-async def _take(cluster: AsyncCluster, queue: str, lease: float, life: int) -> Job | int:
+def _take(cluster: Cluster, queue: str, lease: float, life: int) -> Job | int:
+    """Call `take_job`. If its answer took longer than the lease, another worker may have the job by now; a renewal shows that."""
+    until, lease_ms = monotonic() + lease, round(lease * 1_000)
+    job = cluster.call(Queues.take_job, queue, lease_ms)
+    if not isinstance(job, Job) or monotonic() < until:
+        return job
+    return job if grantor(cluster, life or cluster.life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
+
+
+async def _take_async(cluster: AsyncCluster, queue: str, lease: float, life: int) -> Job | int:
+    async def ask() -> Job | int:
+        until, lease_ms = monotonic() + lease, round(lease * 1_000)
+        job = await cluster.call(Queues.take_job, queue, lease_ms)
+        if not isinstance(job, Job) or monotonic() < until:
+            return job
+        return job if await grantor(cluster, life or cluster.life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
+
     async def give_back(job: Job | int) -> None:
         if isinstance(job, Job):
             await grantor(cluster, life or cluster.life).call(Queues.return_job, job.number, job.attempt)
 
-    return await unless_cancelled(cluster.call(Queues.take_job, queue, round(lease * 1_000)), give_back)
+    return await unless_cancelled(ask(), give_back)
