@@ -68,6 +68,7 @@ Starting and catching up
     resumption         the check that data on disk is not an old copy
     forgetting         stopping replicas that have lost committed entries
     transfer           fetching committed entries and checkpoints
+    overtaking         keeping chunks of a checkpoint that come early
 
 What operators do
 

@@ -9,6 +9,7 @@ from zlib import crc32
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port
 from stretto.replication.messages import CheckpointChunk, Entries, Fetch, FetchCheckpoint
+from stretto.replication.overtaking import EarlyChunks
 
 _PATIENCE = 50
 """The time after which another replica is asked, as a multiple of `retransmit_ms`."""
@@ -45,6 +46,7 @@ class Copying:
         self._interval_ns = _PATIENCE * config.timeouts.ns("retransmit")
         self._position = 0  # the records up to this position have arrived
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
+        self._early = EarlyChunks()
         self._ask()
 
     def _ask(self) -> None:
@@ -65,14 +67,19 @@ class Copying:
             for request in message.entries:
                 self._add(request)
             self._go_on_after(self._position + len(message.entries))
-        elif type(message) is CheckpointChunk and self._is_next(message):
-            self._add(message)
-            if message.following is None:
-                self._next = None
-                self._go_on_after(message.position)
-            else:
-                self._next = FetchCheckpoint(message.position, message.hash, message.following, _ROOM)
-                self._ask()
+        elif type(message) is CheckpointChunk:
+            for chunk in self._early.in_order(source, message, lambda: self._next):
+                if self._is_next(chunk):
+                    self._take(chunk)
+
+    def _take(self, chunk: CheckpointChunk) -> None:
+        self._add(chunk)
+        if chunk.following is None:
+            self._next = None
+            self._go_on_after(chunk.position)
+        else:
+            self._next = FetchCheckpoint(chunk.position, chunk.hash, chunk.following, _ROOM)
+            self._ask()
 
     def _is_next(self, chunk: CheckpointChunk) -> bool:
         """Whether this is the next piece, or the first piece of a newer checkpoint, which then replaces ours."""
@@ -95,7 +102,7 @@ class Copying:
 
     def snapshot(self) -> Any:
         """See `stretto.core.node.Node`."""
-        return [self._source, self._position, self._next]
+        return [self._source, self._position, self._next, self._early.snapshot()]
 
     def check_invariants(self) -> None:
         """See `stretto.core.node.Node`."""

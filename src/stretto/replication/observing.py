@@ -51,6 +51,7 @@ from stretto.replication.messages import (
     Subscribe,
 )
 from stretto.replication.news import News
+from stretto.replication.overtaking import EarlyChunks
 from stretto.replication.part import Handler, Shared, ignore_event
 from stretto.replication.pending import PendingRequests
 from stretto.replication.reader import CheckpointReader
@@ -110,6 +111,7 @@ class Observer:
         self._on_joined: Callable[[Membership, int], None] | None = on_joined
         self._source = port.random.randrange(config.n)
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
+        self._early = EarlyChunks()
         self._silent = 0  # how many intervals the source has not answered
         self._client = client
         client.on_sent = self._on_mark_sent
@@ -165,8 +167,10 @@ class Observer:
         if type(message) is Entries and self._next is None and message.first == self.state.log.last + 1:
             self._append(message.entries)
             self._go_on(source)
-        elif type(message) is CheckpointChunk and self._is_next(message):
-            self._take(source, message)
+        elif type(message) is CheckpointChunk:
+            for chunk in self._early.in_order(source, message, lambda: self._next):
+                if self._is_next(chunk):
+                    self._take(source, chunk)
         elif type(message) is Origin and message.position == self.state.log.last:
             self._begin(message.life)
         elif type(message) is NewEpoch:
@@ -285,6 +289,7 @@ class Observer:
             self._source,
             self.state.snapshot(),
             self._next,
+            self._early.snapshot(),
             self._mark is None,
             self._reader.snapshot(),
         ]

@@ -29,6 +29,7 @@ from stretto.replication.forgetting import Forgetting
 from stretto.replication.group import Status
 from stretto.replication.log import Log, chain
 from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Fetch, FetchCheckpoint, Request
+from stretto.replication.overtaking import EarlyChunks
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import CopiedFrom
 
@@ -101,6 +102,7 @@ class Transfer:
         self.source = source
         self.entries: list[Request] = []
         self.download: Download | None = None
+        self.early = EarlyChunks()
         self.attempts = 0  # how often the next chunk was asked for
 
     @property
@@ -121,7 +123,7 @@ class Transfer:
     def snapshot(self) -> Any:
         """See `Part`."""
         giver = self.download and self.download.source
-        return [self.question, self.target, self.target_hash, self.source, giver, min(self.attempts, _LOYALTY)]
+        return [self.question, self.target, self.target_hash, self.source, giver, min(self.attempts, _LOYALTY), self.early.snapshot()]
 
     def add(self, chunk: Entries) -> bool:
         """Take entries, if they are the next ones."""
@@ -341,7 +343,15 @@ class StateTransfer(Part):
             state.commit_up_to(last, in_view=False)
 
     def on_checkpoint_chunk(self, source: Address, message: CheckpointChunk) -> None:
-        """Take a chunk of a checkpoint; with the last one, our log begins with it."""
+        """Take a chunk of a checkpoint, and those that have overtaken it."""
+        for chunk in (message,) if self.current is None else self.current.early.in_order(source, message, self._wanted_chunk):
+            self._take_chunk(source, chunk)
+
+    def _wanted_chunk(self) -> FetchCheckpoint | None:
+        return None if self.current is None or self.current.download is None else self.current.download.question
+
+    def _take_chunk(self, source: Address, message: CheckpointChunk) -> None:
+        """Take a chunk if it is the next one; with the last one, our log begins with the checkpoint."""
         transfer = self.current
         if transfer is not None and transfer.is_new and source == self.group.leader and message.following is not None:
             transfer.attempts = 1
@@ -359,6 +369,7 @@ class StateTransfer(Part):
                 return self._ask_for_next(transfer, source)
             removed = self.state.install(message)
         except msgspec.DecodeError as error:
+            transfer.early.clear()
             self.port.stop(
                 f"the checkpoint of replica {source} is not one of this replica's service ({error}): all replicas must run the same code"
             )

@@ -1,0 +1,53 @@
+"""Chunks of a checkpoint that overtake others.
+
+That needs no fault: a small chunk, such as the end of a large value, travels as a datagram, and those around it over a connection. A
+receiver that dropped an early chunk would wait for a timeout each time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from stretto.core.node import Address
+from stretto.replication.messages import CheckpointChunk, FetchCheckpoint
+
+_MOST_BYTES = 8_388_608
+"""The most bytes that are kept: several times what a giver sends ahead. Repeated chunks look like early ones, and fill them in time."""
+
+
+class EarlyChunks:
+    """The chunks that have come before their turn."""
+
+    def __init__(self) -> None:
+        self._chunks: dict[tuple[Address, int, bytes, bytes], CheckpointChunk] = {}
+        self._size = 0
+
+    def in_order(self, source: Address, chunk: CheckpointChunk, wanted: Callable[[], FetchCheckpoint | None]) -> Iterator[CheckpointChunk]:
+        """Yield this chunk, and then the early ones of its source whose turn has come.
+
+        `wanted()`: what the receiver asks for next; None if it fetches no checkpoint.
+        """
+        question = wanted()
+        if question is not None and chunk.place not in (b"", question.place):
+            if self._size > _MOST_BYTES:
+                self.clear()
+            if self._chunks.setdefault((source, chunk.position, chunk.hash, chunk.place), chunk) is chunk:
+                self._size += len(chunk.data)
+        yield chunk
+        while (question := wanted()) is not None:
+            early = self._chunks.pop((source, question.position, question.hash, question.place), None)
+            if early is None:
+                return
+            self._size -= len(early.data)
+            yield early
+        self.clear()
+
+    def clear(self) -> None:
+        """Drop all chunks."""
+        self._chunks.clear()
+        self._size = 0
+
+    def snapshot(self) -> Any:
+        """See `stretto.core.node.Node`."""
+        return sorted(self._chunks)
