@@ -44,8 +44,9 @@ def is_no_state(flight):
 class Growing(Epochs):
     """A cluster with some state, which new members are not close to unless they have fetched it."""
 
-    def __init__(self, n, *, durable=False):
-        super().__init__(protocol("adaptive"), n, lambda: newest(KeyValueStore), durable=durable, limits=Limits(checkpoint_operations=8))
+    def __init__(self, n, *, durable=False, **limits):
+        limits = Limits(checkpoint_operations=8, **limits)
+        super().__init__(protocol("adaptive"), n, lambda: newest(KeyValueStore), durable=durable, limits=limits)
         self.observers = {}
         self.caller = self.client()
         self.put(range(VALUES))
@@ -112,6 +113,17 @@ def test_the_leader_waits_until_all_new_members_are_close():
     assert cluster.ask(0, 1, 2).progress > answer.progress
     cluster.last.run(1_000 * MS)
     assert cluster.ask(0, 1, 2) == ReconfigureReply(1, "", None)
+
+
+def test_with_small_chunks_less_is_close(monkeypatch):
+    monkeypatch.undo()
+    cluster = Growing(1, max_transfer_bytes=200)
+    for place in places(1, 2):
+        cluster.observe(place)
+    cluster.last.run(300 * MS, is_no_state)
+    assert cluster.ask(0, 1, 2).reason.startswith("new members still fetch the state")
+    cluster.last.run(1_000 * MS)
+    assert cluster.ask(0, 1, 2).reason == ""
 
 
 def test_an_observer_of_an_earlier_release_is_not_waited_for():

@@ -52,6 +52,9 @@ _MOST_TOLD = 1_024
 _CLOSE_BYTES = 4_194_304
 """The most bytes that a new member may lack when a change begins. Calls wait while it fetches them."""
 
+_CLOSE_CHUNKS = 64
+"""The same, as a multiple of `max_transfer_bytes`: each chunk of the log takes a round trip."""
+
 _ENTRY_BYTES = 1_024
 """The bytes that each lacking entry counts for besides its own, since it has to be executed."""
 
@@ -60,6 +63,7 @@ class Joining(NamedTuple):
     """A process that wants to become a member: its last Join, when that came, and from where.
 
     `log_bytes`: how much of the committed log it lacked then; `state_bytes`: the size of the checkpoint that it lacked, 0 for none.
+    `is_close`: whether it had nearly caught up.
     """
 
     join: Join
@@ -67,11 +71,7 @@ class Joining(NamedTuple):
     source: Address
     log_bytes: int
     state_bytes: int
-
-    @property
-    def is_close(self) -> bool:
-        """Whether the process has nearly caught up."""
-        return self.state_bytes + self.log_bytes <= _CLOSE_BYTES
+    is_close: bool
 
     def __str__(self) -> str:
         where, fetched = _text(self.join.place), self.join.fetched_bytes
@@ -111,7 +111,9 @@ class Reconfiguration(Part):
         late = [place for place in self.joining if not self._is_joining(place)]
         for place in late:
             del self.joining[place]
-        self.joining[message.place] = Joining(message, self.port.now_ns, source, *self._lacking_after(message.position))
+        lacking = self._lacking_after(message.position)
+        is_close = sum(lacking) <= min(_CLOSE_BYTES, _CLOSE_CHUNKS * self._config.limits.max_transfer_bytes)
+        self.joining[message.place] = Joining(message, self.port.now_ns, source, *lacking, is_close)
 
     def _lacking_after(self, position: int | None) -> tuple[int, int]:
         """The bytes of the log, and of a checkpoint before it, that a process with the log up to this position has to fetch."""
