@@ -30,6 +30,7 @@ from stretto.cli.member import with_members
 from stretto.core.config import Epoch, Member, load_config, parse
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
+from stretto.replication.administration import IN_DOUBT
 from stretto.replication.messages import ReconfigureReply
 from stretto.runtime.inquiry import life_in_earlier_epoch, members_to_follow, present_members
 from stretto.runtime.local_cluster import loopback_config
@@ -893,6 +894,19 @@ def test_members_that_answer_late_are_not_taken_for_members_on_disk(monkeypatch)
     monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: [{"metrics": None}])
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda *_: {"durability": "memory"})
     member_command._refuse_members_in_memory(parse(tomllib.loads(TABLES)), [("d", 4)])
+
+
+@pytest.mark.parametrize(("doubt", "said"), [("", "^refused$"), (IN_DOUBT, "^refused. The members may have changed, or change yet")])
+def test_a_refusal_is_not_final_after_a_question_without_an_answer(monkeypatch, tmp_path, doubt, said):
+    config = parse(tomllib.loads(TABLES))
+    replies = [ReconfigureReply(0, "they fetch" + doubt, 0), ReconfigureReply(0, "refused")]
+
+    async def answers(*_):
+        return replies.pop(0)
+
+    monkeypatch.setattr(member_command, "ask_leader", answers)
+    with pytest.raises(stretto.StrettoError, match=said):
+        member_command._change(tmp_path / "cluster.toml", config, config.places[:1], (), 60, False)
 
 
 @pytest.mark.parametrize(("life", "said"), [("bb", "the state at e:5 is from before"), ("aa", "it is asked"), ("", "it is asked")])

@@ -81,7 +81,7 @@ async def ask_leader(config: ClusterConfig, ask: Callable[[int], Question], repl
         async with asyncio.timeout(timeout_s):
             return await answered
     except TimeoutError:
-        raise ClusterUnavailable("no replica that leads has answered, though one may have obeyed; see stretto status") from None
+        raise ClusterUnavailable("no replica that leads has answered, though one may have obeyed or obey yet; see stretto status") from None
     finally:
         host.close()
 

@@ -244,7 +244,11 @@ class _Patience:
 
 
 def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _Patience) -> None:
-    """Ask the leader until it begins the change, and show meanwhile how much the new members have fetched. Raises StrettoError."""
+    """Ask the leader until it begins the change, and show meanwhile how much the new members have fetched.
+
+    Raises StrettoError; that is ClusterUnavailable if a leader may have obeyed, or obey yet.
+    """
+    from stretto.replication.administration import IN_DOUBT
     from stretto.replication.messages import Reconfigure, ReconfigureReply
     from stretto.runtime.status import ask_members
 
@@ -252,31 +256,33 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
     reason, shows_at = "see stretto status", time.monotonic()
     new = [place for place in places if place not in config.places]
     lives = {(member["metrics"] or {}).get("life", "") for member in ask_members(config)} - {""} if new else set()
+    failure = StrettoError
     while patience.left_s > 0:
-        if lives:
-            _refuse_other_lives(config, new, lives)
+        if lives and (others := _of_other_lives(config, new, lives)):
+            raise failure(f"the state at {', '.join(others)} is from before the cluster was restored or began anew: start it again")
         answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(patience.left_s, _FETCHING_PAUSE_SECONDS)))
-        reason = answer.reason
+        if answer.reason.endswith(IN_DOUBT):
+            failure = ClusterUnavailable
+        reason = answer.reason.removesuffix(IN_DOUBT)
         if not reason:
             return
         if answer.progress is None:
-            raise StrettoError(_held_up(config, places) or reason)
+            raise failure(_held_up(config, places) or reason)
         patience.note(answer.progress)
         if time.monotonic() >= shows_at:
             click.echo(reason, err=True)
             shows_at = time.monotonic() + _SHOWN_SECONDS
         time.sleep(_FETCHING_PAUSE_SECONDS)
-    raise StrettoError(f"the change has made no progress for {patience.timeout_s:g} seconds; {reason}")
+    raise failure(f"the change has made no progress for {patience.timeout_s:g} seconds; {reason}")
 
 
-def _refuse_other_lives(config: ClusterConfig, new: Sequence[Place], lives: set[str]) -> None:
-    """Raise StrettoError if a new member has observed none of the members' `lives`. It would end as soon as it noticed."""
+def _of_other_lives(config: ClusterConfig, new: Sequence[Place], lives: set[str]) -> list[str]:
+    """The new members that have observed none of the members' `lives`. They would end as soon as they noticed."""
     from stretto.runtime.metrics import metrics_or_none
     from stretto.runtime.threads import side_by_side
 
     said = side_by_side(lambda index: metrics_or_none(config.observed_at(new[index]), 0) or {}, range(len(new)))
-    if others := [_text(place) for place, metrics in zip(new, said, strict=True) if metrics.get("life", "") not in {"", *lives}]:
-        raise StrettoError(f"the state at {', '.join(others)} is from before the cluster was restored or began anew: start it again")
+    return [_text(place) for place, metrics in zip(new, said, strict=True) if metrics.get("life", "") not in {"", *lives}]
 
 
 def _held_up(config: ClusterConfig, places: Sequence[Place]) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, TypeAlias, TypeVar
 
+from msgspec.structs import replace
+
 from stretto.core.config import ClusterConfig
 from stretto.core.membership import Membership
 from stretto.core.node import Address, Port
@@ -13,11 +15,21 @@ from stretto.replication.messages import HandOver, HandOverReply, Reconfigure, R
 Question: TypeAlias = Upgrade | HandOver | Reconfigure
 Reply = TypeVar("Reply", UpgradeReply, HandOverReply, ReconfigureReply)
 
+IN_DOUBT = "; but a leader that was asked before has not answered, and may have obeyed or obey yet"
+"""The end of the reason of a refusal that is not final."""
+
+_ALL = tuple(range(128))
+"""More replicas than a cluster has."""
+
 
 class OperatorRequest(Generic[Reply]):
-    """A node that retransmits a question to all replicas until the leader answers. Then it calls `on_answer`, once.
+    """A node that asks the leader a question until one answers. Then it calls `on_answer`, once.
 
     `ask` makes the question with a nonce; `reply` is the type of its answer.
+
+    A replica that was paused may obey a copy of the question after another copy was refused. So the node retransmits only a *probe*, which
+    the leader of every release refuses: an upgrade without any replica. Whoever answers that gets one copy of the question, with a nonce of
+    its own. A refusal is final if all copies have been refused; otherwise its reason ends with `IN_DOUBT`.
     """
 
     def __init__(
@@ -30,25 +42,34 @@ class OperatorRequest(Generic[Reply]):
     ) -> None:
         self._port = port
         self._replicas = range(config.n)
-        self._question = ask(port.random.getrandbits(32))
+        self._ask = ask
+        self._nonce = port.random.getrandbits(32)  # of the probes since the last copy
+        self._unanswered: set[int] = set()  # the nonces of the copies
         self._reply: type[Reply] = reply
         self._interval_ns = config.timeouts.ns("client_retransmit")
         self._on_answer: Callable[[Reply], None] | None = on_answer
         self.on_timer("ask")
 
     def on_timer(self, name: str) -> None:
-        """Ask, until there is an answer."""
+        """Probe, until there is an answer. A leader answers the question before a later probe, unless a message was lost."""
         if self._on_answer is not None:
             for replica in self._replicas:
-                self._port.send(replica, self._question)
+                self._port.send(replica, Upgrade(self._nonce, _ALL))
             self._port.set_timer("ask", self._interval_ns)
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Take the first answer to our question."""
-        if isinstance(message, self._reply) and message.nonce == self._question.nonce and source in self._replicas:
+        """Ask the leader that has answered a probe, or take the first answer to our question."""
+        if source not in self._replicas or self._on_answer is None:
+            return
+        if isinstance(message, UpgradeReply) and message.nonce == self._nonce:
+            self._port.send(source, self._ask(self._nonce + 1))
+            self._port.set_timer("ask", self._interval_ns)
+            self._unanswered.add(self._nonce + 1)
+            self._nonce += 2
+        elif isinstance(message, self._reply) and message.nonce in self._unanswered:
+            self._unanswered.remove(message.nonce)
             done, self._on_answer = self._on_answer, None
-            if done is not None:
-                done(message)
+            done(replace(message, reason=message.reason + IN_DOUBT) if message.reason and self._unanswered else message)
 
     def follow(self, membership: Membership) -> None:
         """See `stretto.core.node.Follower`. The present leader may not have been a member when the question was asked first."""
@@ -56,7 +77,7 @@ class OperatorRequest(Generic[Reply]):
 
     def snapshot(self) -> Any:
         """See `stretto.core.node.Node`."""
-        return [self._question, self._on_answer is None]
+        return [self._nonce, sorted(self._unanswered), self._on_answer is None]
 
     def check_invariants(self) -> None:
         """See `stretto.core.node.Node`."""

@@ -1,0 +1,64 @@
+"""A refusal of an operator's question is final, or says that it is not."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+from epochs import MS, OPERATOR, Epochs
+
+from stretto.apps.kv import KeyValueStore
+from stretto.catalog import protocol
+from stretto.replication.administration import OperatorRequest
+from stretto.replication.messages import Reconfigure, ReconfigureReply
+from stretto.services.service import newest
+
+PLACES = tuple(("127.0.0.1", 7_000 + number) for number in range(5))
+
+
+def ask(stage, places):
+    answers, question = [], partial(Reconfigure, epoch=0, replicas=places)
+    stage.nodes[OPERATOR] = OperatorRequest(stage._port(OPERATOR), stage.config, question, ReconfigureReply, answers.append)
+    return answers
+
+
+def pause(stage, duration_ns):
+    """Replica 0 does nothing for a while. Returns what the operator has sent to it."""
+    queued, timers = [], dict(stage.ports[0].timers)
+    stage.ports[0].timers.clear()
+    stage.run(duration_ns, lambda flight: flight.destination != 0 or queued.append(flight))
+    stage.ports[0].timers.update(timers)
+    return [flight for flight in queued if flight.source == OPERATOR]
+
+
+@pytest.mark.parametrize("steps", [0, 2], ids=["before it is found", "after it is found"])
+def test_a_leader_that_wakes_does_not_refuse_and_then_obey(steps):
+    cluster = Epochs(protocol("adaptive"), 1, lambda: newest(KeyValueStore))
+    stage = cluster.last
+    answers = ask(stage, PLACES[:3])
+    for _ in range(steps):
+        stage.deliver()
+    first, *later = pause(stage, 1_200 * MS)
+    stage.deliver_one(first, again=True)
+    for place in PLACES[1:3]:
+        cluster.wait_to_join(place)
+    stage.in_flight += later
+    stage.run(100 * MS)
+    (answer,) = answers
+    assert (stage.ports[0].successor is None) == bool(answer.reason)
+    assert "obey yet" not in answer.reason
+
+
+def test_a_refusal_is_not_final_while_a_former_leader_has_the_question():
+    cluster = Epochs(protocol("adaptive"), 3, lambda: newest(KeyValueStore))
+    stage = cluster.last
+    stage.run(100 * MS)
+    answers = ask(stage, PLACES)
+    stage.deliver(source=OPERATOR)
+    stage.lose(ReconfigureReply)
+    stage.deliver(to=OPERATOR)
+    queued = pause(stage, 3_000 * MS)
+    assert any(isinstance(flight.message, Reconfigure) for flight in queued)
+    (answer,) = answers
+    assert answer.reason.startswith("no process waits")
+    assert answer.reason.endswith("may have obeyed or obey yet")
