@@ -420,7 +420,7 @@ class ServiceMachine:
             return
         context.time_ns, context.entropy, context.random = time_ns, entropy, None
         try:
-            self._variables.run(on_own_stack, with_reserve, method, self.service)
+            self._variables.run(lambda: on_own_stack(with_reserve, method, self.service))
         except Exception as error:
             raise msgspec.DecodeError(f"restored() has raised {error!r} at {place_of(error, method.__code__)}") from error
         finally:
@@ -472,7 +472,7 @@ class ServiceMachine:
     def change_version(self, version: int, time_ns: int, entropy: int) -> bytes:
         """See VersionedMachine."""
         assert self.version <= version <= self.code_version
-        return self._variables.run(on_own_stack, with_reserve, self._upgrade, version, time_ns, entropy)
+        return self._variables.run(lambda: on_own_stack(with_reserve, self._upgrade, version, time_ns, entropy))
 
     def _upgrade(self, version: int, time_ns: int, entropy: int) -> bytes:
         old, context, journal = self.version, self._context, self._journal
