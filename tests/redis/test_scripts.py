@@ -257,6 +257,27 @@ def test_keys_that_look_alike_in_python_come_in_one_order(kind):
     assert answer.rindex(b"+a") < answer.index(b"-a")
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("noting", ["tostring(t)", "if round % 3 == 0 then next(t, 1) end next({1})"])
+def test_what_a_run_notes_about_tables_does_not_move_a_collection(monkeypatch, noting):
+    """A collection frees the place of a removed key. So it decides whether the table is laid out anew, which `#` shows."""
+    monkeypatch.setattr(runtime, "MOST_INSTRUCTIONS", 100_000_000)
+    script = f"""
+        local sum, names = 0, {{'a', 'b', 'e', 'f', 'i', 'j', 'm', 'q'}}
+        for round = 1, 20000 do
+          local t, name = {{1, 2, 3, 4, 5, 6, 7, 8, a = 1, b = 1, e = 1, f = 1, i = 1, j = 1, m = 1, q = 1}}, names[round % 8 + 1]
+          for place = 2, 7 do t[place] = nil end
+          {noting}
+          t[name] = nil
+          for place = 1, 20 do local _ = {{place, place, place, place}} end
+          t[name] = 1
+          sum = sum + #t * round
+        end
+        return sum"""
+    (answer,) = {run(Store().machine, b"EVAL", script.encode(), b"0")[0] for _ in range(6)}
+    assert answer.startswith(b":")
+
+
 def test_version_4_collects_garbage_again_after_a_script_with_weak_tables():
     machine = ServiceMachine(RedisStore)
     machine.change_version(4, 0, 0)

@@ -217,14 +217,14 @@ def _refuse(*_: Any) -> NoReturn:
 
 _NOWHERE: Final = Host(_refuse, _refuse, lambda: None)
 
-_SANDBOX, _GUARDS = (Path(__file__).with_name(name).read_bytes() for name in ("sandbox.lua", "guards.lua"))
+_SANDBOX, _IDENTITIES, _GUARDS = (Path(__file__).with_name(f"{name}.lua").read_bytes() for name in ("sandbox", "identities", "guards"))
 """The sources of the sandbox. They are read now: within an operation, a failure would give this replica another result than the others."""
 
 
 @cache
 def _sandbox(version: int) -> bytes:
     """The program of the sandbox, compiled, since reading it takes longer than most scripts do."""
-    source = _SANDBOX.rpartition(b"return ")[0] + _GUARDS if version > 5 else _SANDBOX
+    source = _SANDBOX.rpartition(b"return ")[0] + _IDENTITIES + _GUARDS if version > 5 else _SANDBOX
     compiled: bytes = lua51.LuaRuntime(encoding=None).execute(b"return string.dump(assert(loadstring(..., '=sandbox')))", source)
     return compiled
 
