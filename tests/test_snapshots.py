@@ -60,6 +60,7 @@ EPOCH = "changes only with the members, and all states that a search compares ar
 
 NOT_IN_SNAPSHOT = {
     "Startup._began_empty_ns": "only metrics show it",
+    "EarlyChunks._size": "the sum of the sizes of the chunks, whose keys the snapshot has",
     "Startup._recorded_mark": "it stands for the backup, which is the same in all states that a search compares",
     "Startup._to_restore": "it comes from the start line, and never changes",
     **{f"Quorums.{size}": EPOCH for size in ("n", "f", "majority", "superquorum", "merge_support")},
