@@ -368,7 +368,8 @@ def test_one_small_disk_does_not_stop_the_others(tmp_path, small_disks, protocol
 
 
 @pytest.mark.thorough
-def test_an_observer_that_waits_for_room_says_so(tmp_path, small_disks, capsys):
+def test_an_observer_that_waits_for_room_says_so(tmp_path, small_disks, capsys, monkeypatch):
+    monkeypatch.setattr("stretto.replication.reconfiguration._LATE_NS", 1 << 50)  # else the member lists a silent observer for a second
     disk = small_disks("observer.data", 1)
     config = local_config(1, protocol="adaptive", durability="disk")
     cluster = Processes(config, tmp_path)
