@@ -41,10 +41,10 @@ class ClockPort(RecordingPort):
         return T + self.now_ns + self.error_ns
 
 
-def clock_of(index: int = 0, error_ns: int = 0, n: int = 3) -> tuple[ClockPort, ClusterClock]:
+def clock_of(index: int = 0, error_ns: int = 0, n: int = 3, **settings: Any) -> tuple[ClockPort, ClusterClock]:
     port = ClockPort(index, replicas=n)
     port.error_ns = error_ns
-    config = msgspec.structs.replace(CONFIG, replicas=CONFIG.replicas[:n])
+    config = msgspec.structs.replace(CONFIG, replicas=CONFIG.replicas[:n], **settings)
     state = ReplicatedState(NullMachine(), 1, 1)
     group = Group(port, config, index)
     group.enter_view(sealed=False)

@@ -3,6 +3,7 @@
 import pytest
 from test_clock import CLIENT, CONFIG, HOUR, MS, ClockPort, T, clock_of, hear
 
+from stretto.core.config import Timeouts
 from stretto.core.state_machine import NullMachine
 from stretto.replication.client_clock import ClientClock
 from stretto.replication.clock import INTERVAL_NS, ClusterClock
@@ -112,6 +113,14 @@ def test_a_leader_does_not_keep_the_time_beside_a_member_that_tells_the_median()
     clock.on_time_reply(1, reply(port, TimeQuality.MEDIAN))
     clock.on_time_reply(2, reply(port, FRESH, HOUR))
     assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, FRESH)
+
+
+@pytest.mark.parametrize(("quality", "lead_ns"), [(FRESH, 200 * MS), (TimeQuality.MEDIAN, 2_000 * MS)])
+def test_stamps_may_differ_as_wall_clocks_do_only_while_the_time_is_their_median(quality, lead_ns):
+    port, clock = clock_of(timeouts=Timeouts(max_clock_skew_ms=1_000))
+    clock.on_time_reply(1, reply(port, quality))
+    assert clock.allows(T + lead_ns)
+    assert not clock.allows(T + lead_ns + 1)
 
 
 @pytest.mark.parametrize(("pause_ns", "steered_ns"), [(FRESH_NS, 150 * MS), (FRESH_NS + 1, 0)])

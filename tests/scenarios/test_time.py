@@ -13,6 +13,7 @@ from stretto.lab.simulation.world import EPOCH_NS
 
 SECOND = 1_000_000_000
 HOUR_S = 3_600
+PROTOCOLS = ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos", "unreplicated"]
 
 
 class Clock(NullMachine):
@@ -23,9 +24,9 @@ class Clock(NullMachine):
 
 
 class Cluster:
-    def __init__(self, name="multipaxos", ahead_s=0, **settings):
+    def __init__(self, name="multipaxos", ahead_s=0, n=3, **settings):
         definition = protocol(name)
-        n = definition.max_replicas or 3
+        n = definition.max_replicas or n
         spec = SimulationSpec(name, replicas=n, clients=3, sequencers=definition.usual_sequencers, checks=False, **settings)
         self.simulation = Simulation(spec, definition, Clock)
         self.world, self.lifecycle = self.simulation.world, self.simulation.lifecycle
@@ -55,6 +56,11 @@ class Cluster:
         """How far the time of a call is ahead of true time."""
         return float(self.call(client)) - self.world.now_ns / SECOND
 
+    def gain_s(self, holder, rival):
+        """How much more the log's time advances than true time, from one client's call until another's returns."""
+        called_ns, granted_s = self.world.now_ns, float(self.call(holder))
+        return float(self.call(rival)) - granted_s - (self.world.now_ns - called_ns) / SECOND
+
     def suspend(self, machine, seconds, *, notices):
         """Let a machine stand still. `notices`: whether its boot clock goes on."""
         life, lost_ns = machine.hold(), seconds * SECOND
@@ -71,7 +77,7 @@ def about(seconds):
     return pytest.approx(seconds, abs=0.2)
 
 
-@pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos", "unreplicated"])
+@pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("step_s", [HOUR_S, -HOUR_S])
 def test_clocks_that_are_set_move_the_time_by_a_twentieth(name, step_s):
     cluster = Cluster(name)
@@ -358,3 +364,50 @@ def test_replicas_that_were_only_away_do_not_move_the_time_ahead_although_the_cl
     staying.release(staying_life)
     cluster.run(1)
     assert cluster.ahead_s() < before_s + 0.2
+
+
+@pytest.mark.parametrize("name", PROTOCOLS)
+@pytest.mark.parametrize("n", [1, 3])
+@pytest.mark.parametrize("is_set_right", [True, False])
+def test_a_client_that_counted_on_while_all_replicas_were_paused_ends_no_lease(name, n, is_set_right):
+    cluster, lost_ns = Cluster(name, n=n), 3 * SECOND // 2
+    cluster.call(0)
+    lives = [machine.hold() for machine in cluster.replicas]
+    cluster.run(lost_ns / SECOND)
+    for machine, life in zip(cluster.replicas, lives, strict=True):
+        machine.take_back_time(lost_ns)
+        machine.wall_offset_ns += lost_ns * is_set_right
+        machine.release(life)
+    assert cluster.gain_s(holder=1, rival=0) < 0.3
+
+
+@pytest.mark.parametrize("name", PROTOCOLS)
+def test_a_client_whose_boot_clock_jumps_ends_no_lease(name):
+    cluster = Cluster(name)
+    cluster.call(0)
+    cluster.clients[0].slept_ns += 3 * SECOND // 2
+    assert cluster.gain_s(holder=1, rival=0) < 0.3
+
+
+@pytest.mark.parametrize("name", PROTOCOLS)
+def test_a_client_that_ran_before_all_replicas_went_on_from_the_log_ends_no_lease(name):
+    cluster = Cluster(name, durability="disk")
+    cluster.set_clocks(-HOUR_S)
+    cluster.call(0)
+    for machine in cluster.replicas:
+        cluster.lifecycle.crash(machine)
+    cluster.run(1)
+    for machine in cluster.replicas:
+        cluster.lifecycle.restart(machine)
+    cluster.call(1)
+    assert cluster.gain_s(holder=1, rival=0) < 0.3
+
+
+@pytest.mark.parametrize("step_s", [HOUR_S, -HOUR_S])
+def test_steering_drops_no_request(step_s):
+    cluster = Cluster("adaptive")
+    cluster.set_clocks(step_s)
+    for tenths in range(1, 25):
+        cluster.run(tenths / 10)
+        cluster.call()
+    assert not any("stamped far ahead of the cluster's time" in machine.node.group.ignored for machine in cluster.replicas)

@@ -5,6 +5,8 @@
 The median of the wall clocks is immune to a minority of wrong ones. The cluster's time follows it without jumps; see
 `stretto.replication.timekeeping`. A client's wall clock does not matter. A replica drops a request that is stamped far ahead of the
 cluster's time, as if it were lost: an operation's time never goes back, so one such stamp would end all leases at once.
+Such stamps come from a client that has counted on while the cluster's time stood still, as when all replicas were paused. Its request is
+accepted once that time has caught up.
 """
 
 from __future__ import annotations
@@ -35,6 +37,9 @@ _AVERAGED = 32
 
 _STEP_NS = 100_000_000
 """The largest step of the wall clock that is not taken for the end of a virtual machine's pause, in nanoseconds."""
+
+_LEAD_NS = 200_000_000
+"""The largest lead of a stamp over the time that a leader keeps, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
 
 _NEVER = 1 << 63
 
@@ -224,10 +229,11 @@ class ClusterClock(Part):
         return self.samples.offsets_ns()[self.group.index] - self.samples.offset_ns
 
     def allows(self, time_ns: int) -> bool:
-        """Whether a request's stamp is at most twice `max_clock_skew_ms` ahead of the cluster's time. True if that time is not known."""
+        """Whether a request's stamp is not too far ahead of the cluster's time. True if that time is not known."""
         if self.keeper.offset_ns is None:
             return True
-        self.limit_ns = self.port.boot_ns + self.keeper.offset_ns + 2 * self._skew_ns
+        lead_ns = 2 * self._skew_ns if self.keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
+        self.limit_ns = self.port.boot_ns + self.keeper.offset_ns + lead_ns
         return time_ns <= self.limit_ns
 
     # Watching

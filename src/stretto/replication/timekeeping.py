@@ -112,6 +112,11 @@ class Timekeeper:
         """Go on with the time that this process had in the epoch before."""
         self.offset_ns, self.era, self._confirmed_ns = former.offset_ns, former.era, former._confirmed_ns
 
+    @property
+    def is_median(self) -> bool:
+        """Whether the time is the median of the wall clocks: a member of an earlier release tells that, and all must tell the same."""
+        return any(answer.cluster_ns and answer.quality is TimeQuality.MEDIAN for answer in self._answers.values())
+
     def age_ns(self, now_ns: int) -> int:
         """How long ago the leader, or at the leader a majority, has confirmed our time."""
         return now_ns - self._confirmed_ns
@@ -146,8 +151,7 @@ class Timekeeper:
         `waits_for_all`: whether more answers may come soon. One of them may have a fresh time, or outvote a wrong clock.
         """
         group = self._group
-        if any(answer.cluster_ns and answer.quality is TimeQuality.MEDIAN for answer in self._answers.values()):
-            # An older release is a member, and all must tell the same time.
+        if self.is_median:
             self.offset_ns, self._confirmed_ns, self._kept_view = median_ns, now_ns, -1
             return
         if not (group.is_leader and group.in_service and group.last_normal_view == group.view):

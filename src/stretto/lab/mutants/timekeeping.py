@@ -86,6 +86,14 @@ MUTANTS = (
         scenario("test_time.py::test_a_follower_whose_virtual_machine_was_paused_misleads_no_client"),
     ),
     Mutant(
+        "time-moved-by-a-client",
+        "No stamp is further ahead of the cluster's time than the margin of a lease",
+        "stretto.replication.clock",
+        "min(2 * self._skew_ns, _LEAD_NS)",
+        "2 * self._skew_ns",
+        scenario("test_time.py::test_a_client_that_counted_on_while_all_replicas_were_paused_ends_no_lease"),
+    ),
+    Mutant(
         "time-of-a-former-era",
         "Only the times with the origin of the latest era count",
         _TIMEKEEPING,

@@ -70,8 +70,8 @@ class PausedVirtualMachine(Sleep):
     """The virtual machine of a replica is paused. Only its wall clock is set right afterwards, so it cannot tell that from a step."""
 
     def candidates(self) -> Sequence[Machine]:
-        """See `Sleep`. Some other replica has to keep the time."""
-        return self.stricken.replicas if self.lifecycle.max_lost else ()
+        """See `Sleep`."""
+        return self.stricken.replicas
 
     def make_good(self, lost_ns: int) -> None:
         """See `Sleep`."""
