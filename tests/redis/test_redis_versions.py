@@ -43,7 +43,7 @@ def test_an_upgrade_changes_how_numbers_are_written():
     assert b"0.00001\r" in ask(b"ZSCORE", b"z", b"m")
 
 
-@pytest.mark.parametrize("version", [1, 2, 3, 4, 5, 6])
+@pytest.mark.parametrize("version", range(1, RedisStore.version + 1))
 def test_a_state_opens_in_each_version(version):
     machine, other = ServiceMachine(RedisStore), ServiceMachine(RedisStore)
     machine.change_version(version, 0, 0)

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from lupa import lua51
 from test_redis_versions import answer_of, answers_of
 
 from stretto.redis.lua import c_stack, runtime
@@ -15,7 +16,13 @@ from stretto.services.threads import STACK_BYTES, on_own_stack
 
 TEXTS = "local s, p = ('a'):rep(300000), ('a?'):rep(300000) "
 COMPLEX, MANY = "user_script:1: pattern too complex", "user_script:1: too many results to unpack"
+OMITTING = (
+    f"local function f({', '.join(f'p{number}' for number in range(190))}, ...) return ... end "
+    "local function deep(n) f() if n > 0 then deep(n - 1) end end deep(3000) return 'survived'"
+)
 CRASHING = {
+    OMITTING: "survived",
+    f"return loadstring([[{OMITTING}]])()": "survived",
     **{f"{TEXTS} return string.{name}(s, p, 1)": COMPLEX for name in ("find", "match", "gmatch", "gfind", "gsub")},
     **{f"{TEXTS} return s:{name}(p, 1)": COMPLEX for name in ("find", "match", "gmatch", "gfind", "gsub")},
     **{f"return (''):find(('a{sign}'):rep(300000))": COMPLEX for sign in "*+-"},
@@ -117,3 +124,31 @@ def test_a_library_that_keeps_a_pattern_function_is_guarded_in_every_call():
     library = b"#!lua name=l\nlocal find = ('').find redis.register_function('f', function() return find('a', ('a?'):rep(20000)) end)"
     load, call = [[b"FUNCTION", b"LOAD", library]], [[b"FCALL", b"f", b"0"]]
     assert b"pattern too complex" in answers_of(RedisStore.version, load, call, call)[0]
+
+
+def test_compiled_code_is_refused():
+    compiled = lua51.LuaRuntime(encoding=None).execute(b"return string.dump(loadstring('return 42'))")
+    for command in ([b"EVAL", compiled, b"0"], [b"EVAL_RO", compiled, b"0"], [b"SCRIPT", b"LOAD", compiled]):
+        assert b"user_script:1: unexpected symbol near 'char(27)'" in answers_of(RedisStore.version, [command])[0]
+
+
+@pytest.mark.parametrize("arguments", [b"1, 2, 3", b"1, 2, 3, 4, 5", b"1, 2, 3, 4, 5, 6, nil, 8"])
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"return {a, c, tostring(e), select('#', ...), ...}",
+        b"return...",
+        b"return {self.n, (...)}",
+        b"return arg.n",
+        b"local select, rest = 1, ... (type)(1) return rest",
+        b"for _ = 1, 2 do if a then a = a + 1 elseif b then end end repeat until true return {a ^ 2, ...}",
+        b"return {(function(x, ...) return ... end)(1, 2), ...}",
+        b"return {(function(a, b, c, d, e, f, ...) return ... end)(1, 2, 3, 4, 5, 6, 7), ...}",
+        b"-- end ...\n return {'end ...', [=[ end ]] ...]=], a .. 1., ...} --[[ function ]]",
+        b"local _ = ...\nreturn a.missing",
+    ],
+)
+def test_a_function_with_many_parameters_answers_as_if_it_were_not_rewritten(body, arguments):
+    script = b"local t = {n = 9} function t:f(a, b, -- c, )\n c, d, e, ... --[[)]]) %b end return {t:f(%b), ...}" % (body, arguments)
+    assert b"compiling" not in answer_of(6, script)
+    assert answer_of(7, script) == answer_of(6, script)

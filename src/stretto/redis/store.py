@@ -107,7 +107,7 @@ class News(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RedisStore(Service):
-    """The state of a Redis. Version 2 writes numbers as Redis 7.2 does, and runs scripts by `stretto.redis.lua`. Versions 3 to 6
+    """The state of a Redis. Version 2 writes numbers as Redis 7.2 does, and runs scripts by `stretto.redis.lua`. Versions 3 to 7
     correct rare cases, each of which tests the version.
 
     What others may want to know of is an *event*, and gets a number, which only rises: that a marked key has changed, or that a message was
@@ -115,7 +115,7 @@ class RedisStore(Service):
     wait for an element.
     """
 
-    version = 6
+    version = 7
 
     def __init__(self) -> None:
         self.scripts = Map[bytes, bytes]()

@@ -1,4 +1,4 @@
--- From version 6 of the store on, this ends the sandbox, in place of its last line. It keeps scripts from crashing Lua.
+-- From version 6 of the store on, this follows `identities.lua`. It keeps scripts from crashing Lua.
 --
 -- Lua's matcher recurses in C for each quantifier of a pattern, without a limit, and `unpack` lets the size of its range overflow. A
 -- function around them would change the names and lines in their errors. So a hook looks at the arguments of each call instead. That takes

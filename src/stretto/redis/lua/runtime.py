@@ -172,7 +172,7 @@ _kept: list[_State] = []
 
 
 def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name: Callable[[], str] = str) -> Reply:
-    """Run one of the functions that `sandbox.lua` returns. `name()`: what errors call the script."""
+    """Run one of the functions that the sandbox returns. `name()`: what errors call the script."""
     if version > 5:
         require_room()
     former_locale = use_locale(C_LOCALE if version > 4 else KEEP)
@@ -217,14 +217,21 @@ def _refuse(*_: Any) -> NoReturn:
 
 _NOWHERE: Final = Host(_refuse, _refuse, lambda: None)
 
-_SANDBOX, _IDENTITIES, _GUARDS = (Path(__file__).with_name(f"{name}.lua").read_bytes() for name in ("sandbox", "identities", "guards"))
-"""The sources of the sandbox. They are read now: within an operation, a failure would give this replica another result than the others."""
+_SOURCES = [
+    (since, Path(__file__).with_name(f"{name}.lua").read_bytes())
+    for since, name in ((1, "sandbox"), (6, "identities"), (6, "guards"), (7, "loading"))
+]
+"""The parts of the sandbox, each after the first version that has it. Errors name their lines, so a released part keeps them.
+
+They are read now: within an operation, a failure would give this replica another result than the others.
+"""
 
 
 @cache
 def _sandbox(version: int) -> bytes:
     """The program of the sandbox, compiled, since reading it takes longer than most scripts do."""
-    source = _SANDBOX.rpartition(b"return ")[0] + _IDENTITIES + _GUARDS if version > 5 else _SANDBOX
+    end = b"return run_script, run_library\n"
+    source = b"".join(part.removesuffix(end) for since, part in _SOURCES if since <= version) + end
     compiled: bytes = lua51.LuaRuntime(encoding=None).execute(b"return string.dump(assert(loadstring(..., '=sandbox')))", source)
     return compiled
 
