@@ -581,3 +581,32 @@ def test_no_block_begins_with_a_job_that_was_lost_before_its_answer_came():
 
     with take(Slow(), "report", lease=0.01) as job:
         assert job.number == asyncio.run(main()).number == 2
+
+
+@pytest.mark.parametrize("take_it", [hold, take])
+def test_a_function_that_would_run_after_the_lease_cannot_be_decorated(take_it):
+    async def coroutine():
+        pass
+
+    async def async_generator():
+        yield
+
+    def generator():
+        yield
+
+    for function in (coroutine, async_generator, generator):
+        with pytest.raises(TypeError, match=f"@{take_it.__name__} would end before"):
+            take_it(None, "report")(function)
+
+
+def test_a_decorated_function_holds_the_lock_in_each_call():
+    locks = local(Locks)
+
+    class Cluster:
+        life = 1
+
+        def call(self, method, *arguments):
+            return getattr(locks, method.__name__)(*arguments)
+
+    holder = hold(Cluster(), "report")(lambda: locks.lock_holder("report"))
+    assert [holder(), holder(), locks.lock_holder("report")] == [1, 2, None]

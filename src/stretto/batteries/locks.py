@@ -24,12 +24,13 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from time import CLOCK_BOOTTIME, clock_gettime
 
 import msgspec
 
+from stretto.batteries.blocks import block
 from stretto.batteries.renewing import grantor, milliseconds, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.sweeping import EVERY, sweep
@@ -201,7 +202,7 @@ _Granted = tuple[HeldLock, int]
 """A lock, and the life of the cluster that has granted it."""
 
 
-@contextmanager
+@block
 def hold(
     cluster: Cluster, name: str, ttl: float = 10.0, timeout: float | None = None, places: int = 1, value: str = ""
 ) -> Iterator[HeldLock]:

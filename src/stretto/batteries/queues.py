@@ -13,13 +13,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from time import monotonic
 from typing import ClassVar
 
 import msgspec
 
+from stretto.batteries.blocks import block
 from stretto.batteries.renewing import grantor, milliseconds, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.client.async_cluster import AsyncCluster
@@ -207,7 +208,7 @@ class _Waiting:
         return 0
 
 
-@contextmanager
+@block
 def take(
     cluster: Cluster, queue: str, lease: float = 60.0, retry: float = 1.0, timeout: float | None = None, longest: float = 3_600.0
 ) -> Iterator[Job]:
