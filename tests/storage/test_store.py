@@ -96,7 +96,7 @@ def test_compacted_records_replace_the_earlier_ones() -> None:
     assert numbers(opened(files)) == [100, 5, 6, 7]
 
 
-def test_a_compaction_while_another_runs_is_skipped() -> None:
+def test_a_compaction_while_another_runs_waits_for_it() -> None:
     files = MemoryFiles()
     store = opened(files)
     write(store, [1])
@@ -106,15 +106,20 @@ def test_a_compaction_while_another_runs_is_skipped() -> None:
     store.append(Item(2))
     store.compact([Item(200)])
     assert store.sync() is None
-    assert numbers(opened(files.copy())) == [1, 2]
+    asked = store.written
+    write(store, [3])
+    assert not store.pending
+    assert numbers(opened(files.copy())) == [1, 2, 3]
     first.run()
-    assert numbers(opened(files.copy())) == [100, 2]
-    store.append(Item(3))
-    store.compact([Item(300)])
+    assert store.pending
+    assert numbers(opened(files.copy())) == [100, 2, 3]
+    store.append(Item(4))
     second = store.sync()
     assert second is not None
+    assert 0 < store.compacted < asked
     second.run()
-    assert numbers(opened(files)) == [300]
+    assert store.compacted > asked
+    assert numbers(opened(files)) == [200, 3, 4]
 
 
 def test_a_large_checkpoint() -> None:

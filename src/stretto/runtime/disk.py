@@ -60,6 +60,7 @@ class Disk:
 
     `owner`: the digest of the cluster and the index with which the data is marked, if they differ from the present ones.
     `on_failure(error)`: called if a compaction fails. `on_full()`: asks for a compaction, because room is scarce or a file is lost.
+    `on_compacted()`: asks for a `sync`, which begins a compaction that has waited.
 
     When the disk is full, what has to be written waits for room; see `stretto.runtime.ballast`. A compaction is tried again later.
 
@@ -77,7 +78,7 @@ class Disk:
         self._files_look: asyncio.TimerHandle | None = None
         self._small: dict[str, bytes] = {}  # the contents of the files beside the data
         self._postponed: tuple[Compaction, int] | None = None  # for lack of room; with the bytes that its last attempt wrote
-        self._is_given_up = self._is_compacting = False
+        self._is_given_up = False
         try:
             check_trust(self.files)
             self._discard_observed()
@@ -90,14 +91,14 @@ class Disk:
             raise
         self.on_failure: Callable[[BaseException], None] = _raise
         self.on_full: Callable[[], None] = _nothing
+        self.on_compacted: Callable[[], None] = _nothing
         self._ask_due_ns = 0
         self._hints_due_ns = monotonic_ns() + _HINTS_NS
         self.persist = self._store.append
 
     def compact(self, records: Sequence[Message]) -> None:
         """See `Store.compact`."""
-        if not self._is_compacting:
-            self._store.compact(records)
+        self._store.compact(records)
 
     def keep(self, name: str, content: bytes) -> None:
         """Write a small file beside the data, and again if another program deletes it. Raises StorageFailure."""
@@ -222,7 +223,7 @@ class Disk:
         return self.ballast.is_full or self.ballast.is_tight or self._postponed is not None
 
     def _begin_compaction(self, loop: asyncio.AbstractEventLoop, compaction: Compaction) -> None:
-        self._is_compacting = True
+        self._store.is_held = True
         self._run_in_thread(loop, partial(self._compact, loop, compaction))
 
     def _compact(self, loop: asyncio.AbstractEventLoop, compaction: Compaction) -> None:
@@ -234,7 +235,8 @@ class Disk:
                 self._postponed = compaction, error.written_bytes
                 compaction.lacks_room = True
             self.ballast.hold(self.files.data_bytes())
-            self._is_compacting = False
+            self._store.is_held = False
+            loop.call_soon_threadsafe(self.on_compacted)
         except BaseException as error:
             with suppress(RuntimeError):  # the loop has ended
                 loop.call_soon_threadsafe(self.on_failure, error)
@@ -242,7 +244,7 @@ class Disk:
     def _look_for_room(self, loop: asyncio.AbstractEventLoop) -> None:
         """Refill the ballast. Then resume a compaction that lacked room, or ask for a compaction that frees deleted data."""
         self._look = loop.call_later(_AGAIN_S, self._look_for_room, loop) if self._lacks_room else None
-        if self._is_compacting:
+        if self._store.is_held:
             return
         ballast = self.ballast
         ballast.look()
@@ -266,8 +268,9 @@ class Disk:
         self.files.replace(_MARK, [reason.encode()])
 
     def metrics(self) -> dict[str, Any]:
-        """How much was written and synced, what is left if the disk is full, and whether the data has been deleted."""
-        return {**self.files.metrics(), "disk_full": self.ballast.metrics(), "data_deleted": self.files.is_deleted()}
+        """How much was written, synced and compacted, what is left if the disk is full, and whether the data has been deleted."""
+        problems = {"disk_full": self.ballast.metrics(), "data_deleted": self.files.is_deleted()}
+        return {**self.files.metrics(), "compacted": self._store.compacted, **problems}
 
     def close(self) -> None:
         """Release the directory, so that another process can use it."""

@@ -148,9 +148,12 @@ class Store:
         self._clusters = (identity.cluster, former_cluster)
         self._codec = Codec(record_types)
         self._burst: list[Message] = []
-        self._compacted: tuple[Sequence[Message], int] | None = None
+        self._compacted: tuple[list[Message], int] | None = None  # the next checkpoint, and how much of the burst it stands for
         self._compaction: Compaction | None = None
         self._failed = False
+        self._last_compacted = 0
+        self.is_held = False
+        """While the owner sets this, no compaction begins."""
         self.found = 0
         """`written` of the directory before it was opened."""
         self.append = self._burst.append
@@ -194,9 +197,14 @@ class Store:
         self._end = self._synced = HEADER_BYTES
         self._files.replace(self._segment, [header])
 
-    def _new_compaction(self, records: Sequence[Message]) -> Compaction:
-        self._compaction = Compaction(self._files, self._codec, self._identity, self._generation, records)
-        return self._compaction
+    @property
+    def _may_compact(self) -> bool:
+        return not self.is_held and (self._compaction is None or self._compaction.done or self._compaction.lacks_room)
+
+    @property
+    def compacted(self) -> int:
+        """Each compaction that was asked for while `written` was below this number is durable."""
+        return self._generation << _END_BITS if self._compaction is not None and self._compaction.done else self._last_compacted
 
     @property
     def written(self) -> int:
@@ -205,8 +213,8 @@ class Store:
 
     @property
     def pending(self) -> bool:
-        """Whether messages must wait for a `sync`: a compaction, or a record that is no hint, is not durable yet."""
-        return self._compacted is not None or not all(record.is_hint for record in self._burst)
+        """Whether messages must wait for a `sync`: a compaction can begin, or a record that is no hint is not durable yet."""
+        return (self._compacted is not None and self._may_compact) or not all(record.is_hint for record in self._burst)
 
     @property
     def has_hints(self) -> bool:
@@ -216,10 +224,9 @@ class Store:
     def compact(self, records: Sequence[Message]) -> None:
         """Replace everything appended before by `records`. Records appended after this call, before the next `sync`, follow them.
 
-        Does nothing while an earlier compaction runs: the files grow until the next one.
+        While an earlier compaction runs, this one waits for a later `sync`, unless a newer one replaces it.
         """
-        if self._compaction is None or self._compaction.done or self._compaction.lacks_room:
-            self._compacted = (records, len(self._burst))
+        self._compacted = (list(records), len(self._burst))
 
     def sync(self) -> Compaction | None:
         """Make everything that was appended durable, as one unit: after a crash either all of it exists or none.
@@ -233,9 +240,14 @@ class Store:
         self._failed = True  # until the writes below have succeeded
         if self._burst:
             self._write_frame()
-        compaction = None if self._compacted is None else self._rotate(*self._compacted)
+        compaction = None
+        if self._compacted is not None:
+            records, compacted = self._compacted
+            records += self._burst[compacted:]
+            self._compacted = (records, 0)
+            if self._may_compact:
+                compaction, self._compacted = self._rotate(records), None
         self._burst.clear()
-        self._compacted = None
         self._failed = False
         return compaction
 
@@ -249,7 +261,9 @@ class Store:
         files.append(segment, closing)
         self._end = self._synced + len(closing)
 
-    def _rotate(self, records: Sequence[Message], compacted: int) -> Compaction:
+    def _rotate(self, records: Sequence[Message]) -> Compaction:
         """Begin the next segment. The checkpoint of everything before it is still to be written."""
+        self._last_compacted = self.compacted
         self._open_segment(self._generation + 1, self._synced)
-        return self._new_compaction([*records, *self._burst[compacted:]])
+        self._compaction = Compaction(self._files, self._codec, self._identity, self._generation, records)
+        return self._compaction

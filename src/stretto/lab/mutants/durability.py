@@ -100,8 +100,8 @@ MUTANTS = (
         "compaction-forgets-the-burst",
         "Records persisted in the same burst as a compaction come after it",
         _STORE,
-        "[*records, *self._burst[compacted:]]",
-        "[*records]",
+        "records += self._burst[compacted:]",
+        "pass",
         steady("kill", *_LONG_BURSTS, protocol="multipaxos", durability="disk", operations=200),
     ),
     Mutant(
