@@ -158,7 +158,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: a later version of the service is not active; stretto status says why."
+          summary: "{{ $labels.job }}: a later version of the service is not active, or not stored; stretto status says why."
       - alert: StrettoMembersChanged
         expr: max by (job) (stretto_warning{kind="members_changed"}) > 0
         for: 5m

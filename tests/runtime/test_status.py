@@ -75,6 +75,10 @@ def test_an_observer_that_does_not_answer_is_no_replica() -> None:
         ),
         ([{}, {"code_versions": {"0": 2, "1": 2, "2": 1}}, {}], ["version 2 of the service waits for newer code at replica 2"]),
         (
+            [{"upgrade_written": written, "compacted": 8} for written in (None, 9, 7)],
+            [f"replica {index} has not stored the upgrade yet, so its code must keep the former version" for index in (0, 1)],
+        ),
+        (
             [{"disk_full": {"left_bytes": 10**7, "largest_request_bytes": None, "has_room": has_room}} for has_room in (False, True)],
             [
                 "the disk of replica 0 is full: delete something, or make room; 10 MB are left",

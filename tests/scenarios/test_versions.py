@@ -679,3 +679,21 @@ def test_a_replica_that_fetches_the_state_after_an_upgrade_keeps_no_older_checkp
     cluster.stage.run(2_000 * MS)
     assert cluster.versions() == [2, 2, 2]
     assert min(record.position for record in cluster.stage.ports[2].records if type(record) is CheckpointChunk) > behind
+
+
+def test_an_upgrade_is_stored_by_a_later_checkpoint_if_its_own_was_not_read(monkeypatch):
+    cluster = Cluster("multipaxos", n=1, durable=True)
+    assert cluster.call("add", 100) == 100
+    with monkeypatch.context() as patch:
+        patch.setattr("stretto.replication.reader.CheckpointReader.begin", lambda self: None)
+        cluster.restart(0, Renamed)
+        cluster.stage.call(cluster.client, ServiceCodec(Renamed).encode("grow", (1,)))
+        cluster.stage.run(300 * MS)
+    (replica,) = cluster.replicas
+    assert replica.metrics()["upgrade_written"] is None
+    replica.state.checkpoint.is_read = False
+    replica.on_checkpoint()
+    cluster.stage.run(300 * MS)
+    assert replica.metrics()["upgrade_written"] is not None
+    cluster.restart(0, Clean)
+    assert cluster.replicas[0].state.machine.service.total.value == 101

@@ -55,6 +55,7 @@ class Checkpoints:
     - `size`: the bytes of the last checkpoint that was read or received whole.
     - `readers`: the checkpoint that each reader reads. `kept_after`: for each reader, the position after which it needs the entries.
     - `droppable`: up to this position, only readers may still need entries. `without_undo`: up to this one, the undo data is gone.
+    - `upgrade_written`: the write counter when a checkpoint first went to the disk after the last upgrade; None until then, 0 without one.
     - `has_work`: whether `relieve` has something to drop, or a checkpoint is being read.
     - `longest_pause_ns`: the longest single step of work on a checkpoint, measured by `clock` in nanoseconds.
 
@@ -64,7 +65,7 @@ class Checkpoints:
     __slots__ = (
         *("_bytes_per_operation", "_freed", "_operations", "clock", "droppable", "due_bytes", "due_operations"),
         *("effects", "has_work", "kept_after", "longest_pause_ns", "most_replaced", "newest", "readers", "replaced", "size"),
-        *("uncommitted", "without_undo"),
+        *("uncommitted", "upgrade_written", "without_undo"),
     )
 
     def __init__(self, effects: Effects, operations: int, bytes_per_operation: int) -> None:
@@ -78,6 +79,7 @@ class Checkpoints:
         self.kept_after: dict[Any, int] = {}
         self.droppable = 0
         self.without_undo = 0
+        self.upgrade_written: int | None = 0
         self.has_work = False
         self.longest_pause_ns = 0
         self.clock: Callable[[], int] = int
@@ -94,6 +96,11 @@ class Checkpoints:
         self.droppable = checkpoint.position
         self.measure(size)
         self.schedule(checkpoint.head.operations)
+
+    def note_upgrade(self, position: int) -> None:
+        """Later code may not execute the log before an upgrade. It can be dropped up to `position`, and has to leave the disk."""
+        self.droppable = max(self.droppable, position)
+        self.upgrade_written = None
 
     # When a checkpoint is due
 

@@ -54,10 +54,11 @@ class CheckpointReader(Part):
             self.begin()
 
     def begin(self) -> None:
-        """Begin to read the newest checkpoint, if it is one that all replicas read and no other is being read."""
+        """Begin to read the newest checkpoint, if all replicas read it or an upgrade is not stored yet, and no other is being read."""
         self._has_begun = True
         checkpoint = self.state.checkpoint
-        if checkpoint is None or not checkpoint.is_read or self.checkpoint is not None or self.state.arrival is not None:
+        is_needed = self.port.durable and self.state.checkpoints.upgrade_written is None
+        if checkpoint is None or not (checkpoint.is_read or is_needed) or self.checkpoint is not None or self.state.arrival is not None:
             return
         self.checkpoint = checkpoint
         self.digest = self._size = 0
@@ -107,6 +108,8 @@ class CheckpointReader(Part):
         if self.port.durable:
             self._compact(self._pieces)
             self._compacted = checkpoint.position
+            if self.state.checkpoints.upgrade_written is None:
+                self.state.checkpoints.upgrade_written = self.port.written or 0
         self._end()
         self._on_read(checkpoint, self.digest)
 
@@ -122,9 +125,11 @@ class CheckpointReader(Part):
         """See `Part`."""
         return {
             "checkpoint_bytes": self.state.checkpoints.size,
+            "upgrade_written": self.state.checkpoints.upgrade_written if self.port.durable else 0,
             "longest_checkpoint_pause_us": self.state.checkpoints.longest_pause_ns / 1_000,
         }
 
     def snapshot(self) -> Any:
         """See `Part`."""
-        return [self.state.checkpoints.size, self.checkpoint and self.checkpoint.position, self.place, self._has_begun, self._compacted]
+        checkpoints, position = self.state.checkpoints, self.checkpoint and self.checkpoint.position
+        return [checkpoints.size, checkpoints.upgrade_written, position, self.place, self._has_begun, self._compacted]

@@ -275,7 +275,7 @@ class ReplicatedState:
         self.attempted = max(self.attempted, wanted.version)
         is_upgrade = wanted.version > self.configuration.version
         if is_upgrade:
-            self.checkpoints.droppable = max(self.checkpoints.droppable, former)
+            self.checkpoints.note_upgrade(former)
         self.configuration = msgspec.structs.replace(wanted, version=version, skipped=None, membership=None)
         if wanted.membership is not None:
             self.membership = wanted.membership
@@ -491,7 +491,8 @@ class ReplicatedState:
 
     def _begin_after(self, position: int, summary: bytes, outcome: int, head: Head, size: int) -> None:
         """Start an empty log after this position. The sessions and the machine already have the state there."""
-        is_read = self.persist is not None and self.committed > 0 and head.attempted > self.attempted  # as after an upgrade here
+        is_upgrade = (self.committed > 0 and head.attempted > self.attempted) or self.checkpoints.upgrade_written is None
+        is_read = self.persist is not None and is_upgrade  # as after an upgrade here
         self.configuration, self.attempted, self.membership = head.configuration, head.attempted, head.membership
         self.sessions.limit(head.configuration.max_sessions)
         self.time_ns = head.time_ns

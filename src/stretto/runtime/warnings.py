@@ -359,7 +359,7 @@ def time_off(seen: Seen) -> Iterator[str]:
         yield f"the cluster's time is {difference}, for {_duration(abs(ahead_s) * STEERING)} more"
 
 
-@_kind("warning", "5m", "a later version of the service is not active; stretto status says why.")
+@_kind("warning", "5m", "a later version of the service is not active, or not stored; stretto status says why.")
 def upgrade_waits(seen: Seen) -> Iterator[str]:
     metrics = seen.answers.get(seen.leader, {}) if seen.leader is not None else {}
     active, known = metrics.get("version", 1), metrics.get("code_versions", {})
@@ -369,6 +369,10 @@ def upgrade_waits(seen: Seen) -> Iterator[str]:
         yield f"the upgrade of the service to version {metrics['attempted_version']} has failed; the replicas' logs say why"
     elif newest > active and old:
         yield f"version {newest} of the service waits for newer code at {', '.join(old)}"
+    for address, member in seen.answers.items():
+        written = member.get("upgrade_written", 0)
+        if written is None or written > member.get("compacted", 0):
+            yield f"{seen.name(address)} has not stored the upgrade yet, so its code must keep the former version"
 
 
 @_kind("warning", "5m", "the members have changed since a configuration was written; let it have them: stretto member list --write")
