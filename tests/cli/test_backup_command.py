@@ -429,3 +429,12 @@ def test_a_backup_is_not_made_from_a_member_of_another_life(monkeypatch):
     answers = [serving | {"life": "bb", "view": 5, "leader": 2, "committed": 90, "last_position": 90}, serving, serving]
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: answers[index])
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
+
+
+def test_a_majority_of_the_former_members_gives_no_backup_of_a_cluster_that_has_grown(monkeypatch):
+    grown = loopback_config(5, "adaptive", SERVICE)
+    cut_off = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 22, "last_position": 22}
+    cut_off["membership"] = msgspec.to_builtins(Membership(1, grown.cluster_digest(), b"\xaa", grown.places, (1, 2, 3, 4, 5), 0, 20, b""))
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: cut_off if index < 2 else None)
+    with pytest.raises(stretto.ClusterUnavailable, match="members have changed"):
+        _wait_until_committed(msgspec.structs.replace(grown, replicas=grown.replicas[:3]), None)

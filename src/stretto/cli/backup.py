@@ -56,7 +56,11 @@ def make(file: Path, observer: Place | None, config_file: Path, as_json: bool) -
 
     config = load_present(config_file)
     require_admin(config, "copy the state")
-    source, target, life = _wait_until_committed(config, observer)
+    try:
+        source, target, life = _wait_until_committed(config, observer)
+    except _MembersChanged:
+        config = load_present(config_file)
+        source, target, life = _wait_until_committed(config, observer)
     asked = config if observer is None else config.observed_at(observer)
     with ended_by_signals(), BackupWriter(file, _header(config, life, target)) as writer, progress_line(start="copying") as progress:
         asyncio.run(_copy(asked, protocol_for(config).message_types, source, target, writer, progress))
@@ -203,6 +207,22 @@ def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered 
         click.echo(f"{file} written: {size:,} bytes, the state at position {position:,}{choice}")
 
 
+class _MembersChanged(ClusterUnavailable):
+    """The replicas that were asked are not the members any more."""
+
+
+def _of_these_members(config: ClusterConfig, known: dict[int, dict[str, Any]]) -> dict[int, dict[str, Any]]:
+    """The metrics of the replicas that know of no later members. Raises _MembersChanged if a majority would need the others."""
+    from stretto.runtime.inquiry import members_in
+
+    epoch = 0 if config.epoch is None else config.epoch.number
+    named = {index: members for index, metrics in known.items() if (members := members_in(metrics)) is not None}
+    later = {index for index, members in named.items() if members.epoch > epoch and members.replicas != config.places}
+    if later and len(known) - len(later) <= config.n // 2:
+        raise _MembersChanged("the members have changed meanwhile; try again")
+    return {index: metrics for index, metrics in known.items() if index not in later}
+
+
 def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:
     """A replica that has committed all that any has now, the position, and the life of the cluster. A follower, if there is one.
 
@@ -218,7 +238,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
     while time.monotonic() < deadline:
         known = {index: metrics for index in range(config.n) if (metrics := metrics_or_none(config, index)) and metrics["in_service"]}
         life = majority_life(config, known.values())
-        known = {index: metrics for index, metrics in known.items() if metrics["life"] == life}
+        known = _of_these_members(config, {index: metrics for index, metrics in known.items() if metrics["life"] == life})
         began = max((members.position for members in map(members_in, known.values()) if members is not None), default=0)
         known = {index: metrics for index, metrics in known.items() if metrics["committed"] >= began}
         ranked = sorted(known.items(), key=lambda item: (is_normal(item[1]), item[1]["view"], item[1]["committed"]), reverse=True)
