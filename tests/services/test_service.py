@@ -650,3 +650,33 @@ def test_a_service_with_containers_is_no_attribute_of_another():
 
     with pytest.raises(TypeError, match=r"Shop\.registry is a service.*combine"):
         Shop()
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+def test_a_generator_of_a_failed_operation_does_not_write_after_the_rollback(is_wrapped):
+    class Seats(Service):
+        def __init__(self) -> None:
+            self.sold = Cell[int](0)
+
+        def _free(self):
+            try:
+                yield 1
+            finally:
+                self.sold.value = 1
+
+        def _book(self):
+            free = self._free()
+            raise ApplicationError(str(next(free)))
+
+        @operation
+        def book(self) -> None:
+            try:
+                self._book()
+            except ApplicationError:
+                if is_wrapped:
+                    raise ApplicationError("another") from None
+                raise
+
+    machine = ServiceMachine(Seats)
+    machine.execute(ServiceCodec(Seats).encode("book"), 0, 0)
+    assert machine.service.sold.value == 0

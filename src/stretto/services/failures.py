@@ -11,6 +11,7 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import PurePath
+from traceback import clear_frames
 from types import CodeType
 
 from stretto.core.errors import ApplicationError, NotActive
@@ -48,6 +49,17 @@ def place_of(error: BaseException, method: CodeType | None = None) -> str:
             file, line, has_begun = code.co_filename, step.tb_lineno, True
         step = step.tb_next
     return f"{PurePath(file).name}, line {line}" if file else ""
+
+
+def release_locals(error: BaseException) -> None:
+    """Free the local variables that an error and its causes keep alive. A generator among them may still write, in its `finally`."""
+    errors, seen = [error], set[int]()
+    while errors:
+        error = errors.pop()
+        if id(error) not in seen:
+            seen.add(id(error))
+            clear_frames(error.__traceback__)
+            errors += (cause for cause in (error.__cause__, error.__context__) if cause is not None)
 
 
 class MistakeLog:

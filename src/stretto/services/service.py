@@ -33,7 +33,7 @@ import msgspec
 
 from stretto.core.errors import ApplicationError, NotActive, NotPermitted, OperationFailed, OperationSkipped, ResultTooLarge
 from stretto.core.state_machine import FAILURE, Past, Refill, Undo, encode, name_in
-from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, place_of
+from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, place_of, release_locals
 from stretto.services.interruption import is_interrupt, raise_interrupted
 from stretto.services.journal import Container, Journal, roll_back
 from stretto.services.pieces import ServicePast, ServiceRefill
@@ -325,6 +325,7 @@ class ServiceMachine:
         try:
             result = self._run[type(call)](self.service, call)
         except BaseException as error:
+            release_locals(error)
             roll_back(journal[::-1])
             journal.clear()
             if is_interrupt(error):
@@ -483,6 +484,7 @@ class ServiceMachine:
         try:
             type(self.service).upgrade(self.service, old)  # a container may have that name
         except BaseException as error:
+            release_locals(error)
             roll_back(journal[::-1])
             self._show(old)
             try:
