@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+
 import msgspec
 import pytest
 
@@ -89,3 +91,17 @@ def test_no_cluster_begins_if_the_method_fails():
 def test_a_combined_service_has_the_latest_version_of_its_parts():
     """So programs that combine a part of Stretto go on when that gets a new version."""
     assert stretto.combine(stretto.transactions.TransactionalStore, Seats).version == 2
+
+
+@pytest.mark.parametrize("keeps_signature", [False, True])
+def test_a_decorated_method_is_called(keeps_signature):
+    def traced(*arguments, **named):
+        return Tickets.restored(*arguments, **named)
+
+    class Traced(Service):
+        __init__, draw = Tickets.__init__, Tickets.draw
+        restored = functools.wraps(Tickets.restored)(traced) if keeps_signature else traced
+
+    machine = ServiceMachine(Traced)
+    machine.restored(0)
+    assert machine.service.next_ticket.value == 1_000

@@ -167,16 +167,16 @@ def _signature(where: str, function: Callable[..., Any]) -> tuple[dict[str, Any]
 
 def restored_of(service_class: type) -> Callable[[Any], None] | None:
     """The method `restored(self)` of a service; None if it has none. An operation, or a helper with parameters, may have that name too."""
-    method = getattr(service_class, "restored", None)
+    method = inspect.getattr_static(service_class, "restored", None)
     is_plain = inspect.isfunction(method) and not hasattr(method, "__stretto_mark__")
-    return method if is_plain and method is not None and method.__code__.co_argcount == 1 else None
+    return method if is_plain and method is not None and inspect.unwrap(method).__code__.co_argcount <= 1 else None
 
 
 def warn_of_hidden_restored(service_class: type) -> None:
     """Warn if a service's own `restored` hides that of a base, on which the base may depend."""
     own = restored_of(service_class) if "restored" in vars(service_class) else None
     hidden = [base.__name__ for base in service_class.__bases__ if restored_of(base) is not None]
-    if own is not None and hidden and "restored" not in own.__code__.co_names:
+    if own is not None and hidden and "restored" not in inspect.unwrap(own).__code__.co_names:
         warnings.warn(f"{service_class.__name__}.restored hides that of {hidden[0]}; call super().restored() in it", stacklevel=1)
 
 
