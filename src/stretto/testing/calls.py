@@ -11,10 +11,12 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from tempfile import TemporaryFile
+from types import ModuleType
 from typing import Any, NamedTuple, cast
 
 import msgspec
 
+from stretto.services.combining import combine
 from stretto.services.service import Service, newest
 
 _encode = msgspec.msgpack.encode
@@ -49,7 +51,8 @@ class OtherProcess:
     def __enter__(self) -> OtherProcess:
         seed = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
         environment = os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
-        names = [self._class.__module__, inspect.getfile(self._class), self._class.__qualname__]
+        module, name = _home_of(self._class)
+        names = [module.__name__, inspect.getfile(module), name]
         self._output = TemporaryFile()  # a pipe would fill, and then block a service that prints
         self._process = subprocess.Popen(
             [sys.executable, "-c", _PROGRAM, *names], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._output
@@ -72,6 +75,17 @@ class OtherProcess:
         self._output.seek(0)
         errors = self._output.read()[-_SHOWN_BYTES:].decode(errors="replace")
         raise RuntimeError(f"another process could not import and run {self._class.__qualname__}:\n{errors}")
+
+
+def _home_of(service_class: type[Service]) -> tuple[ModuleType, str]:
+    """The module that has a service, and its name there. Raises TypeError if a combined service has none."""
+    if service_class.__module__ != combine.__module__:
+        return sys.modules[service_class.__module__], service_class.__qualname__
+    for module in sorted(filter(inspect.ismodule, list(sys.modules.values())), key=lambda module: module.__name__ == "__main__"):
+        for name, value in list(vars(module).items()):
+            if value is service_class:
+                return module, name
+    raise TypeError(f"no other process can import {service_class.__name__}; assign what combine returns to a name in a module")
 
 
 def serve() -> None:
