@@ -12,6 +12,8 @@ import stretto
 from stretto import Cell, Service, query
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries import AsyncIds, Counters, Ids, Locks, Queues, RateLimits, Records
+from stretto.services.service import newest
+from stretto.testing.calls import OtherProcess
 from stretto.transactions import TransactionalStore
 
 
@@ -165,3 +167,26 @@ def test_an_attribute_of_one_part_that_hides_a_constant_of_another_gives_a_warni
 
     with pytest.warns(UserWarning, match="Unlimited assigns 'limit', which hides the constant of Limited"):
         stretto.combine(*(Limited, Unlimited)[::step])()
+
+
+def test_an_operator_of_one_part_that_hides_that_of_another_gives_a_warning():
+    class Users(KeyValueStore):
+        def __contains__(self, name):
+            return True
+
+    class Domains(Locks):
+        def __contains__(self, name):
+            return False
+
+    with pytest.warns(UserWarning, match=r"Users.__contains__ hides .*Domains.__contains__"):
+        stretto.combine(Users, Domains)
+
+
+Both = stretto.combine(Counters, Locks)
+
+
+def test_the_check_of_a_service_finds_a_combined_one_in_another_process():
+    with OtherProcess(Both) as other:
+        assert other.execute([]) == ([], newest(Both).snapshot())
+    with pytest.raises(TypeError, match="assign what combine returns"), OtherProcess(stretto.combine(Locks, Counters)):
+        pass

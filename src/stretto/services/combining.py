@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from inspect import getmembers_static, isfunction
 from typing import Any
 
 from stretto.services.service import Service
@@ -23,7 +24,7 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
     the latest of their versions; name it if several have one.
 
     Raises TypeError if `version` is too low or must be named, and if two services have a method, a container or anything else of the same
-    name. A name that begins with two underscores belongs to one class alone.
+    name. A private name, such as `__helper`, belongs to one class alone. A base class that several have exists once, with its containers.
     """
 
     def init(self: Any) -> None:
@@ -48,6 +49,7 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
         own = _attributes_of(service)
         for other in map(_attributes_of, services[:place]):
             _refuse_common({name for name in own.keys() & other.keys() if own[name] is not other[name]})
+    _warn_of_common_operators(services)
     for service in services:
         _refuse_own(service, service.__stretto_methods__.keys() & _OWN)
         if restoring:
@@ -97,6 +99,15 @@ def _warn_of_hidden(service: type[Service], assigned: dict[str, Any], services: 
         for name in sorted((assigned.keys() & constants.keys()) - _attributes_of(service).keys()):
             if constants[name] is not assigned[name]:
                 warnings.warn(f"{service.__name__} assigns {name!r}, which hides the constant of {other.__name__}; rename it", stacklevel=1)
+
+
+def _warn_of_common_operators(services: tuple[type[Service], ...]) -> None:
+    """Warn if services differ in a method such as `__contains__`. It is no error, since the later ones may not use theirs."""
+    first: dict[str, Any] = {}
+    for service in services:
+        for name, method in getmembers_static(service, isfunction):
+            if name.startswith("__") and not hasattr(Service, name) and first.setdefault(name, method) is not method:
+                warnings.warn(f"{first[name].__qualname__} hides {method.__qualname__}; make one of them a plain method", stacklevel=3)
 
 
 def _refuse_own(service: type[Service], names: set[str]) -> None:
