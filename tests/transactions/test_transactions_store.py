@@ -146,6 +146,8 @@ def test_what_cannot_be_written(groups: Groups) -> None:
 def test_groups_that_are_wrong_or_gone(groups: Groups, configurations: dict[str, ClusterConfig]) -> None:
     with pytest.raises(ConfigurationError, match="no groups"):
         Store({})
+    with pytest.raises(ConfigurationError, match="empty name"), Store({"north": groups["north"], "": groups["south"]}) as store:
+        store.move("m", None, "north")
     with pytest.raises(ConfigurationError, match="3 groups have 2 splits"):
         Store(groups, ["b"])
     with Store(groups, ["b", "c"]) as store:

@@ -241,6 +241,8 @@ class Coordinator:
 
     def _begin_move(self, life: int, *arguments: Any) -> Steps[Move]:
         """Begin a move, but only in the `life` of the first group in which its map was checked: an empty one gives away any range."""
+        if "" in self._groups:  # as the source of a move, that name stands for no group
+            raise ConfigurationError("a group has an empty name; give each group a name")
         if self._life(self._groups[0]) != life:
             raise reset("the group with the map has begun again")
         move: Move = yield from call(self._groups[0], Directory.begin_move, *arguments, life=life)
