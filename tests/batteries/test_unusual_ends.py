@@ -610,3 +610,11 @@ def test_a_decorated_function_holds_the_lock_in_each_call():
 
     holder = hold(Cluster(), "report")(lambda: locks.lock_holder("report"))
     assert [holder(), holder(), locks.lock_holder("report")] == [1, 2, None]
+
+
+def test_a_delayed_job_whose_queue_has_too_long_a_name_stops_no_other_queue():
+    queues = local(Queues)
+    queues.put_job("x" * 70_000, b"delayed", delay_ms=1)
+    queues.put_job("mail", b"ready")
+    assert queues.take_job("mail", 1_000).value == b"ready"
+    assert queues.take_job("x" * 70_000, 1_000).value == b"delayed"

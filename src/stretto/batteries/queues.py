@@ -171,7 +171,8 @@ class Queues(Service):
     def __retry(self, job: Job, delay_ms: int) -> Job:
         if job.attempt >= MOST_ATTEMPTS and not job.queue.endswith(DEAD):
             job = msgspec.structs.replace(job, queue=job.queue + DEAD)
-        self.__offer(job, delay_ms)
+        with suppress(ValueError):  # the queue's name is too long for an event, which must not stop the other queues
+            self.__offer(job, delay_ms)
         return job
 
 
