@@ -152,3 +152,7 @@ def test_a_function_with_many_parameters_answers_as_if_it_were_not_rewritten(bod
     script = b"local t = {n = 9} function t:f(a, b, -- c, )\n c, d, e, ... --[[)]]) %b end return {t:f(%b), ...}" % (body, arguments)
     assert b"compiling" not in answer_of(6, script)
     assert answer_of(7, script) == answer_of(6, script)
+
+
+def test_no_answer_is_taken_for_a_lack_of_memory():
+    assert answer_of(RedisStore.version, b"return 'not enough memory'") == b"$17\r\nnot enough memory\r\n"

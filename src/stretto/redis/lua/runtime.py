@@ -219,7 +219,7 @@ _NOWHERE: Final = Host(_refuse, _refuse, lambda: None)
 
 _SOURCES = [
     (since, Path(__file__).with_name(f"{name}.lua").read_bytes())
-    for since, name in ((1, "sandbox"), (6, "identities"), (6, "guards"), (7, "loading"))
+    for since, name in ((1, "sandbox"), (6, "identities"), (6, "guards"), (7, "loading"), (7, "answers"))
 ]
 """The parts of the sandbox, each after the first version that has it. Errors name their lines, so a released part keeps them.
 
