@@ -117,6 +117,13 @@ def test_calls_that_are_started_end_as_others_do(processes: Start) -> None:
         client.start(KeyValueStore.get, b"text")
 
 
+def runs_later(future, callback):
+    """Add a callback, unless the future is done: then this thread would run it. Returns whether it was added."""
+    own, early = threading.current_thread(), []
+    future.add_done_callback(lambda done: early.append(done) if threading.current_thread() is own else callback(done))
+    return not early
+
+
 def test_a_started_call_cannot_be_cancelled_and_its_callback_cannot_wait(processes: Start) -> None:
     """Once, a cancelled future ended the client, and a callback that waited for a call kept all callers waiting for ever."""
     config = single()
@@ -137,7 +144,8 @@ def test_a_started_call_cannot_be_cancelled_and_its_callback_cannot_wait(process
     futures = [client.start(KeyValueStore.increment, b"n", 1) for _ in range(3)]
     assert [future.cancel() for future in futures] == [False] * 3
     assert sorted(future.result() for future in futures) == [1, 2, 3]
-    client.start(KeyValueStore.increment, b"n", 1).add_done_callback(ended)
+    while not runs_later(client.start(KeyValueStore.increment, b"n", 1), ended):
+        pass
     client._thread.join(60)
     assert not client._thread.is_alive()
     assert len(seen) == 5
