@@ -267,6 +267,26 @@ def test_the_node_continues_while_a_compaction_runs(play: Play, synced: Synced) 
     play(config, scenario)
 
 
+def test_a_node_that_has_stopped_changes_nothing_on_its_disk(play, synced):
+    """A replica whose code is too old stops while it replays its log, and has a wrong state from there on."""
+    config = local_config(1)
+
+    async def scenario(hosting):
+        disk = disk_of(config, synced)
+        port = hosting.replica(0, disk).port
+        port.persist(Note(1))
+        disk.sync(port.loop)
+        written = disk.written
+        port.stop("the code is too old")
+        port.persist(Note(2))
+        port.compact([Note(3)])
+        disk.sync(port.loop)
+        disk.close()
+        assert (disk.written, synced.numbers()) == (written, [1])
+
+    play(config, scenario)
+
+
 def test_a_new_directory_is_durable_in_its_parents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fsync, synced = os.fsync, list[str]()
 

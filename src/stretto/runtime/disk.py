@@ -198,7 +198,7 @@ class Disk:
             try:
                 compaction = store.sync()
             except NoRoom:
-                self._is_given_up = True
+                self.give_up()
                 raise
             self._hints_due_ns = monotonic_ns() + _HINTS_NS
             if compaction is not None:
@@ -208,6 +208,10 @@ class Disk:
             self._look = loop.call_later(0, self._look_for_room, loop)
         if self._files_look is None:
             self._files_look = loop.call_later(_FILES_S, self._write_lost_files, loop)
+
+    def give_up(self) -> None:
+        """Store nothing that has not been synced yet, as if the process had crashed."""
+        self._is_given_up = True
 
     def _write_lost_files(self, loop: asyncio.AbstractEventLoop) -> None:
         """Write again what another program has deleted or cut, such as a clean-up of old files. The state is still in memory."""

@@ -410,6 +410,8 @@ class NodeHost:
     def stop(self, reason: str, *, distrust: bool = False) -> None:
         """Stop calling the node, and send none of its messages any more. With `distrust`, mark its data as not to be used again."""
         self.wire.stopped = True
+        if self.disk is not None:
+            self.disk.give_up()  # the node runs on to the end of its call, with a state that may be wrong
         if distrust and self.disk is not None:
             try:
                 self.disk.distrust(reason)
