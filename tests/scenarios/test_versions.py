@@ -697,3 +697,21 @@ def test_an_upgrade_is_stored_by_a_later_checkpoint_if_its_own_was_not_read(monk
     assert replica.metrics()["upgrade_written"] is not None
     cluster.restart(0, Clean)
     assert cluster.replicas[0].state.machine.service.total.value == 101
+
+
+@pytest.mark.parametrize("name", REPLICATED)
+@pytest.mark.parametrize("calls", [0, 1])
+@pytest.mark.parametrize("index", [0, 2])
+def test_later_code_does_not_repeat_the_upgrade_with_which_a_cluster_began(name, calls, index):
+    class Filling(Renamed):
+        def upgrade(self, old):
+            self.total.value = 100
+
+    Filling.__name__ = "First"
+    cluster = Cluster(name, Filling)
+    for _ in range(calls):
+        cluster.stage.call(cluster.client, ServiceCodec(Renamed).encode("grow", (1,)))
+    cluster.stage.run(500 * MS)
+    cluster.restart(index, Clean)
+    cluster.stage.run(2_000 * MS)
+    assert [replica.state.machine.service.total.value for replica in cluster.replicas] == [100 + calls] * 3

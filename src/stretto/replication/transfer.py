@@ -421,7 +421,7 @@ class StateTransfer(Part):
         last = min(log.last if message.uncommitted else self.state.committed, message.last)
         if not 0 < message.first <= last:
             self.group.ignore("asks for entries that are not committed here")
-        elif message.first <= log.start:
+        elif message.first <= log.start or (message.first == 1 and self.state.attempted > 1):  # later code may not upgrade alike
             self.on_fetch_checkpoint(source, FetchCheckpoint(0, b"", b"", _FIRST_CHUNK_BYTES))
         else:
             entries = log.chunk(message.first, min(last, message.first + _MOST_ENTRIES - 1), self._max_bytes)
