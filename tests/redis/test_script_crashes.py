@@ -156,3 +156,13 @@ def test_a_function_with_many_parameters_answers_as_if_it_were_not_rewritten(bod
 
 def test_no_answer_is_taken_for_a_lack_of_memory():
     assert answer_of(RedisStore.version, b"return 'not enough memory'") == b"$17\r\nnot enough memory\r\n"
+
+
+@pytest.mark.parametrize("library", [b"cjson.encode", b"cmsgpack.pack", b"type"])
+@pytest.mark.parametrize("depth", [1, 16_000])
+def test_a_stack_overflow_leaves_later_scripts_no_deeper_stack(monkeypatch, library, depth):
+    monkeypatch.setattr(runtime, "_kept", [])
+    recursing = b"local function f(n) return n > 0 and 1 + f(n - 1) or 0 end return f(%d)"
+    assert answer_of(RedisStore.version, recursing % depth) == b":%d\r\n" % depth
+    answer_of(RedisStore.version, b"local t = {1} local function f() %b(t) f() end f()" % library)
+    assert b"stack overflow" in answer_of(RedisStore.version, recursing % 17_000)

@@ -8,6 +8,7 @@ is the size of a table from which keys that are tables or functions are removed.
 
 from __future__ import annotations
 
+from struct import calcsize
 from typing import Any, Final
 
 MOST_BYTES: Final = 256 << 20
@@ -21,6 +22,10 @@ _FORMER_KEPT_BYTES = 16 << 20
 """The same before version 5."""
 _USUAL_PAUSE, _ENDLESS_PAUSE = 200, 100_000_000
 """The memory at which Lua collects garbage again, in percent of what the last collection has left."""
+_CALL_BYTES = calcsize("4P2i")
+"""The memory that Lua reserves for each level of calls, in bytes."""
+_LEVELS, _LEVELS_AFTER_OVERFLOW = 16_384, 20_000
+"""The most levels of calls in a new state, and in one whose stack has overflowed."""
 
 
 class Memory:
@@ -39,7 +44,7 @@ class Memory:
         self._collector = self._lua.eval(b"collectgarbage")  # in every version, since it counts as memory
 
     def tidy(self) -> bool:
-        """Collect garbage if that is due after a run. Returns whether there is room for another."""
+        """Collect garbage if that is due after a run. Returns whether the state is fit for another."""
         return bool(self._lua.get_memory_used() < self.most_bytes)  # compiling has no limit
 
 
@@ -55,6 +60,7 @@ class SteadyMemory(Memory):
         self._collector(b"setstepmul", 0)  # a step is a whole collection
         self._collector(b"setpause", _ENDLESS_PAUSE)
         self._collect()
+        self._empty_bytes = self._before_bytes = self._live_bytes
         if not self._is_kept:  # twice, as the kept state may have compiled the script in an earlier run
             self._collector(b"setpause", 100 + 100 * 2 * KEPT_BYTES // self._live_bytes)
             self._collect()
@@ -62,10 +68,19 @@ class SteadyMemory(Memory):
 
     def tidy(self) -> bool:
         """See Memory."""
+        if self._may_have_overflowed():
+            return False
         has_room = super().tidy()
         if self._lua.get_memory_used() > min(2 * self._live_bytes, (self._live_bytes + self.most_bytes) // 2):
             self._collect()
+        self._before_bytes = self._lua.get_memory_used()
         return has_room
+
+    def _may_have_overflowed(self) -> bool:
+        """Whether the last run took the memory of a stack overflow. Its error can get lost, and later scripts could then recurse deeper."""
+        used: int = self._lua.get_memory_used()
+        has_grown = used - self._before_bytes >= (_LEVELS_AFTER_OVERFLOW - _LEVELS) * _CALL_BYTES
+        return has_grown and used - self._empty_bytes >= _LEVELS_AFTER_OVERFLOW * _CALL_BYTES
 
     def _collect(self) -> None:
         """Collect all garbage, and let the pause that is set begin."""
