@@ -190,3 +190,32 @@ def test_the_check_of_a_service_finds_a_combined_one_in_another_process():
         assert other.execute([]) == ([], newest(Both).snapshot())
     with pytest.raises(TypeError, match="assign what combine returns"), OtherProcess(stretto.combine(Locks, Counters)):
         pass
+
+
+def test_a_common_base_is_upgraded_and_restored_once():
+    class Ledger(Service):
+        def __init__(self):
+            self.steps = Cell[int](0)
+
+        def upgrade(self, old):
+            self.steps.value += 1
+
+        def restored(self):
+            self.steps.value += 10
+
+    class Pay(Ledger):
+        def __init__(self):
+            super().__init__()
+
+    class Report(Ledger): ...
+
+    class Audit(Ledger):
+        def upgrade(self, old):
+            super().upgrade(old)
+
+    both = stretto.combine(Pay, Report, version=2)()
+    both.upgrade(1)
+    both.restored()
+    assert both.steps.value == 11
+    with pytest.warns(UserWarning, match="Pay and Audit share Ledger.upgrade"):
+        stretto.combine(Pay, Audit, version=2)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import warnings
 from inspect import getmembers_static, isfunction
+from itertools import combinations, product
 from typing import Any
 
 from stretto.services.service import Service
@@ -36,11 +37,11 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
             _warn_of_hidden(service, {name: value for name, value in vars(self).items() if name not in before}, services)
 
     def upgrade(self: Any, old: int) -> None:
-        for service in services:
-            service.upgrade(self, old)
+        for method in dict.fromkeys(service.upgrade for service in services):
+            method(self, old)
 
     def restored(self: Any) -> None:
-        for method in restoring:
+        for method in dict.fromkeys(restoring):
             method(self)
 
     restoring = [method for service in services if (method := restored_of(service)) is not None]
@@ -50,6 +51,7 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
         for other in map(_attributes_of, services[:place]):
             _refuse_common({name for name in own.keys() & other.keys() if own[name] is not other[name]})
     _warn_of_common_operators(services)
+    _warn_of_common_hooks(services)
     for service in services:
         _refuse_own(service, service.__stretto_methods__.keys() & _OWN)
         if restoring:
@@ -108,6 +110,15 @@ def _warn_of_common_operators(services: tuple[type[Service], ...]) -> None:
         for name, method in getmembers_static(service, isfunction):
             if name.startswith("__") and not hasattr(Service, name) and first.setdefault(name, method) is not method:
                 warnings.warn(f"{first[name].__qualname__} hides {method.__qualname__}; make one of them a plain method", stacklevel=3)
+
+
+def _warn_of_common_hooks(services: tuple[type[Service], ...]) -> None:
+    """Warn if a service overrides the `upgrade` or `restored` of a base that another has too: that may run twice, late or never."""
+    for (one, other), name in product(combinations(services, 2), ("upgrade", "restored")):
+        common = [base for base in one.__mro__ if base is not Service and base in other.__mro__ and name in vars(base)]
+        if common and getattr(one, name) is not getattr(other, name):
+            shared = f"{one.__name__} and {other.__name__} share {common[0].__name__}.{name}"
+            warnings.warn(f"{shared}, which runs exactly once only if neither overrides it", stacklevel=3)
 
 
 def _refuse_own(service: type[Service], names: set[str]) -> None:
