@@ -411,3 +411,16 @@ def test_steering_drops_no_request(step_s):
         cluster.run(tenths / 10)
         cluster.call()
     assert not any("stamped far ahead of the cluster's time" in machine.node.group.ignored for machine in cluster.replicas)
+
+
+def test_a_leader_that_a_stamp_shows_to_be_behind_asks_for_the_time_at_once():
+    cluster = Cluster()
+    cluster.call()
+    leader = cluster.replicas[0]
+    leader.submit(lambda *_: leader.node.clock.on_timer(), None, None)
+    cluster.run(0.05)
+    for machine in (*cluster.replicas[1:], *cluster.clients):  # all but the leader count a second more
+        machine.slept_ns += SECOND
+    called_ns = cluster.world.now_ns
+    cluster.call()
+    assert cluster.world.now_ns - called_ns < SECOND / 4

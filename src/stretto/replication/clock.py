@@ -234,6 +234,8 @@ class ClusterClock(Part):
             return True
         lead_ns = 2 * self._skew_ns if self.keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
         self.limit_ns = self.port.boot_ns + self.keeper.offset_ns + lead_ns
+        if time_ns > self.limit_ns and self.port.boot_ns - self._asked_ns >= _SOON_NS:
+            self.port.set_timer("clock", 0)  # our time may be behind, after a pause
         return time_ns <= self.limit_ns
 
     # Watching
