@@ -332,3 +332,16 @@ def test_a_client_goes_on_with_a_minority_for_as_long_as_no_other_replica_answer
         clock.ask(10 * MS)
         clock.take(0, reply(port, FRESH))
     assert clock.is_known
+
+
+@pytest.mark.parametrize(("step_ns", "lost_ns"), [(0, 0), (-HOUR, 5_000 * MS)])
+def test_the_only_member_that_stays_does_not_undo_the_steering_that_it_has_missed(step_ns, lost_ns):
+    _, former = clock_of(n=1)
+    port, clock = clock_of(n=1)
+    clock.group.epoch = 1
+    clock.keeper = type(clock.keeper)(clock.group)
+    clock.take_over(former)
+    port.error_ns = step_ns
+    port.advance(FRESH_NS + 50_000 * MS)
+    clock.on_timer()
+    assert clock.keeper.offset_ns == T - lost_ns

@@ -168,7 +168,8 @@ class Timekeeper:
         if may_be_behind and waits_for_all:
             return
         known = [_least_ns(offset_ns, age_ns - unsteered_ns) for age_ns, offset_ns in times]
-        if known and len(times) < group.quorums.majority:  # the others may have steered it towards the clocks, and forgotten that
+        if known and (len(times) < group.quorums.majority or () < latest < (group.epoch,)):
+            # Others may have steered it towards the clocks, and have forgotten that or left the cluster.
             fully_steered_ns = max(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times)
             known = [min(max(known), max(lowest_ns, fully_steered_ns))]
         if not known:
