@@ -7,7 +7,9 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from stretto.core.config import ClusterConfig, Limits, Member, Timeouts
+from stretto.apps.kv import KeyValueStore
+from stretto.catalog import protocol
+from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Timeouts
 from stretto.core.protocol import BOOTSTRAP
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive.client import AdaptiveClient
@@ -21,6 +23,7 @@ from stretto.replication.part import Shared, ignore_event
 from stretto.replication.pending import PendingRequests
 from stretto.replication.state import ReplicatedState
 from stretto.replication.timekeeping import Reading
+from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import RecordingPort
 
 CLIENT = 1 << 20
@@ -105,7 +108,7 @@ def test_a_replica_that_starts_later_is_asked_as_soon_as_it_asks() -> None:
     port, clock = clock_of()
     port.take_sent()
     clock.on_get_time(2, GetTime(5))
-    assert port.take_sent() == [(2, TimeReply(5, T, 0, TimeQuality.STALE)), (2, GetTime(0))]
+    assert port.take_sent() == [(2, TimeReply(5, T, 0, TimeQuality.STALE, replicas=3)), (2, GetTime(0))]
     hear(clock, port, 0, 0)
     port.take_sent()
     clock.on_get_time(2, GetTime(5))
@@ -132,7 +135,7 @@ def test_a_replica_that_is_alone_steers_towards_its_clock_when_that_is_set() -> 
     clock.on_timer()
     clock.on_get_time(CLIENT, GetTime(0))
     assert port.take_sent() == [
-        (CLIENT, TimeReply(0, port.wall_ns, T + HOUR + 950 * MS, TimeQuality.KEPT, port.wall_ns, era=(0, 0, 0, T + HOUR)))
+        (CLIENT, TimeReply(0, port.wall_ns, T + HOUR + 950 * MS, TimeQuality.KEPT, port.wall_ns, era=(0, 0, 0, T + HOUR), replicas=1))
     ]
     assert clock.metrics()["time_ahead_s"] == 3_599.95
 
@@ -255,7 +258,7 @@ def test_a_server_drops_a_request_of_another_century() -> None:
     assert len(port.take_sent()) == 1
     assert server.clock.limit_ns == limit_ns, "clocks are compared only for a stamp that was not allowed yet"
     server.on_message(CLIENT, GetTime(5))
-    told = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS)
+    told = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1)
     assert port.take_sent() == [(CLIENT, told)]
     assert server.metrics()["clock_offsets_ms"] == {"0": 0.0}
 
@@ -429,3 +432,27 @@ def test_a_sequencer_tells_the_time_if_it_has_a_clock() -> None:
     for port, wall_ns in ((ClockPort(3), T), (RecordingPort(3), 0)):
         Sequencer(port, CONFIG, 0).on_message(CLIENT, GetTime(5))
         assert port.take_sent() == [(CLIENT, TimeReply(5, wall_ns))]
+
+
+@pytest.mark.parametrize("told_n", [0, 1, 3])
+@pytest.mark.parametrize("reads", [False, True])
+def test_a_client_whose_file_lacks_members_of_its_epoch_takes_no_minority_for_a_quorum(told_n, reads):
+    """An earlier release tells no number."""
+    config = ClusterConfig(CONFIG.replicas[:1], protocol="unreplicated")
+    port, server_port, outcomes = ClockPort(CLIENT, replicas=1), ClockPort(0, replicas=1), []
+    server = Server(server_port, config, 0, ServiceMachine(KeyValueStore), BOOTSTRAP)
+    client = protocol("unreplicated").client(port, msgspec.structs.replace(config, epoch=Epoch(1, "0123456789abcdef")))
+    client.call(ServiceCodec(KeyValueStore).encode("get", (b"key",)), outcomes.append, 1_000 * MS, reads=reads)
+    for _ in range(5):
+        port.end_burst(client)
+        for _, message in port.take_sent():
+            server.on_message(CLIENT, message)
+        server_port.end_burst(server)
+        for _, message in server_port.take_sent():
+            client.on_message(0, msgspec.structs.replace(message, replicas=told_n) if isinstance(message, TimeReply) else message)
+    assert outcomes == ([] if told_n == 3 else [b"\xc0"])
+    assert not reads or server.state.log.last == 0
+    if told_n == 3 and not reads:
+        port.advance(2_000 * MS)
+        client.on_timer("tick")
+        assert "was not sent. The cluster has 3 members, and the configuration names 1" in str(outcomes[0])

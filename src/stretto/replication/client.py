@@ -87,7 +87,7 @@ class SessionClient(ABC):
         self._sends_soon = False
         self._random_bits = port.random.getrandbits
         self._bound = None if config.order == "arrival" else Bound(config.n, self.remembered_delays, in_use=config.order == "deadline")
-        self._clock = ClientClock(port, config.n, self._bound)
+        self._clock = ClientClock(port, config.n, self._bound, is_n_sure=config.epoch is None)
         self._is_lent = False
         self.life = 0  # the life of the cluster that the newest session or the first query shows; 0 if there is none, or that life is over
         self._quorums = Quorums.of(config.n)
@@ -154,6 +154,8 @@ class SessionClient(ABC):
         now_ns = self.port.now_ns
         deadline_ns = now_ns + (self._timeout_ns if timeout_ns is None else timeout_ns)
         call = Call(operation, done, deadline_ns, order)
+        if reads and not self._clock.told_n:
+            self._clock.ask(self._pacing.timeout_ns)
         if reads and not order and self.may_query() and self._queries.take(call, now_ns):
             return None
         if deadline_ns < self._next_deadline_ns:
@@ -382,7 +384,7 @@ class SessionClient(ABC):
         """
         if type(message) is NewEpoch and source < self.n:
             return self.port.succeed(message.membership)
-        if type(message) is QueryReply:
+        if type(message) is QueryReply and self._clock.told_n == self.n:
             return None if self._queries.on_reply(source, message) else self.ignore("answer to a finished query")
         if type(message) is TimeReply and source < self.n:
             self._clock.take(source, message)
@@ -496,10 +498,8 @@ class SessionClient(ABC):
             else:
                 self._idle.append((key, sent.request.number))
         for call, answered, certainty in late:
-            if answered:
-                self._end(call, RequestTimeout(f"no quorum of replicas answered in time; {certainty}"))
-            else:
-                self._end(call, ClusterUnavailable(f"no replica answered; {certainty}"))
+            what = "no quorum of replicas answered in time" if answered else "no replica answered"
+            self._end(call, (RequestTimeout if answered else ClusterUnavailable)(f"{what}; {certainty}{self._clock.objection}"))
         self._next_deadline_ns = min((call.deadline_ns for call in self._open_calls()), default=_NEVER)
 
     def _open_calls(self) -> list[Call]:

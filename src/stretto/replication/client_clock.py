@@ -30,12 +30,13 @@ class ClientClock:
       of the latest era's origin, since a replica whose machine was paused is behind.
       `until_ns`: when these answers are too old, by the boot clock;
     - `samples`: the median of the wall clocks, for deadlines;
-    - `progress`: the highest committed position that a replica has reported.
+    - `progress`: the highest committed position that a replica has reported;
+    - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the client would count wrong quorums.
 
     Parameters: `bound`, the client's deadline bound, if any. It is told when the median or the members change.
     """
 
-    def __init__(self, port: Port, n: int, bound: Bound | None) -> None:
+    def __init__(self, port: Port, n: int, bound: Bound | None, *, is_n_sure: bool = True) -> None:
         self.n = n
         self._bound = bound
         self.samples = ClockSamples(1)
@@ -43,6 +44,7 @@ class ClientClock:
         self.offset_ns = 0
         self._port = port
         self._has_clock = port.wall_ns is not None
+        self.told_n = n if is_n_sure or not self._has_clock else 0
         self.until_ns = -_NEVER if self._has_clock else _NEVER
         self._readings: dict[Address, Reading] = {}
         self._wall_only = 0  # the replicas that have told only their wall clock, as bits
@@ -70,6 +72,13 @@ class ClientClock:
         """How many replicas have answered one of the last two questions."""
         return (self._heard | self._heard_before).bit_count()
 
+    @property
+    def objection(self) -> str:
+        """The end of an error's text if the configuration has the wrong number of members; else empty."""
+        if self.told_n in (0, self.n):
+            return ""
+        return f". The cluster has {self.told_n} members, and the configuration names {self.n}: use the members' file"
+
     def ask(self, patience_ns: int) -> None:
         """Ask the replicas, if it is time. `patience_ns`: when to ask again as long as the time is not known."""
         now_ns = self._port.boot_ns
@@ -86,6 +95,10 @@ class ClientClock:
         """Take a replica's answer."""
         now_ns, bit = self._port.boot_ns, 1 << source
         self._heard |= bit
+        if self.told_n != self.n:
+            self.told_n = message.replicas or self.told_n or self.n
+            if self.told_n != self.n:
+                return
         before_ns = self.samples.offset_ns
         self.samples.add(source, message.sent_ns, message.median_ns or message.cluster_ns or message.wall_ns, now_ns)
         if self._bound is not None:
@@ -118,7 +131,7 @@ class ClientClock:
 
     def follow(self, n: int) -> None:
         """There are `n` replicas now."""
-        self.n = n
+        self.n = self.told_n = n
         if self._bound is not None:
             self._bound.follow(n)
 
@@ -130,5 +143,5 @@ class ClientClock:
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
         readings = [[replica, *reading.snapshot()] for replica, reading in sorted(self._readings.items())]
-        asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before]
+        asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n]
         return [*self.samples.snapshot(), self.progress, self.offset_ns, self.until_ns, readings, self._wall_only, *asking]

@@ -464,7 +464,8 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     - `wall_ns`: the sender's wall clock; `median_ns`: the median of all replicas' wall clocks;
     - `cluster_ns`, `quality`, `era`: the cluster's time, how reliable it is, and when a leader took it over (see `timekeeping`);
     - `life`, `committed`: in this life of the cluster, the log is committed up to this position;
-    - `age_ns`: how long ago the cluster's time was last confirmed to the sender.
+    - `age_ns`: how long ago the cluster's time was last confirmed to the sender;
+    - `replicas`: the number of members, which the digest of a later epoch does not cover.
     """
 
     sent_ns: Nanoseconds
@@ -476,6 +477,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     committed: Position = 0
     era: Annotated[tuple[int, ...], Meta(max_length=4)] = ()
     age_ns: Nanoseconds = 0
+    replicas: int = 0
 
 
 class GetResult(Message, frozen=True, array_like=True, tag=81, gc=False):
