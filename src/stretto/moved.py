@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -89,3 +89,13 @@ def functions_of(module: str) -> Callable[[str], Any]:
 def with_former_keys(reported: Mapping[str, Any]) -> dict[str, Any]:
     """What is reported, with the values that have a former key under that too."""
     return {**reported, **{old: reported[new] for old, new in REPORTED if new in reported}}
+
+
+def names_of(service: str) -> Iterator[str]:
+    """The names by which configurations may know a service, the given one first."""
+    yield service
+    module, colon, name = service.partition(":")
+    for old, new in MODULES.items():
+        for here, there in ((old, new), (new, old)):
+            if f"{module}.".startswith(f"{here}."):
+                yield there + module.removeprefix(here) + colon + name

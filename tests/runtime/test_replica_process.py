@@ -23,6 +23,7 @@ from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoE
 from stretto.core.protocol import ProtocolDefinition
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.unreplicated import UNREPLICATED
+from stretto.runtime.epochs import check_same_cluster
 from stretto.runtime.metrics import fetch_metrics
 from stretto.runtime.replica import run_replica
 
@@ -164,3 +165,12 @@ def test_every_protocol_runs_in_processes(processes: Start) -> None:
         limit = catalog.protocol(name).max_replicas
         config = local_config(limit or 3, protocol=name, service=NULL)
         assert processes(config).end() == [0] * len(config.members)
+
+
+@pytest.mark.parametrize("other", [{"name": "other"}, {"protocol": "fastpaxos"}, {"service": "stretto.batteries:Locks"}])
+def test_a_later_epoch_keeps_the_name_protocol_and_service_of_its_cluster(other):
+    first = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (7_000, 7_001, 7_002)))
+    later = msgspec.structs.replace(first, replicas=first.replicas[:1], epoch=Epoch(1, first.digest().hex()))
+    check_same_cluster(later)
+    with pytest.raises(ConfigurationError, match="another name, protocol or service"):
+        check_same_cluster(msgspec.structs.replace(later, **other))

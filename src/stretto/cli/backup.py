@@ -342,6 +342,7 @@ def backup_for(config: ClusterConfig, file: Path) -> Backup:
     from stretto.catalog import protocol_of_data
     from stretto.cli.old_data import names_of
     from stretto.core.protocol import Backup
+    from stretto.moved import names_of
     from stretto.storage.backup import check, read_records
 
     header = check(file)

@@ -16,7 +16,7 @@ import msgspec
 
 from stretto.catalog import protocol_of_data, service_class
 from stretto.core.config import ClusterConfig
-from stretto.moved import MODULES
+from stretto.moved import names_of
 from stretto.replication.first_format import FIRST_RECORDS, FirstCluster, converted
 from stretto.runtime.files import DirectoryFiles
 from stretto.services.service import Service
@@ -95,16 +95,6 @@ def _first_digest(config: ClusterConfig) -> bytes:
     """The digest in files of the first format."""
     used = [config.protocol, config.service, config.replicas, config.limits.max_sessions]
     return blake2b(msgspec.json.encode(used), digest_size=8).digest()
-
-
-def names_of(service: str) -> Iterator[str]:
-    """The names by which configurations may know a service, the given one first."""
-    yield service
-    module, colon, name = service.partition(":")
-    for old, new in MODULES.items():
-        for here, there in ((old, new), (new, old)):
-            if f"{module}.".startswith(f"{here}."):
-                yield there + module.removeprefix(here) + colon + name
 
 
 def _owners(data: Path) -> Iterator[bytes]:

@@ -7,14 +7,18 @@ from zlib import crc32
 
 import msgspec
 
+from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership, Place
+from stretto.moved import names_of
 from stretto.runtime.files import DirectoryFiles
 
 EPOCH = "epoch"
 """The name of the file."""
 _CHECKSUM = b',"crc32":'
 """The last key of the file. Its value covers all bytes before it. Earlier releases neither write nor read it."""
+_MOST_FIRST_MEMBERS = 255
+"""The most members with which a cluster may have begun."""
 
 
 class LastEpoch(msgspec.Struct, frozen=True):
@@ -59,3 +63,20 @@ def read_epoch(directory: Path) -> LastEpoch | None:
 def write_epoch(files: DirectoryFiles, epoch: LastEpoch) -> None:
     """Write the file, durably. Raises StorageFailure."""
     files.replace(EPOCH, [epoch.content()])
+
+
+def check_same_cluster(config: ClusterConfig) -> None:
+    """Raise ConfigurationError unless the cluster of a later epoch began with this name, protocol and service.
+
+    Data and messages of such an epoch carry the digest of the first configuration, whatever the file says now.
+    """
+    firsts = (
+        msgspec.structs.replace(config, epoch=None, service=service, replicas=config.replicas[:1] * n)
+        for n in range(1, _MOST_FIRST_MEMBERS + 1)
+        for service in names_of(config.service)
+    )
+    if config.epoch is not None and all(first.digest() != config.cluster_digest() for first in firsts):
+        raise ConfigurationError(
+            "the table [epoch], or the data directory, is of a cluster with another name, protocol or service than"
+            f" {config.name!r}, {config.protocol} and {config.service}; use that cluster's file"
+        )

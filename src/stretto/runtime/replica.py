@@ -28,7 +28,7 @@ from stretto.runtime.addresses import text_of
 from stretto.runtime.batching import BATCHED
 from stretto.runtime.client_host import ClientHost
 from stretto.runtime.disk import Disk, open_disk
-from stretto.runtime.epochs import EPOCH, LastEpoch, read_epoch, write_epoch
+from stretto.runtime.epochs import EPOCH, LastEpoch, check_same_cluster, read_epoch, write_epoch
 from stretto.runtime.failures import Failures
 from stretto.runtime.files import DirectoryFiles
 from stretto.runtime.garbage import collected_between_turns
@@ -102,6 +102,7 @@ def run_replica(
         and not has_left_former_life(config, place, known)
     ):
         config, start = present_config(config, place, known, data), replace(start, membership=known.membership)
+    check_same_cluster(config)
     with (
         _process(log) as (failures, runner),
         _pages(config, place[1]) as show,
