@@ -438,3 +438,12 @@ def test_a_majority_of_the_former_members_gives_no_backup_of_a_cluster_that_has_
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: cut_off if index < 2 else None)
     with pytest.raises(stretto.ClusterUnavailable, match="members have changed"):
         _wait_until_committed(msgspec.structs.replace(grown, replicas=grown.replicas[:3]), None)
+
+
+def test_a_replica_that_two_names_lead_to_is_no_majority_for_a_backup(monkeypatch):
+    cut_off = {"address": 1, "status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1}
+    cut_off |= {"committed": 12, "last_position": 12}
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: cut_off if index < 2 else None)
+    monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.1)
+    with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
+        _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)

@@ -212,7 +212,10 @@ class _MembersChanged(ClusterUnavailable):
 
 
 def _of_these_members(config: ClusterConfig, known: dict[int, dict[str, Any]]) -> dict[int, dict[str, Any]]:
-    """The metrics of the replicas that know of no later members. Raises _MembersChanged if a majority would need the others."""
+    """The metrics of the replicas that know of no later members. Raises _MembersChanged if a majority would need the others.
+
+    A replica counts only under its own index: an outdated record of another's name may lead to it too.
+    """
     from stretto.runtime.inquiry import members_in
 
     epoch = 0 if config.epoch is None else config.epoch.number
@@ -220,7 +223,7 @@ def _of_these_members(config: ClusterConfig, known: dict[int, dict[str, Any]]) -
     later = {index for index, members in named.items() if members.epoch > epoch and members.replicas != config.places}
     if later and len(known) - len(later) <= config.n // 2:
         raise _MembersChanged("the members have changed meanwhile; try again")
-    return {index: metrics for index, metrics in known.items() if index not in later}
+    return {index: metrics for index, metrics in known.items() if index not in later and metrics.get("address", index) == index}
 
 
 def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:
@@ -340,7 +343,6 @@ def backup_for(config: ClusterConfig, file: Path) -> Backup:
     import msgspec
 
     from stretto.catalog import protocol_of_data
-    from stretto.cli.old_data import names_of
     from stretto.core.protocol import Backup
     from stretto.moved import names_of
     from stretto.storage.backup import check, read_records
