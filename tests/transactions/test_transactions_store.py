@@ -13,7 +13,9 @@ import pytest
 import stretto
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterClosed, ConfigurationError
+from stretto.testing import local
 from stretto.transactions import AsyncStore, AsyncTransaction, BadTransaction, Conflict, GroupUnavailable, Store, Transaction, transactional
+from stretto.transactions.participant import Participant
 
 Groups = dict[str, stretto.Cluster]
 NAMES = [f"account {number}" for number in range(20)]
@@ -168,3 +170,9 @@ def test_groups_that_are_wrong_or_gone(groups: Groups, configurations: dict[str,
         items["a"] = items["aa"] = items["c"] = 1
     with Store(groups) as store, store.transaction() as items:
         assert [items.get(key) for key in ("a", "aa", "c")] == [None] * 3
+
+
+def test_a_late_commit_fails_with_the_text_of_earlier_releases():
+    """Replicas compare it during an upgrade."""
+    with pytest.raises(Conflict, match=r"^the transaction took so long that others have given it up$"):
+        local(Participant).commit_transaction("late", 1, ["north"], {}, {})

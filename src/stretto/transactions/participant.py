@@ -26,7 +26,7 @@ from stretto.transactions.resets import GroupReset, check_mending, check_open, f
 
 LASTS_NS = 60_000_000_000
 """The time after its prepare within which a transaction can be committed, in nanoseconds."""
-TOO_LATE = "others have given the transaction up, since it took too long"
+TOO_LATE = "the transaction took so long that others have given it up"  # a result, so all releases must have the same text
 """The text of the `Conflict` of a transaction that can no longer be committed."""
 LONGEST_KEY = 500
 MOST_VALUE_BYTES = 32_768
