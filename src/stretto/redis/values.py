@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from copy import copy
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from operator import itemgetter, setitem
 from random import Random
 from sys import getsizeof
@@ -495,15 +495,15 @@ class List:
         """Remove the values at these indices, which rise. What undoes that has only them."""
         items = list(self.items)
         self._record((List._put_back, self, [(place, items[place]) for place in places]))
-        for place in reversed(places):
-            del items[place]
-        self._refill(items)
+        bounds = pairwise([-1, *places, len(items)])
+        self._refill(list(chain.from_iterable(items[after + 1 : before] for after, before in bounds)))
 
     def _put_back(self, removed: Sequence[tuple[int, bytes]]) -> None:
-        items = list(self.items)
+        items, kept = list[bytes](), iter(self.items)
         for place, value in removed:
-            items.insert(place, value)
-        self._refill(items)
+            items += islice(kept, place - len(items))
+            items.append(value)
+        self._refill([*items, *kept])
 
     def _refill(self, values: list[bytes]) -> None:
         """Have these values, without undo. What keeps a long list stays the same object, since earlier changes are undone on it."""
