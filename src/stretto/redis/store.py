@@ -36,6 +36,7 @@ from stretto.redis.replies import NO_LIST, OK, CommandError, Failure, encode, wr
 from stretto.redis.stream_values import Stream
 from stretto.redis.values import List, SortedSet
 from stretto.services.containers import Cell, Map, SortedMap
+from stretto.services.interruption import keep_whole
 from stretto.services.service import Service, operation, query
 
 GROUPS: Final = (
@@ -104,6 +105,9 @@ class News(msgspec.Struct, frozen=True, array_like=True, gc=False):
     has_gap: bool
     places: list[tuple[int, bytes, str]]
     messages: list[tuple[int, bytes, bytes]]
+
+
+keep_whole(*(f"stretto.redis.{name}" for name in ("keyspace", "packed_dict", "packed_list", "scan_order", "stream_values", "values")))
 
 
 class RedisStore(Service):

@@ -15,11 +15,15 @@ from types import FrameType
 from typing import Any
 
 from stretto.core.state_machine import Interrupted
-from stretto.services import containers, ordered, values
 from stretto.services.signatures import RUN
 
-_WHOLE = {module.__name__ for module in (containers, ordered, values)}
+_WHOLE = {f"stretto.services.{name}" for name in ("containers", "journal", "ordered", "service", "values")}
 """The modules whose functions must not be left half done."""
+
+
+def keep_whole(*names: str) -> None:
+    """Never interrupt the modules with these names: they change state, and write into the journal."""
+    _WHOLE.update(names)
 
 
 def raise_interrupted(frame: FrameType) -> None:
