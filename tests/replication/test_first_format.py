@@ -3,15 +3,19 @@
 import pytest
 from msgspec.msgpack import decode, encode
 
+from stretto import Cell, Service, operation
+from stretto.core.config import Limits
 from stretto.replication.checkpoint import Piece
 from stretto.replication.first_format import FirstCheckpoint, FirstCluster, FirstKnown, FirstRequest, FirstStartView, converted
-from stretto.replication.group import FIRST, RANDOM_BITS, new_incarnation, start_number
+from stretto.replication.group import FIRST, RANDOM_BITS, life_of, new_incarnation, start_number
 from stretto.replication.log import chain
 from stretto.replication.messages import Bootstrap, CheckpointChunk, Request, StartView, StartViewChange
 from stretto.replication.records import Committed, Known, Matched, RolledBack
 from stretto.replication.sessions import session_name
+from stretto.replication.state import ReplicatedState
+from stretto.services.service import ServiceMachine
 
-CLUSTER = FirstCluster(b"cluster!", 3, 100, is_service=True)
+CLUSTER = FirstCluster(b"cluster!", 3, 100, is_service=False)
 ENTERED = FirstStartView((1, 2, 3), 4, 0, bytes(16), (), (1, 2, 3))
 
 
@@ -97,3 +101,26 @@ def test_a_checkpoint_replaces_the_log_before_it(is_service, machine):
     assert [entry.number for entry in of(Request, records)] == [6]
     assert (view.commit_base, view.commit_base_hash) == (5, checkpoint.hash)
     assert [*of(Committed, records), *of(Matched, records)] == [Committed(5), Matched(5)]
+
+
+class Exports(Service):
+    def __init__(self) -> None:
+        self.made = Cell[int](7)
+
+    @operation
+    def export(self) -> bytes:
+        self.made.value += 1
+        return bytes(2_000_000)
+
+
+@pytest.mark.parametrize("start", [0, 5])
+def test_a_write_with_a_large_result_is_kept(start):
+    checkpoints = [FirstCheckpoint(start, b"h" * 16, encode([[], encode({"made": 7})]))] if start else []
+    log = [*checkpoints, request(0, 99, b""), request(start + 1, 1, encode(["export"])), Committed(start + 2)]
+    records = converted([FirstKnown((1, 2, 3)), ENTERED, *log], CLUSTER._replace(is_service=True), 1)
+    state = ReplicatedState.at_first(ServiceMachine(Exports), Limits())
+    state.begin_life(life_of(records[0].first))
+    for record in of(CheckpointChunk | Request | Committed, records):
+        state.replay(record)
+    assert (state.machine.service.made.value, state.committed) == (8, state.log.last)
+    assert of(Matched, records) == [Matched(state.log.last)]

@@ -8,6 +8,8 @@ Each replica converts alone, so equal logs must convert to equal logs:
 
 - The cluster gets a life whose name follows from what the replicas have in common: the cluster's digest, and where the log begins, which is
   at the last checkpoint. Its entries, also those that are not committed, stay entries. The next view merges the logs, as after any restart.
+- That release had no limit on results, and only a checkpoint can say so. A service's log without one moves up by a position, behind an
+  empty checkpoint. The leader then sets the limit of the configuration.
 - Sessions that were opened after the checkpoint get the names that they would have now. Clients of that release cannot connect any more,
   but requests in the log belong to these sessions.
 - If a checkpoint had just been taken, one replica may have it and another not. These are of different lives, so their logs do not mix, and
@@ -94,6 +96,8 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 _NO_OP = 1 << 62
 """The `session` of entries that NOPaxos has put where a request was lost."""
+_ANY_RESULT_BYTES = 1 << 40
+"""The largest result of a converted entry, in bytes."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_image = msgspec.msgpack.Decoder(_Image).decode
@@ -165,7 +169,9 @@ def converted(records: Iterable[Message], cluster: FirstCluster, index: int) -> 
         replica.view = 0  # a single server had no views, and was in service at once
     if replica.view < 0:
         return _converted_first_start(replica, index)
-    checkpoint = replica.checkpoint
+    checkpoint, shift = replica.checkpoint, 0
+    if checkpoint is None and cluster.is_service:
+        checkpoint, shift = FirstCheckpoint(1, bytes(16), _encode(_Image([], _encode({})))), 1
     common = cluster.digest if checkpoint is None else cluster.digest + _encode((checkpoint.position, checkpoint.hash))
     first = tuple(new_incarnation(FIRST, b"", _random_bits(common, member)) for member in range(cluster.n))
     life = life_of(first)
@@ -174,10 +180,10 @@ def converted(records: Iterable[Message], cluster: FirstCluster, index: int) -> 
         Known(first, first),
         *([] if checkpoint is None else [_converted_checkpoint(checkpoint, cluster)]),
         *_converted_entries(replica, life, start_hash),
-        Committed(replica.committed),
-        StartView(first, replica.view, replica.start, start_hash, (), first),
+        Committed(replica.committed + shift),
+        StartView(first, replica.view, replica.start + shift, start_hash, (), first),
         StartViewChange(first, max(replica.view, replica.left) + 1),
-        Matched(max(replica.matched, replica.committed)),
+        Matched(max(replica.matched, replica.committed) + shift),
     ]
 
 
@@ -201,7 +207,10 @@ def _converted_checkpoint(checkpoint: FirstCheckpoint, cluster: FirstCluster) ->
         for name, last in image.sessions
     ]
     machine = _encode((1, list(_decode_containers(image.machine).items()))) if cluster.is_service else image.machine
-    head = Head(0, position, 0, Configuration(1, cluster.max_sessions), 1)
+    configuration = Configuration(1, cluster.max_sessions)
+    if cluster.is_service:  # no leader would set the limit of a plain state machine again
+        configuration = msgspec.structs.replace(configuration, max_result_bytes=_ANY_RESULT_BYTES)
+    head = Head(0, position, 0, configuration, 1)
     data = _encode(Piece(head, sessions, machine))
     return CheckpointChunk(position, checkpoint.hash, 0, b"", None, crc32(data), data)
 
