@@ -289,12 +289,13 @@ def test_many_who_ask_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
     pytest.fail("the view changes whenever they ask")
 
 
-@pytest.mark.parametrize(("age_s", "status"), [(1.5, 200), (40.0, 503)])
-def test_an_observer_with_an_old_state_is_not_ready(age_s, status):
+@pytest.mark.parametrize(("age_s", "is_named", "status"), [(1.5, False, 200), (40.0, False, 503), (1.5, True, 503)])
+def test_an_observer_that_has_an_old_state_or_should_be_a_member_is_not_ready(age_s, is_named, status):
     own = loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore").observed_at(("127.0.0.1", 7000))
     metrics = {"status": "observer", "in_service": True, "age_s": age_s}
-    page = _NodePages(Mock(address=0), own)._ready(metrics, warned(own, [{"state": "running", "metrics": metrics}]))
-    assert (page.status, b"may be 40 s old" in page.content) == (status, status == 503)
+    pages = _NodePages(Mock(address=0, awaits_membership=is_named), own)
+    page = pages._ready(metrics, warned(own, [{"state": "running", "metrics": metrics}]))
+    assert (page.status, b"may be 40 s old" in page.content) == (status, age_s == 40)
 
 
 def test_counters_never_fall() -> None:

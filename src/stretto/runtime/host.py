@@ -108,6 +108,8 @@ class NodeHost:
         self.disk = disk
         self.disk_metrics: Callable[[], dict[str, Any]] = dict if disk is None else disk.metrics
         """What the metrics say of the process's disk. The host that answers for an observer has no disk of its own."""
+        self.awaits_membership = False
+        """Whether this host answers for an observer that its own file names as a member."""
         self._identify = identify
         self._on_stopped = stopped
         self._on_succeeded = succeeded or self.follow

@@ -86,6 +86,7 @@ class Observer:
         with ExitStack() as opened, ended_by_signals(end):
             node, answering = self._start_nodes(self._to_ask(config), disk, name, ended, opened)
             if self.place in config.places:
+                answering.awaits_membership = True
                 opened.callback(loop.create_task(recover_if_moved(text_of(answering.sockets.endpoint))).cancel)
             opened.enter_context(self.show(answering, answering.config))
             if disk is not None:

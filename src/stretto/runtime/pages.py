@@ -196,6 +196,8 @@ class _NodePages:
         texts = [text for _, text in found]
         if role == "observer" and metrics.get("busy"):
             first, is_ready = f"{self._name} is not ready: it is {metrics['busy']['with']}", False
+        elif role == "observer" and self._host.awaits_membership:
+            first, is_ready = f"{self._name} is not ready: its file names it as a member, and the members do not yet", False
         elif role not in ("leader", "follower", "sequencer") and not (role == "observer" and metrics["in_service"]):
             first, is_ready = f"{self._name} is not ready: {DOING.get(metrics['status'], metrics['status'])}", False
         else:
