@@ -715,3 +715,28 @@ def test_later_code_does_not_repeat_the_upgrade_with_which_a_cluster_began(name,
     cluster.restart(index, Clean)
     cluster.stage.run(2_000 * MS)
     assert [replica.state.machine.service.total.value for replica in cluster.replicas] == [100 + calls] * 3
+
+
+def test_replicas_whose_code_fails_with_other_texts_have_equal_checkpoints():
+    """The text names a line, which moves with nearly every release."""
+
+    def failing(text):
+        class Release(First):
+            @operation
+            def add(self, amount: int) -> int:
+                if amount < 0:
+                    raise KeyError(text)
+                return super().add(amount)
+
+        return Release
+
+    cluster = Cluster("adaptive", failing("old"), limits=Limits(checkpoint_operations=4))
+    cluster.restart(2, failing("new and longer"))
+    cluster.stage.call(cluster.stage.client(), CODEC.encode("add", (-1,)))
+    for _ in range(12):
+        cluster.call("add", 1)
+    assert [cluster.stage.ports[index].stopped for index in range(3)] == [None] * 3
+    checkpoint = cluster.replicas[0].state.checkpoint
+    told = cluster.replicas[0].outcomes.told[checkpoint.position]
+    assert [(each.hash, each.digest) for each in told.values()] == [(told[0].hash, told[0].digest)] * 3
+    assert told[0].hash != checkpoint.hash, "an earlier release would compare it"

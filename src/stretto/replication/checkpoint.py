@@ -17,7 +17,7 @@ from typing import Annotated
 import msgspec
 
 from stretto.core.membership import Membership
-from stretto.core.state_machine import Past, StateMachine, Undo, refill_of
+from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, Past, StateMachine, Undo, comparable, encode, refill_of
 from stretto.replication.messages import Configuration
 from stretto.replication.sessions import SessionRecord, SessionTable, SessionUndo
 
@@ -26,6 +26,9 @@ _GROUPS = 256
 
 _SESSION_BYTES = 64
 """The bytes of an encoded session without its results, roughly."""
+
+_FAILED = FAILURE + encode((UNCOMPARED_FAILURE, "the operation has raised an exception, whose text is not known any more"))
+"""What a checkpoint has in place of a failure whose text may differ between replicas."""
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -75,10 +78,14 @@ class Checkpoint:
 
     `sessions`: the table, at that moment and later; `machine`: the state machine at that moment.
 
-    `noted`: the last entry whose changes the checkpoint knows. `is_read`: whether all replicas read it as a whole.
+    `noted`: the last entry whose changes the checkpoint knows. `is_read`: whether all replicas read it as a whole. `lacks_texts`: whether
+    reading it has replaced the text of a failure.
     """
 
-    __slots__ = ("_former_sessions", "_groups", "_last", "_machine", "_sessions", "hash", "head", "is_read", "noted", "outcome", "position")
+    __slots__ = (
+        *("_former_sessions", "_groups", "_last", "_machine", "_sessions"),
+        *("hash", "head", "is_read", "lacks_texts", "noted", "outcome", "position"),
+    )
 
     def __init__(
         self, position: int, summary: bytes, outcome: int, head: Head, sessions: SessionTable, machine: Past, *, is_read: bool
@@ -88,6 +95,7 @@ class Checkpoint:
         self.outcome = outcome
         self.head = head
         self.is_read = is_read
+        self.lacks_texts = False
         self._machine = machine
         self._sessions = sessions
         self._former_sessions: dict[int, SessionRecord] = {}
@@ -139,7 +147,7 @@ class Checkpoint:
         while group < _GROUPS:
             if room <= 0:
                 return _encode(Piece(head, sessions, b"")), _encode((group, b""))
-            if more := self._groups[group]:
+            if more := [(name, self._without_texts(record)) for name, record in self._groups[group]]:
                 room -= sum(_SESSION_BYTES + sum(map(len, record.results)) for _, record in more)
                 sessions += sorted(more)
             group += 1
@@ -147,6 +155,13 @@ class Checkpoint:
         if following == inner:
             return b"", place
         return _encode(Piece(head, sessions, machine)), None if following is None else _encode((group, following))
+
+    def _without_texts(self, record: SessionRecord) -> SessionRecord:
+        if all(comparable(result) is result for result in record.results):
+            return record
+        self.lacks_texts = True
+        results = tuple(result if comparable(result) is result else _FAILED for result in record.results)
+        return msgspec.structs.replace(record, results=results)
 
     def unread(self) -> Checkpoint:
         """Return a copy of this checkpoint that has noted no later entry."""
