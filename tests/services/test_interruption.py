@@ -50,6 +50,8 @@ def test_every_endless_operation_can_be_interrupted_and_changes_nothing(machine:
         with pytest.raises(Interrupted):
             machine.execute(CODEC.encode(method), 0, 0)
         assert machine.snapshot() == before
+        assert sys.getprofile() is None
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)
     result, undo = machine.execute(CODEC.encode("add", [1]), 0, 0)
     assert CODEC.decode("add", result) == 2
     machine.undo(undo)
