@@ -105,3 +105,16 @@ def test_a_decorated_method_is_called(keeps_signature):
     machine = ServiceMachine(Traced)
     machine.restored(0)
     assert machine.service.next_ticket.value == 1_000
+
+
+def test_a_method_whose_decorator_gives_it_an_argument_is_called():
+    def skip(self, count):
+        self.next_ticket.value += count
+
+    class Skipping(Service):
+        __init__, draw = Tickets.__init__, Tickets.draw
+        restored = functools.wraps(skip)(lambda self: skip(self, 5))
+
+    machine = ServiceMachine(Skipping)
+    machine.restored(0)
+    assert machine.service.next_ticket.value == 5

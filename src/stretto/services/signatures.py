@@ -169,7 +169,10 @@ def restored_of(service_class: type) -> Callable[[Any], None] | None:
     """The method `restored(self)` of a service; None if it has none. An operation, or a helper with parameters, may have that name too."""
     method = inspect.getattr_static(service_class, "restored", None)
     is_plain = inspect.isfunction(method) and not hasattr(method, "__stretto_mark__")
-    return method if is_plain and method is not None and inspect.unwrap(method).__code__.co_argcount <= 1 else None
+    if method is None or not is_plain:
+        return None
+    named = method.__code__.co_argcount or inspect.unwrap(method).__code__.co_argcount  # a decorator may have only `*args`
+    return method if named <= 1 else None
 
 
 def warn_of_hidden_restored(service_class: type) -> None:
