@@ -290,3 +290,8 @@ def test_version_4_matches_patterns_as_redis_does(pattern, third, fourth):
 def test_version_4_reads_all_bits_that_redis_has(command):
     found = [answers_of(version, [command.format(offset)])[0] for version, offset in ((3, 2**31), (4, 2**32 - 1), (4, 2**32))]
     assert [reply.endswith(b":0\r\n") for reply in found] == [False, True, False]
+
+
+@pytest.mark.parametrize("command", ["DUMP", "dump", "DUMP key", "MEMORY"])
+def test_a_command_of_a_later_version_is_unknown_whatever_its_arguments(command):
+    assert answers_of(1, [command])[0].startswith(b"-ERR unknown command")

@@ -102,12 +102,11 @@ def find(command: Sequence[bytes], table: Table = COMMANDS) -> Entry:
 def call(database: Database, command: Sequence[bytes]) -> Reply:
     """Execute a command and return its answer, which is a Failure if it has failed."""
     try:
-        entry = COMMANDS.get(command[0])
+        entry, space = COMMANDS.get(command[0]) or COMMANDS.get(command[0].upper()), database.space
+        if entry is not None and entry.since > space.version:
+            raise CommandError(unknown(command))
         if entry is None or not entry.least < len(command) <= entry.most + 1:
             entry = find(command)
-        space = database.space
-        if entry.since > space.version:
-            raise CommandError(unknown(command))
         if space.notifications is None:
             return entry.run(database, *command[1:])
         try:
