@@ -441,8 +441,8 @@ class Simulation:
             raise DamageCopied  # what it has sent may still be on its way
         if event == "checkpoint installed" and self.lifecycle.damaged:
             raise DamageCopied
-        if event == "cluster's time taken from the clocks" and self._calls.executed and {"clocks_set", "wrong_clock"} & {*self.spec.faults}:
-            self._keeps_time = False  # a majority was started again, while its clocks may have been wrong
+        if event == "cluster's time taken from the clocks" and self._calls.executed and self._may_differ_from_clocks():
+            self._keeps_time = False  # a majority was started again, so the time jumps to the clocks
         if event == "outcomes differ" and "damaged_state" not in self.spec.faults:
             raise Violation("outcomes differ", f"replica {address} at position {details['position']}: {details['results']}")
         if event == "stopped" and (address >= len(self._replicas) or not self.lifecycle.had_to_stop(self._replicas[address])):
@@ -450,6 +450,11 @@ class Simulation:
             raise Violation("node stopped", f"{who} {address} says: {details['reason']}")
         if event == "stopped":  # it is started properly now
             self.world.at(self.world.now_ns + _POLL_NS, self._start_properly, self._replicas[address])
+
+    def _may_differ_from_clocks(self) -> bool:
+        """Whether faults may have set the wall clocks, or have paused the only replica, and so the cluster's time."""
+        faults = self.spec.faults
+        return "clocks_set" in faults or "wrong_clock" in faults or ("paused_vm" in faults and len(self._replicas) == 1)
 
     def _start_properly(self, machine: Machine, _: Any) -> None:
         self.lifecycle.restart(machine)
