@@ -34,6 +34,7 @@ class ClientClock:
     - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the client would count wrong quorums.
 
     Parameters: `bound`, the client's deadline bound, if any. It is told when the median or the members change.
+    `is_n_sure`: False if a replica has to confirm `n`, as in a later epoch, whose digest does not cover it.
     """
 
     def __init__(self, port: Port, n: int, bound: Bound | None, *, is_n_sure: bool = True) -> None:

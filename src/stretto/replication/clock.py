@@ -229,7 +229,10 @@ class ClusterClock(Part):
         return self.samples.offsets_ns()[self.group.index] - self.samples.offset_ns
 
     def allows(self, time_ns: int) -> bool:
-        """Whether a request's stamp is not too far ahead of the cluster's time. True if that time is not known."""
+        """Whether a request's stamp is not too far ahead of the cluster's time. True if that time is not known.
+
+        A stamp that is too far ahead makes us ask the others for the time.
+        """
         if self.keeper.offset_ns is None:
             return True
         lead_ns = 2 * self._skew_ns if self.keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)

@@ -168,7 +168,8 @@ class Timekeeper:
         if may_be_behind and waits_for_all:
             return
         known = [_least_ns(offset_ns, age_ns - unsteered_ns) for age_ns, offset_ns in times]
-        if known and (len(times) < group.quorums.majority or () < latest < (group.epoch,)):
+        is_of_former_members = bool(latest) and latest[0] < group.epoch
+        if known and (len(times) < group.quorums.majority or is_of_former_members):
             # Others may have steered it towards the clocks, and have forgotten that or left the cluster.
             fully_steered_ns = max(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times)
             known = [min(max(known), max(lowest_ns, fully_steered_ns))]
