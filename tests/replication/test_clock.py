@@ -236,10 +236,14 @@ def test_a_limit_that_was_allowed_once_is_not_computed_again() -> None:
     assert clock.allows(T + HOUR)
 
 
-def test_until_a_majority_has_answered_everything_is_allowed() -> None:
-    """A replica that hears nobody cannot know that its own clock is right."""
-    _, clock = clock_of(error_ns=-HOUR)
-    assert clock.allows(T + 10 * HOUR)
+def test_a_replica_that_has_just_started_allows_no_stamp_until_it_has_the_time() -> None:
+    port, clock = clock_of()
+    assert clock.allows(T), "a new cluster has no leases, and its first calls need not wait"
+    clock.state.append(Request(CLIENT, OPEN_SESSION, 1, T - HOUR, 0, ()))
+    clock.state.commit_up_to(1)
+    assert not clock.allows(T), "its wall clock may be ahead of the cluster's time"
+    hear(clock, port, 0, 0)
+    assert clock.allows(T)
 
 
 def test_a_server_drops_a_request_of_another_century() -> None:

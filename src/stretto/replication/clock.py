@@ -229,12 +229,13 @@ class ClusterClock(Part):
         return self.samples.offsets_ns()[self.group.index] - self.samples.offset_ns
 
     def allows(self, time_ns: int) -> bool:
-        """Whether a request's stamp is not too far ahead of the cluster's time. True if that time is not known.
+        """Whether a request's stamp is not too far ahead of the cluster's time.
 
-        A stamp that is too far ahead makes us ask the others for the time.
+        A replica that lacks that time allows no stamp, since even a follower's entry can enter the log of the next view; unless it has
+        committed nothing, as in a new cluster. A stamp that is too far ahead makes us ask the others for the time.
         """
         if self.keeper.offset_ns is None:
-            return True
+            return self.port.wall_ns is None or not self.state.committed
         lead_ns = 2 * self._skew_ns if self.keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
         self.limit_ns = self.port.boot_ns + self.keeper.offset_ns + lead_ns
         if time_ns > self.limit_ns and self.port.boot_ns - self._asked_ns >= _SOON_NS:
