@@ -51,6 +51,8 @@ _EVENTS_AT_LEAST = 5_000_000
 _EVENTS_PER_OPERATION = 2_000
 _CONFIGURATIONS = 100_000
 """The limit of the search for a linearization, in configurations. They take a few seconds."""
+_MOVING_CLOCKS = frozenset(("clocks_set", "wrong_clock", "paused_vm"))
+"""The faults that can move the wall clocks away from the cluster's time. If a majority restarts then, that time jumps to the clocks."""
 
 
 class DamageCopied(Exception):
@@ -185,7 +187,7 @@ class Simulation:
         self._max_events = _EVENTS_AT_LEAST + _EVENTS_PER_OPERATION * spec.operations
         self._settled_ms: float | None = None
         self._steps = 0
-        self._keeps_time = "clock_drift" not in spec.faults  # no lease is safe with a boot clock of twice the speed
+        self._timed_calls = 0 if "clock_drift" in spec.faults else None  # the number of first calls whose leases must hold; None for all
         self._history_verdict: str | None = None
 
     @property
@@ -238,8 +240,7 @@ class Simulation:
                 machine.node.check_invariants()
             self._logs.check_agreement(machine.address for machine in self.lifecycle.running())
             self._check_history()
-            if self._keeps_time:
-                check_leases(self._calls.executed)
+            check_leases(self._calls.executed[: self._timed_calls])
         self._settled_ms = (self.world.now_ns - began_ns) / 1e6
 
     def _check_history(self) -> None:
@@ -441,8 +442,8 @@ class Simulation:
             raise DamageCopied  # what it has sent may still be on its way
         if event == "checkpoint installed" and self.lifecycle.damaged:
             raise DamageCopied
-        if event == "cluster's time taken from the clocks" and self._calls.executed and self._may_differ_from_clocks():
-            self._keeps_time = False  # a majority was started again, so the time jumps to the clocks
+        if event == "cluster's time taken from the clocks" and self._timed_calls is None and _MOVING_CLOCKS & set(self.spec.faults):
+            self._timed_calls = len(self._calls.executed) or None
         if event == "outcomes differ" and "damaged_state" not in self.spec.faults:
             raise Violation("outcomes differ", f"replica {address} at position {details['position']}: {details['results']}")
         if event == "stopped" and (address >= len(self._replicas) or not self.lifecycle.had_to_stop(self._replicas[address])):
@@ -450,11 +451,6 @@ class Simulation:
             raise Violation("node stopped", f"{who} {address} says: {details['reason']}")
         if event == "stopped":  # it is started properly now
             self.world.at(self.world.now_ns + _POLL_NS, self._start_properly, self._replicas[address])
-
-    def _may_differ_from_clocks(self) -> bool:
-        """Whether faults may have set the wall clocks, or have paused the only replica, and so the cluster's time."""
-        faults = self.spec.faults
-        return "clocks_set" in faults or "wrong_clock" in faults or ("paused_vm" in faults and len(self._replicas) == 1)
 
     def _start_properly(self, machine: Machine, _: Any) -> None:
         self.lifecycle.restart(machine)
