@@ -21,7 +21,7 @@ from stretto.replication.checkpoints import LOG_BYTES
 from stretto.replication.effects import digest_results
 from stretto.replication.log import chain
 from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Configuration, Request, Results
-from stretto.replication.records import Committed, RolledBack
+from stretto.replication.records import Committed, Outcome, RolledBack
 from stretto.replication.sessions import is_of_life, session_from_results, session_name, share_life
 from stretto.replication.state import ReplicatedState
 
@@ -833,7 +833,7 @@ def test_what_changes_nothing_is_not_persisted() -> None:
     for _ in range(2):
         state.roll_back_to(1)
         state.commit_up_to(1)
-    assert persisted == [RolledBack(1), Committed(1, 1)]
+    assert persisted == [RolledBack(1), Committed(1, 1), Outcome(state.outcome_at(1))]
 
 
 def test_entries_that_were_committed_just_now_stay() -> None:

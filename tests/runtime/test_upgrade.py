@@ -13,6 +13,7 @@ import pytest
 
 from stretto.cli.main import run
 from stretto.cli.upgrade import _wait_until_active
+from stretto.core.errors import StrettoError
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from waiting import wait_for
 
@@ -139,3 +140,26 @@ def test_an_upgrade_that_failed_is_mended_in_the_version_after_it(
 
 def _attempted(state: dict[str, Any]) -> int | None:
     return None if state["metrics"] is None else state["metrics"]["attempted_version"]
+
+
+def test_a_start_with_a_renamed_method_is_refused_and_loses_nothing(tmp_path, capsys, monkeypatch):
+    source, code = tmp_path / "renamed_tally.py", TALLY.format(version=1, upgrade="pass")
+    source.write_text(code)
+    monkeypatch.syspath_prepend(str(tmp_path))
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{ROOT / 'src'}")
+    cluster = LocalCluster.create(tmp_path / "cluster", loopback_config(1, "adaptive", "renamed_tally:Tally", durability="disk"))
+    add = ["call", "--config", str(cluster.file), "add", "a", "5"]
+    try:
+        cluster.start()
+        assert run(add) == 0
+        wait_for(lambda: cluster.status()[0]["metrics"]["committed"] == 2, "the call is committed")
+        cluster.stop()
+        source.write_text(code.replace("def add", "def increase"))
+        with pytest.raises(StrettoError, match=r"other results than it gave before.*calls of add"):
+            cluster.start()
+        source.write_text(code)
+        cluster.start()
+        assert run(add) == 0
+        assert capsys.readouterr().out == "5\n10\n"
+    finally:
+        cluster.stop()

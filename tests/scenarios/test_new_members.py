@@ -167,7 +167,7 @@ def test_an_observer_with_a_disk_compacts_it():
     for _ in range(20):
         cluster.put(range(VALUES))
     _, _, port = cluster.observers[places(1)[0]]
-    assert 0 < len(port.records) < 20 * VALUES
+    assert 0 < sum(not record.is_hint for record in port.records) < 10 * VALUES
 
 
 @pytest.mark.parametrize("keeps", ["observed", "former"])

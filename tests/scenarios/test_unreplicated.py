@@ -9,7 +9,6 @@ from stretto.core.config import Limits
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, CheckpointChunk, Request
-from stretto.replication.records import Committed
 from stretto.testing.stage import CLIENT_BASE, Stage, StagePort
 
 
@@ -26,7 +25,7 @@ def test_a_restarted_server_commits_all_that_is_on_its_disk():
     (client,) = open_sessions(stage, 1)
     last = stage.replicas[0].state.log.last
     stage.crash(0)
-    stage.ports[0].records = [record for record in stage.ports[0].records if not isinstance(record, Committed)]
+    stage.ports[0].records = [record for record in stage.ports[0].records if not record.is_hint]
     server = stage.restart(0)
     assert (server.state.committed, server.view, server.metrics()["status"]) == (last, 0, "normal")
     call = stage.call(client, b"x")

@@ -740,3 +740,47 @@ def test_replicas_whose_code_fails_with_other_texts_have_equal_checkpoints():
     told = cluster.replicas[0].outcomes.told[checkpoint.position]
     assert [(each.hash, each.digest) for each in told.values()] == [(told[0].hash, told[0].digest)] * 3
     assert told[0].hash != checkpoint.hash, "an earlier release would compare it"
+
+
+class Doubling(First):
+    """Only the body of a method has changed, which no signature shows."""
+
+    @operation
+    def add(self, amount: int) -> int:
+        return super().add(2 * amount)
+
+
+def restart_all(cluster, code):
+    cluster.code, indices = code, range(len(cluster.replicas))
+    for index in indices:
+        cluster.stage.crash(index)
+    for index in indices:
+        cluster.stage.restart(index)
+    return [cluster.stage.ports[index].stopped for index in indices]
+
+
+@pytest.mark.parametrize("name", [*REPLICATED, "unreplicated"])
+@pytest.mark.parametrize("code", [Doubling, Clean])
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_no_replica_starts_with_code_that_changes_the_results_of_its_log(name, code, is_compacted):
+    cluster = Cluster(name, n=1 if name == "unreplicated" else 3, durable=True)
+    assert [cluster.call("add", 1) for _ in range(2)] == [1, 2]
+    for replica in cluster.replicas if is_compacted else ():
+        replica.port.compact(replica.records())
+    for reason in restart_all(cluster, code):
+        assert "the log gives other results than it gave before" in reason
+        assert "(calls of add)" in reason
+
+
+def test_changed_results_do_not_count_if_a_fetched_checkpoint_has_replaced_them():
+    cluster = Cluster("multipaxos", durable=True, limits=Limits(checkpoint_operations=8))
+    cluster.call("add", 1)
+    cluster.stage.crash(2)
+    for _ in range(40):
+        cluster.call("add", 0, ms=20)
+    cluster.stage.restart(2)
+    cluster.call("add", 0, ms=1_000)
+    assert cluster.replicas[2].metrics()["checkpoints_installed"] == 1
+    cluster.stage.crash(2)
+    cluster.code = Doubling
+    assert cluster.stage.restart(2).port.stopped is None

@@ -20,9 +20,9 @@ from stretto.storage.format import (
     mark,
 )
 
-HEADER = "53744c67 0001 0001 636c757374657273 73706563756c61746976650000000000 0000000000000003 0000000000000134 fb9b618c"
-FRAME = "f5537466 0000000d 23d170d9 9ba9eecd 92 932807c4026162 932808c400"
-MARK = "f5537466 00000000 00000000 9e190f60"
+HEADER = "53744c67 0002 0001 636c757374657273 73706563756c61746976650000000000 0000000000000003 0000000000000134 32af7a81"
+FRAME = "f5537466 0000000d 23d170d9 6d81f637 92 932807c4026162 932808c400"
+MARK = "f5537466 00000000 00000000 6831179a"
 
 
 def test_a_segment_byte_by_byte() -> None:
@@ -65,8 +65,8 @@ def test_invalid_headers_are_refused(header: bytes, part: str) -> None:
 
 
 def test_a_later_version_is_distinguished_from_damage(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("stretto.storage.format.VERSION", 2)
+    monkeypatch.setattr("stretto.storage.format.VERSION", 3)
     later = Header(CHECKPOINT, Identity(bytes(8), 0, "x"), 1).encode()
     monkeypatch.undo()
-    with pytest.raises(OtherVersion, match="version 2; this Stretto knows version 1"):
+    with pytest.raises(OtherVersion, match="version 3; this Stretto knows versions up to 2"):
         decode_header(later)

@@ -345,10 +345,10 @@ def test_the_directory_of_another_replica_is_refused_and_not_changed(identity: I
 
 def test_files_of_a_later_version_are_not_reported_as_damaged(monkeypatch: pytest.MonkeyPatch) -> None:
     files = MemoryFiles()
-    monkeypatch.setattr("stretto.storage.format.VERSION", 2)
+    monkeypatch.setattr("stretto.storage.format.VERSION", 3)
     opened(files)
     monkeypatch.undo()
-    with pytest.raises(ConfigurationError, match="version 2; this Stretto knows version 1; use the Stretto that wrote it"):
+    with pytest.raises(ConfigurationError, match="version 3; this Stretto knows versions up to 2; use the Stretto that wrote it"):
         opened(files)
 
 

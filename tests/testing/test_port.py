@@ -12,7 +12,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.protocols.unreplicated.replica import Server
 from stretto.replication.client import LeaderClient
 from stretto.replication.messages import OPEN_SESSION, Bootstrap, Reply, Request, StartView
-from stretto.replication.records import Committed, Known
+from stretto.replication.records import Committed, Known, Outcome
 from stretto.testing import RecordingPort
 
 CLIENT = 1 << 20
@@ -28,7 +28,7 @@ def test_what_a_server_sends_and_persists_is_recorded() -> None:
     server.on_message(CLIENT, opening)
     [(destination, reply)] = port.take_sent()
     assert (destination, type(reply)) == (CLIENT, Reply)
-    assert port.records == [*started, opening, Committed(1, 1)]
+    assert port.records == [*started, opening, Committed(1, 1), Outcome(server.state.outcome_at(1))]
     assert port.take_sent() == []
     port.compact([opening])
     assert port.records == [opening]

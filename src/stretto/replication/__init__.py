@@ -66,6 +66,7 @@ Starting and catching up
 
     startup            the first start, and recovery after a loss of state
     resumption         the check that data on disk is not an old copy
+    replay_check       the check that data on disk gives the results that it gave before
     forgetting         stopping replicas that have lost committed entries
     transfer           fetching committed entries and checkpoints
     overtaking         keeping chunks of a checkpoint that come early

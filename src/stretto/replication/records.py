@@ -55,6 +55,13 @@ class EpochBegan(Message, frozen=True, array_like=True, tag=206, gc=False):
     has_state: bool
 
 
+class Outcome(Message, frozen=True, array_like=True, tag=207, gc=False):
+    """The outcome digest at the committed position; see `stretto.replication.replay_check`. Data of version 1 and backups have none."""
+
+    is_hint: ClassVar[bool] = True
+    digest: int
+
+
 RECORDS: tuple[type[Message], ...] = (
     Request,
     RolledBack,
@@ -67,5 +74,6 @@ RECORDS: tuple[type[Message], ...] = (
     Matched,
     CopiedFrom,
     EpochBegan,
+    Outcome,
 )
 """A StartViewChange records that the replica has left all lower views; a StartView records with which log it has entered a view."""

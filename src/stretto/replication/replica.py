@@ -34,7 +34,8 @@ from stretto.replication.part import Handler, Part, Shared, Timer, Wish
 from stretto.replication.pending import PendingRequests
 from stretto.replication.queries import Queries
 from stretto.replication.reader import CheckpointReader
-from stretto.replication.records import Committed, EpochBegan, RolledBack
+from stretto.replication.records import Committed, EpochBegan, Outcome, RolledBack
+from stretto.replication.replay_check import ReplayCheck
 from stretto.replication.results import LargeResults
 from stretto.replication.sessions import is_of_life
 from stretto.replication.skipping import Skipping
@@ -53,7 +54,7 @@ _BATCH_BYTES = 8_192
 _PROGRESS_NS = 2_000_000_000
 """The least time between two reports of a start that replays its log, in nanoseconds."""
 
-STATE_RECORDS = (Request, RolledBack, Committed, CheckpointChunk)
+STATE_RECORDS = (Request, RolledBack, Committed, CheckpointChunk, Outcome)
 
 
 def _fits(request: Request, room_bytes: int) -> bool:
@@ -233,18 +234,22 @@ class Replica(ABC):
             self.advance()
 
     def _replay(self, records: Sequence[Message]) -> None:
-        """Redo what these records say, and report the progress if that takes long."""
-        reported_ns = self.port.now_ns
+        """Redo what these records say, and report the progress if that takes long. Stop if the results have changed."""
+        reported_ns, check = self.port.now_ns, ReplayCheck(self.state)
         for done, record in enumerate(records):
             if self.port.now_ns - reported_ns >= _PROGRESS_NS:
                 reported_ns = self.port.now_ns
                 self.port.report("replays its log", records=done, of=len(records))
-            if isinstance(record, STATE_RECORDS):
+            if isinstance(record, Outcome):
+                check.compare(record)
+            elif isinstance(record, STATE_RECORDS):
                 self.state.replay(record)
             for part in self.parts:
                 part.replay(record)
             if self.state.has_news:
                 self.tell(self.state.take_news())
+        if check.objection:
+            self.port.stop(check.objection)
 
     def actions(self) -> Actions:
         """What the gate does with messages, besides giving them to their handlers."""
@@ -265,6 +270,7 @@ class Replica(ABC):
             *began,
             *self.startup.records(),
             *state,
+            Outcome(self.state.outcome_at(self.state.committed)),
             *self.records_of_view(),
             *others,
         ]  # the log's first hash needs the members' first incarnations, so those come before it

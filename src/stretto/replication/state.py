@@ -36,7 +36,7 @@ from stretto.replication.execution import execute
 from stretto.replication.log import Log, hash_of_former
 from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, CheckpointChunk, Configuration, MadeEvents, Request, Results
 from stretto.replication.news import News
-from stretto.replication.records import Committed, RolledBack
+from stretto.replication.records import Committed, Outcome, RolledBack
 from stretto.replication.sessions import SessionRecord, SessionTable, SessionUndo, session_name
 
 _FEW_ENTRIES = 16
@@ -103,8 +103,7 @@ class ReplicatedState:
         self.sessions = SessionTable(max_sessions)
         self.machine = machine
         self.time_ns = 0
-        self.committed = 0
-        self.committed_in_view = 0
+        self.committed = self.committed_in_view = 0
         self.rolled_back_operations = 0
         self.persist: Callable[[Message], None] | None = None
         self.on_checkpoint: Callable[[], None] | None = None
@@ -352,8 +351,7 @@ class ReplicatedState:
         """
         if count <= _FEW_ENTRIES or not self._is_large:
             return count
-        weight = cast(LargeMachine, self.machine).weight
-        undos = self.effects.machine_undos
+        weight, undos = cast(LargeMachine, self.machine).weight, self.effects.machine_undos
         recent = undos[max(self.checkpoints.without_undo - self.log.start, len(undos) - _FEW_ENTRIES, 0) :]
         heaviest = max((sum(map(weight, each)) for each in recent), default=LOG_BYTES)
         return min(count, max(_FEW_ENTRIES, LOG_BYTES // (heaviest + 1)))
@@ -395,6 +393,8 @@ class ReplicatedState:
             self.persist(Committed(position, self.committed_in_view))
         if position >= self._due:
             self._settle(former)
+        if self.persist is not None:  # a configuration has its result only now
+            self.persist(Outcome(self.outcome_at(position)))
         if checkpoints.has_work:
             self._relieve(former, replaced)
 
@@ -549,7 +549,7 @@ class ReplicatedState:
         elif isinstance(record, Committed):
             self.commit_up_to(record.position, in_view=False)
             self.committed_in_view = record.in_view
-        else:
+        elif not isinstance(record, Outcome):
             assert isinstance(record, CheckpointChunk), f"no record of the state: {record}"
             self.receive(record)
             if record.following is None:

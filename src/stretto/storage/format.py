@@ -18,6 +18,8 @@ offset of one file. A frame without payload is a *mark*: it follows a frame whos
 The cluster is `ClusterConfig.data_digest`, and the generation is the number in the file's name. In all versions, the first 6 bytes keep
 their meaning and bytes 48 to 51 are the checksum of those before. Any other change needs a new version, except that a record may gain
 optional fields at its end.
+
+Version 1 lacks the record `Outcome`, and is read as it is. A start rewrites all files, and so migrates them.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ import msgspec
 
 from stretto.core.node import Message
 
-VERSION = 1
+VERSION = 2
 SEGMENT, CHECKPOINT = b"StLg", b"StCp"
 KINDS = {SEGMENT: "segment", CHECKPOINT: "checkpoint"}
 FRAME_MAGIC = b"\xf5Stf"
@@ -93,8 +95,8 @@ def decode_header(file: bytes) -> Header:
     kind, version, index, cluster, protocol, generation, former_end, checksum = _HEADER.unpack_from(file)
     if checksum != crc32(file[: HEADER_BYTES - 4]):
         raise BadHeader("the checksum of the header is wrong")
-    if version != VERSION:
-        raise OtherVersion(f"the layout has version {version}; this Stretto knows version {VERSION}")
+    if not 1 <= version <= VERSION:
+        raise OtherVersion(f"the layout has version {version}; this Stretto knows versions up to {VERSION}")
     if kind not in KINDS:
         raise BadHeader("this is neither a segment nor a checkpoint")
     return Header(kind, Identity(cluster, index, protocol.rstrip(b"\0").decode("ascii")), generation, former_end)
