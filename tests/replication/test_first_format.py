@@ -51,6 +51,7 @@ def test_replicas_with_equal_starts_are_of_one_life():
         ([FirstKnown((0, 5, 0)), Bootstrap(5), FirstKnown((4, 5, 0))], True),
         ([FirstKnown((0, 5, 0)), Bootstrap(5), FirstKnown((4, 9, 0))], False),
         ([FirstKnown((4, 9, 3))], False),
+        ([], False),
     ],
 )
 def test_a_replica_that_was_not_in_service_goes_on_with_its_first_start_or_has_lost_its_state(records, goes_on):

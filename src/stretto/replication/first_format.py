@@ -165,7 +165,7 @@ def converted(records: Iterable[Message], cluster: FirstCluster, index: int) -> 
     replica = _Replica()
     for record in records:
         replica.replay(record)
-    if not replica.known:
+    if not replica.known and cluster.n == 1:
         replica.view = 0  # a single server had no views, and was in service at once
     if replica.view < 0:
         return _converted_first_start(replica, index)
@@ -189,7 +189,7 @@ def converted(records: Iterable[Message], cluster: FirstCluster, index: int) -> 
 
 def _converted_first_start(replica: _Replica, index: int) -> list[Message]:
     """The records of a replica that was not in service. Its first start continues, unless it has lost its state since."""
-    if replica.known[index] != replica.first_incarnation:
+    if not replica.known or replica.known[index] != replica.first_incarnation:
         return []
     own = new_incarnation(FIRST, b"", replica.first_incarnation & (1 << RANDOM_BITS) - 1)
     first = tuple(own if member == index else 0 for member in range(len(replica.known)))
