@@ -477,3 +477,16 @@ def test_data_of_a_later_epoch_is_not_given_up_as_that_of_another_life(monkeypat
     for source in (0, 2):
         after.on_message(source, WrittenReply(after.resumption._nonce, group.incarnation ^ 1, 0))
     assert stage.ports[1].stopped is None
+
+
+@pytest.mark.parametrize("has_lost_state", [False, True])
+def test_a_resuming_replica_takes_no_incarnation_into_the_next_epoch_whose_state_it_has_lost(has_lost_state, monkeypatch):
+    """With a new disk, it learnt of this epoch as an observer, under another incarnation. Then it restarted before it had recovered."""
+    with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
+    copies = Copies("adaptive")
+    group, state = copies.replicas[1].group, copies.replicas[1].state
+    known = (1, copies.stage.config.cluster_digest(), group.life, copies.stage.config.places, group.incarnations)
+    stage = NextStage(copies.stage, Membership(*known, 0, state.committed, state.log.last_hash))
+    after = stage.enter(1, Start(membership=stage.membership, incarnation=group.incarnation + has_lost_state, written=60))
+    assert after.group.status is Status.RESUMING
+    assert after.remembered == (0 if has_lost_state else group.incarnation)

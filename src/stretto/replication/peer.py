@@ -244,7 +244,8 @@ class PeerReplica(Replica):
     def remembered(self) -> int:
         """See `stretto.core.node.SucceedingReplica`."""
         group = self.group
-        return group.incarnation if group.in_service or group.status is Status.RESUMING else 0
+        has_kept_state = self.view_change.has_entered or self._remembered == group.incarnation  # else it recovers after resuming
+        return group.incarnation if group.in_service or (group.status is Status.RESUMING and has_kept_state) else 0
 
     def change_members(self, epoch: int, wanted: tuple[Place, ...]) -> str:
         """See `stretto.core.node.SucceedingReplica`."""
