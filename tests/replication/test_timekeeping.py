@@ -57,6 +57,14 @@ def test_after_a_prompt_answer_a_slow_one_does_not_count_again():
     assert counts == [False, True, True, False]
 
 
+@pytest.mark.parametrize(("first_ms", "idle_ms"), [(70, 0), (900, 4_000)])
+def test_a_slow_answer_vouches_for_none_that_is_much_slower_or_much_later(first_ms, idle_ms):
+    reading, sent_ns = Reading(), (first_ms + idle_ms) * MS
+    assert not reading.take(0, T, first_ms * MS)
+    counts = [reading.take(sent_ns + step * 900 * MS, T, sent_ns + (step + 1) * 900 * MS) for step in range(9)]
+    assert counts == [False, *[True] * 8]
+
+
 @pytest.mark.parametrize(("source", "quality"), [(0, STALE), (0, FRESH), (2, KEPT)])
 def test_a_follower_takes_only_a_time_that_its_leader_keeps(source, quality):
     port, clock = clock_of(1)

@@ -69,19 +69,24 @@ class Reading:
         self.offset_ns = 0
         self.era: Era = ()
         self.asked_ns = -_NEVER
-        self._slow_since_ns = _NEVER
+        self._slow_since_ns = -_NEVER  # when the last answer came that was slower than expected
+        self._slow_ns = 0  # the round trip of that answer; 0 after a prompt one
 
     def take(self, sent_ns: int, told_ns: int, now_ns: int, era: Era = ()) -> bool:
         """Take an answer to the question of `sent_ns`. Returns whether it counts.
 
-        A slow answer may have waited while this process stood still. It counts only if its question followed another slow answer.
+        A slow answer may have waited while this process stood still. It counts only if its question soon followed another answer that was
+        about as slow.
         """
         if not self.asked_ns <= sent_ns <= now_ns:
             return False
-        if now_ns - sent_ns <= _PROMPT_NS:
-            self._slow_since_ns = _NEVER
+        round_trip_ns = now_ns - sent_ns
+        if round_trip_ns <= _PROMPT_NS:
+            self._slow_ns = 0
         elif sent_ns < self._slow_since_ns:
-            self._slow_since_ns = min(self._slow_since_ns, now_ns)
+            return False
+        elif round_trip_ns > self._slow_ns + _PROMPT_NS or sent_ns - max(self._slow_since_ns, self.asked_ns) > FRESH_NS:
+            self._slow_since_ns, self._slow_ns = now_ns, round_trip_ns
             return False
         least_ns, most_ns = told_ns - now_ns, told_ns - sent_ns
         self.offset_ns = min(max(self.offset_ns, least_ns), most_ns) if sent_ns - self.asked_ns <= FRESH_NS else least_ns
@@ -90,7 +95,7 @@ class Reading:
 
     def snapshot(self) -> list[Any]:
         """The fields as plain data."""
-        return [self.offset_ns, self.era, self.asked_ns, self._slow_since_ns]
+        return [self.offset_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns]
 
 
 class Timekeeper:
