@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from stretto import Cell, Service, query
 from stretto.catalog import protocol
 from stretto.core.errors import RequestTimeout
 from stretto.core.state_machine import NullMachine
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import EPOCH_NS
+from stretto.services.service import ServiceMachine
 
 SECOND = 1_000_000_000
 HOUR_S = 3_600
@@ -24,11 +26,11 @@ class Clock(NullMachine):
 
 
 class Cluster:
-    def __init__(self, name="multipaxos", ahead_s=0, n=3, **settings):
+    def __init__(self, name="multipaxos", ahead_s=0, n=3, machine=Clock, **settings):
         definition = protocol(name)
         n = definition.max_replicas or n
         spec = SimulationSpec(name, replicas=n, clients=3, sequencers=definition.usual_sequencers, checks=False, **settings)
-        self.simulation = Simulation(spec, definition, Clock)
+        self.simulation = Simulation(spec, definition, machine)
         self.world, self.lifecycle = self.simulation.world, self.simulation.lifecycle
         self.replicas, self.clients = self.lifecycle.replicas, self.simulation.clients
         self.set_clocks(ahead_s)
@@ -424,3 +426,42 @@ def test_a_leader_that_a_stamp_shows_to_be_behind_asks_for_the_time_at_once():
     called_ns = cluster.world.now_ns
     cluster.call()
     assert cluster.world.now_ns - called_ns < SECOND / 4
+
+
+def test_the_time_goes_on_after_a_start_with_clocks_of_another_century():
+    cluster = Cluster("adaptive", ahead_s=80 * 365 * 24 * HOUR_S)
+    cluster.call()
+    cluster.set_clocks(0)
+    cluster.run(5)
+    before_s = float(cluster.call())
+    cluster.run(10)
+    assert float(cluster.call()) - before_s > 9
+
+
+class Dated(Service):
+    def __init__(self) -> None:
+        self.upgraded_ns = Cell[int](0)
+
+    def upgrade(self, old: int) -> None:
+        self.upgraded_ns.value = self.now_ns
+
+    @query
+    def upgraded(self) -> int:
+        return self.upgraded_ns.value
+
+
+@pytest.mark.parametrize("name", PROTOCOLS)
+def test_an_upgrade_has_the_present_time_in_a_new_and_in_an_idle_cluster(name):
+    def upgraded_s():
+        return [(machine.node.state.machine.service.upgraded_ns.value - EPOCH_NS) // SECOND for machine in cluster.replicas]
+
+    version = 2
+    cluster = Cluster(name, machine=lambda: ServiceMachine(type("Dated", (Dated,), {"version": version})), durability="disk")
+    assert set(upgraded_s()) == {0}
+    cluster.run(20.5)
+    version = 3
+    for step in (cluster.lifecycle.crash, cluster.lifecycle.restart):
+        for machine in cluster.replicas:
+            step(machine)
+    cluster.run(2)
+    assert set(upgraded_s()) == {21}

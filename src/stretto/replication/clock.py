@@ -198,9 +198,13 @@ class ClusterClock(Part):
         elif self._is_stale():
             if len(self._waiting) < _MOST_WAITING:
                 self._waiting[source] = message.sent_ns
-            if self.port.boot_ns - self._asked_ns >= _SOON_NS:  # a resting replica postpones the timer
-                self._questions = 0 if self._questions > _SOON else self._questions
-                self.on_timer()
+            self._ask_now()
+
+    def _ask_now(self) -> None:
+        """Ask the others, unless we just have. A resting replica postpones the timer."""
+        if self.port.boot_ns - self._asked_ns >= _SOON_NS:
+            self._questions = 0 if self._questions > _SOON else self._questions
+            self.on_timer()
 
     def _tell(self, asker: Address, sent_ns: int) -> None:
         now_ns, offset_ns = self.port.boot_ns, self.keeper.offset_ns
@@ -227,6 +231,15 @@ class ClusterClock(Part):
 
     def _own_offset_ns(self) -> int:
         return self.samples.offsets_ns()[self.group.index] - self.samples.offset_ns
+
+    def stamp(self) -> int | None:
+        """The cluster's time, for an entry of this replica; 0 without a wall clock. None if the others must be asked, which this does."""
+        if self.port.wall_ns is None:
+            return 0
+        if self.keeper.offset_ns is None or self._is_stale():
+            self._ask_now()
+            return None
+        return self.port.boot_ns + self.keeper.offset_ns
 
     def allows(self, time_ns: int) -> bool:
         """Whether a request's stamp is not too far ahead of the cluster's time.

@@ -40,9 +40,10 @@ class Shared:
     - `parts`: all of them, in the order in which they are informed of events.
     - `wish`: the first request for a new view in the present call, or None.
     - `skipped`: the session and number of a request that the next view is to skip, if we lead it.
+    - `upgrade_ns`: the cluster's time when this replica last asked for a newer version; 0 if it never has.
     """
 
-    __slots__ = ("config", "group", "parts", "pending", "port", "skipped", "state", "wish")
+    __slots__ = ("config", "group", "parts", "pending", "port", "skipped", "state", "upgrade_ns", "wish")
 
     def __init__(self, port: Port, config: ClusterConfig, group: Group, state: ReplicatedState, pending: PendingRequests) -> None:
         self.port = port
@@ -53,6 +54,7 @@ class Shared:
         self.parts: list[Part] = []
         self.wish: Wish | None = None
         self.skipped: tuple[int, int] | None = None
+        self.upgrade_ns = 0
 
     def want_view(self, reason: str, leader: int | None = None, configuration: Configuration | None = None) -> None:
         """Ask for a new view. It starts at the end of the call, unless the replica has left the present view by then.

@@ -98,7 +98,7 @@ class Replica(ABC):
         self.results = self.add(LargeResults(shared))
         self.events = self.add(Events(shared, self.hasten))
         self.reader = self.add(CheckpointReader(shared, self.on_checkpoint_read, self._compact))
-        self.versions = self.add(Versions(shared))
+        self.versions = self.add(Versions(shared, self.clock))
         self.skipping = self.add(Skipping(shared, self._accept_again))
 
     def _first_state(self, machine: StateMachine, start: Start) -> ReplicatedState:

@@ -77,9 +77,10 @@ class Sealing:
     def _entry_of(self, configuration: Configuration, position: int, summary: bytes) -> Request:
         """The entry of a configuration, at this position after a log with this hash.
 
-        Its time is that of the entry before; its number is that of the view that starts with it.
+        Only an upgrade has a time of its own. The number is that of the view that starts with it.
         """
-        entry = Request(self._group.index, CONFIGURATION, self._group.view, 0, self._shared.port.random.getrandbits(32), ())
+        time_ns = self._shared.upgrade_ns if configuration.version > self._shared.state.configuration.version else 0
+        entry = Request(self._group.index, CONFIGURATION, self._group.view, time_ns, self._shared.port.random.getrandbits(32), ())
         membership = configuration.membership
         if membership is not None:
             now = dict(zip(self._places, self._group.incarnations, strict=True))

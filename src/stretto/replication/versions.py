@@ -17,6 +17,7 @@ import msgspec
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
 from stretto.core.state_machine import FAILURE, VersionedMachine
+from stretto.replication.clock import ClusterClock
 from stretto.replication.group import Status
 from stretto.replication.messages import CodeVersion, Configuration, Upgrade, UpgradeReply
 from stretto.replication.news import News
@@ -40,8 +41,9 @@ class Versions(Part):
     A machine without versions keeps the configuration from its file, and its replica sends and compares nothing.
     """
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: Shared, clock: ClusterClock) -> None:
         super().__init__(shared)
+        self._clock = clock
         machine = self.state.machine
         self.told: dict[int, CodeVersion] = {}
         self.spoken: dict[int, int] = {}
@@ -136,10 +138,19 @@ class Versions(Part):
         if len(ready) < group.n:
             return
         wanted = self._wanted([self.told[member] for member in ready])
-        if wanted != state.configuration:
+        if wanted.version > state.configuration.version and not self._stamp_upgrade():
+            self.port.set_timer("versions", self.shared.config.timeouts.ns("retransmit"))
+        elif wanted != state.configuration:
             self.shared.want_view("configuration", configuration=wanted)
         elif group.status is Status.SEALED:
             self.shared.want_view("no other configuration")
+
+    def _stamp_upgrade(self) -> bool:
+        """Note the time for an upgrade, since the last entry may be days old. False if the time is not known yet."""
+        time_ns = self._clock.stamp()
+        if time_ns is not None:
+            self.shared.upgrade_ns = time_ns
+        return time_ns is not None
 
     def _wanted(self, told: list[CodeVersion]) -> Configuration:
         """The newest version that all members know, unless it has failed before, with the settings on which all files agree."""
@@ -160,6 +171,8 @@ class Versions(Part):
             version, reason = self._upgradable(set(message.without))
         else:
             version, reason = self.state.configuration.version, "the key that asks is not an admin's"
+        if not reason and not self._stamp_upgrade():
+            return  # the operator's node asks again
         self.port.send(source, UpgradeReply(message.nonce, version, reason))
         if not reason:
             self.shared.want_view("configuration", configuration=msgspec.structs.replace(self.state.configuration, version=version))
@@ -218,4 +231,4 @@ class Versions(Part):
 
     def snapshot(self) -> Any:
         """See `Part`."""
-        return [sorted(self.told.items()), sorted(self.spoken.items()), self._has_reported]
+        return [sorted(self.told.items()), sorted(self.spoken.items()), self._has_reported, self.shared.upgrade_ns]

@@ -113,7 +113,7 @@ class Server(Replica):
         if skipped is not None or wanted != state.configuration:
             operation = msgspec.msgpack.encode(msgspec.structs.replace(wanted, skipped=skipped))
             entropy = self.port.random.getrandbits(32)
-            state.append(Request(self.group.index, CONFIGURATION, self.group.view + 1, 0, entropy, (operation,)))
+            state.append(Request(self.group.index, CONFIGURATION, self.group.view + 1, self.shared.upgrade_ns, entropy, (operation,)))
             state.commit_up_to(state.log.last)
         for part in self.parts:
             part.leave_view()
