@@ -477,3 +477,18 @@ def test_the_texts_of_undeclared_failures_are_not_compared() -> None:
     declared = [FAILURE + msgspec.msgpack.encode(("NotANumber", text)) for text in ("one", "two")]
     assert comparable(declared[0]) != comparable(declared[1])
     assert comparable(FAILURE + b"\xff") == FAILURE + b"\xff"
+
+
+@pytest.mark.parametrize("sources", [(0, SEVERAL, SEVERAL), (1, 2, 0)], ids=["grown from one", "restarted in turn"])
+@pytest.mark.parametrize("digest", [5, 6])
+def test_copies_get_their_votes_when_all_have_equal_checkpoints_and_else_say_who_differs(sources, digest):
+    stage, replicas, client = stage_of("adaptive", checkpoint_operations=5)
+    for _ in range(6):
+        call(stage, client, 50 * MS)
+    for replica, source, told in zip(replicas, sources, (5, 5, digest), strict=True):
+        replica.outcomes.told.clear()
+        replica.transfer.rest_on(source)
+        replica.outcomes.tell_checkpoint(replica.state.checkpoint, told)
+    stage.deliver(StateDigest)
+    assert tuple(replica.transfer.copied_from for replica in replicas) == ((0, 1, 2) if digest == 5 else sources)
+    assert [replica.metrics()["unequal"] for replica in replicas] == ([[], [], []] if digest == 5 else [[2], [2], [0, 1]])

@@ -290,8 +290,9 @@ class OutcomeComparison(Part):
         origin = _origin(group.index, copied_from)
         votes = independent_votes({peer: theirs.digest for peer, theirs in known.items()}, copied_from)
         others = any(theirs.digest == own.digest and _origin(peer, copied_from) != origin for peer, theirs in known.items())
-        if votes[own.digest] >= group.quorums.majority if origin == SEVERAL else others:
-            self.transfer.rest_on(group.index)  # another replica has reached the same state independently
+        is_confirmed = votes[own.digest] >= group.quorums.majority if origin == SEVERAL else others  # by independent replicas
+        if is_confirmed or sum(theirs.digest == own.digest for theirs in known.values()) == group.n:  # or nobody is left to outvote
+            self.transfer.rest_on(group.index)
         winner, count = max(votes.items(), key=itemgetter(1), default=(own.digest, 0))
         if count >= group.quorums.majority and winner != own.digest:
             agreeing = [peer for peer, theirs in known.items() if theirs.digest == winner]
@@ -306,7 +307,14 @@ class OutcomeComparison(Part):
     def metrics(self) -> dict[str, Any]:
         """See `Part`. `differing`: the replicas whose state is known to differ from that of f+1 others."""
         undecided = self.undecided if self.undecided > self.state.agreed else None
-        return {"agreed": self.state.agreed, "differing": sorted(self.differing), "undecided": undecided}
+        return {"agreed": self.state.agreed, "differing": sorted(self.differing), "undecided": undecided, "unequal": self._unequal()}
+
+    def _unequal(self) -> list[int]:
+        """The members that, in their present incarnation, have told another digest of our last checkpoint."""
+        index = self.group.index
+        told = next((digests for _, digests in sorted(self.told.items(), reverse=True) if index in digests), {})
+        unequal = {peer: theirs for peer, theirs in told.items() if theirs.hash == told[index].hash and theirs.digest != told[index].digest}
+        return sorted(self.group.current_voters({peer: theirs.incarnations[peer] for peer, theirs in unequal.items()}))
 
     def snapshot(self) -> Any:
         """See `Part`."""

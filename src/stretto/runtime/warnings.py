@@ -317,6 +317,8 @@ def different_state(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
         for other in metrics.get("differing", ()):
             yield f"{seen.name(address)} says that the state of replica {other} differs from that of the others"
+        if unequal := metrics.get("unequal"):
+            yield f"the checkpoint of {seen.name(address)} differs from that of {seen.names(unequal)}; a recovering replica may copy either"
 
 
 @_kind("warning", "1m", "multicasts do not reach a replica; look at IGMP snooping in the switch.")
