@@ -9,6 +9,7 @@ from oracle import Connection
 from stretto.cli.redis import gateway
 from stretto.core.errors import StrettoError
 from stretto.redis.connection import Client
+from stretto.redis.pause import Pause
 
 pytestmark = pytest.mark.xdist_group("redis answers in step")
 
@@ -36,6 +37,7 @@ def answers(connection, commands):
         ("CLIENT REPLY SKIP | CLIENT REPLY ON", [OK]),
         ("CLIENT REPLY SKIP | CLIENT REPLY OFF | CLIENT REPLY ON", [OK]),
         ("CLIENT REPLY OFF | CLIENT REPLY SKIP | CLIENT REPLY ON", [OK]),
+        ("CLIENT REPLY OFF | CLIENT REPLY SKIP | RESET", [("+", b"RESET")]),
         ("CLIENT REPLY SKIP | UNSUBSCRIBE", [("*", [("$", b"unsubscribe"), ("$", None), (":", b"0")])]),
     ],
 )
@@ -94,3 +96,12 @@ def test_a_gateway_that_cannot_pass_an_answer_on_gives_no_later_one(server, monk
 
     with pytest.raises(StrettoError, match="MemoryError"):
         asyncio.run(story())
+
+
+def test_a_pause_of_writes_holds_messages_too():
+    async def held():
+        pause = Pause(lambda: None)
+        pause.begin(60, only_writes=True)
+        return [name for name in (b"GET", b"SET", b"PUBLISH", b"SPUBLISH", b"SUBSCRIBE", b"PUBSUB") if pause.holds([name])]
+
+    assert asyncio.run(held()) == [b"SET", b"PUBLISH", b"SPUBLISH"]

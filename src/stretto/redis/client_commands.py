@@ -106,7 +106,7 @@ def _set_reply(client: Client, mode: bytes) -> Reply:
         case b"OFF":
             client.is_muted = True
         case b"SKIP":
-            client.skip(1)
+            client.skip(0 if client.is_muted else 1)
         case _:
             raise SyntaxFailure
     return LATER

@@ -48,4 +48,4 @@ class Pause:
             return True
         name = command[0].upper()
         entry = COMMANDS.get(name)
-        return name == b"EXEC" or (entry is not None and (entry.group == "scripting" or not _CHANGING.isdisjoint(entry.flags)))
+        return name == b"EXEC" or (entry is not None and (entry.group in ("scripting", "pubsub") or not _CHANGING.isdisjoint(entry.flags)))
