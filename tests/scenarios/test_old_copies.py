@@ -490,3 +490,17 @@ def test_a_resuming_replica_takes_no_incarnation_into_the_next_epoch_whose_state
     after = stage.enter(1, Start(membership=stage.membership, incarnation=group.incarnation + has_lost_state, written=60))
     assert after.group.status is Status.RESUMING
     assert after.remembered == (0 if has_lost_state else group.incarnation)
+
+
+def test_metrics_name_the_next_members_only_when_the_end_of_the_epoch_is_on_the_disk(monkeypatch):
+    numbers = {0: 50, 1: 60, 2: 70}
+    with_numbers(monkeypatch, numbers)
+    copies = Copies("adaptive")
+    leader, config = copies.replicas[0], copies.stage.config
+    leader.state.membership = Membership(1, config.cluster_digest(), leader.group.life, config.places, leader.group.incarnations, 0, 1, b"")
+    assert leader.metrics()["membership"] is None
+    leader.reconfiguration.tell()
+    assert leader.metrics()["membership"] is None
+    numbers[0] += 1
+    leader.reconfiguration.tell()
+    assert leader.metrics()["membership"] is not None

@@ -98,6 +98,7 @@ class Reconfiguration(Part):
         self._heard_since = heard_since
         self.joining: dict[Place, Joining] = {}
         self._is_leaving = False
+        self._unsynced: int | None = None  # `Port.written` when the end of the epoch was persisted
         self._config = shared.config
         self.handlers = {Join: self.on_join, Reconfigure: self.on_reconfigure, NewEpoch: self.on_new_epoch}
         self.timers = {"epoch": self.on_timer}
@@ -193,6 +194,7 @@ class Reconfiguration(Part):
         """
         group = self.group
         if group.successor is not None and not self._is_leaving:
+            self._unsynced = None if self.state.persist is None else self.port.written
             self._is_leaving = True
             self.port.set_timer("epoch", 0)
             if self.state.persist is not None:  # None during a replay
@@ -221,10 +223,11 @@ class Reconfiguration(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
+        """See `Part`. Processes follow `membership`, and another thread tells it during a sync. So it shows only a durable change."""
+        has_ended = self._is_leaving and (self._unsynced is None or self._unsynced != self.port.written)
         return {
             "epoch": self.group.epoch,
-            "membership": msgspec.to_builtins(self.group.successor or self.group.membership),
+            "membership": msgspec.to_builtins(self.group.successor if has_ended else self.group.membership),
             "joining": [_text(place) for place in self.joining if self._is_joining(place)],
         }
 
