@@ -33,7 +33,7 @@ from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.ports import free_ports
 from stretto.runtime.replica import run_replica
 from stretto.runtime.warnings import warned
-from stretto.storage.files import NoRoom
+from stretto.storage.files import NoRoom, StorageFailure
 from waiting import wait_for
 
 DEFINITION = ProtocolDefinition("notes", (Note,), (Note,), UNREPLICATED.replica, UNREPLICATED.client)
@@ -153,6 +153,8 @@ def test_what_waits_for_room_is_written_once_and_a_process_that_ends_waits_no_mo
     with pytest.raises(NoRoom):
         disk.sync(loop)
     disk.sync(loop)  # does nothing any more
+    with pytest.raises(StorageFailure, match="cannot go on with other members"):
+        disk.keep("epoch", b"")
     disk.close()
     loop.close()
     (directory / "filler").unlink()

@@ -21,7 +21,7 @@ from stretto.runtime.ballast import BALLAST
 from stretto.runtime.epochs import EPOCH
 from stretto.runtime.files import DirectoryFiles, ReadOnlyDirectory
 from stretto.storage.contents import is_data_file, read_contents
-from stretto.storage.files import Corrupt, NoRoom, ReadableFiles
+from stretto.storage.files import Corrupt, NoRoom, ReadableFiles, StorageFailure
 from stretto.storage.format import Identity
 from stretto.storage.store import Compaction, Store
 
@@ -101,7 +101,12 @@ class Disk:
         self._store.compact(records)
 
     def keep(self, name: str, content: bytes) -> None:
-        """Write a small file beside the data, and again if another program deletes it. Raises StorageFailure."""
+        """Write a small file beside the data, and again if another program deletes it. Raises StorageFailure.
+
+        Each epoch begins with such a file, so no replica runs on a disk that was given up.
+        """
+        if self._is_given_up:
+            raise StorageFailure(f"{self.place}: the replica has stopped storing, so it cannot go on with other members")
         self.files.replace(name, [content])
         self._small[name] = content
 

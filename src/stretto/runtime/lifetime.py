@@ -26,19 +26,21 @@ def tell_of_waiting(reason: str) -> None:
 
 
 @contextmanager
-def ended_by_signals(end: Callable[[int], object]) -> Iterator[None]:
-    """While the context lasts, SIGTERM and SIGINT call `end` with their number.
+def ended_by_signals(end: Callable[[int], object]) -> Iterator[list[int]]:
+    """While the context lasts, SIGTERM and SIGINT call `end` with their number. Yields the list of those that have come.
 
     (The loop's own handlers need room in a pipe, which the alarms of a busy node's watchdog would fill.)
     """
+    received: list[int] = []
 
     def handle(number: int, frame: object) -> None:
+        received.append(number)
         with suppress(RuntimeError):  # the loop has ended; an exception here would hit the node in the middle of its work
             end(number)
 
     formerly = {number: signal.signal(number, handle) for number in (signal.SIGTERM, signal.SIGINT)}
     try:
-        yield
+        yield received
     finally:
         for number, handler in formerly.items():
             signal.signal(number, handler)

@@ -83,7 +83,7 @@ class Observer:
         async def recover_if_moved(endpoint: str) -> None:
             resolve(ended, (await confirmed(config, self.place, endpoint), None))
 
-        with ExitStack() as opened, ended_by_signals(end):
+        with ExitStack() as opened, ended_by_signals(end) as signals:
             node, answering = self._start_nodes(self._to_ask(config), disk, name, ended, opened)
             if self.place in config.places:
                 answering.awaits_membership = True
@@ -94,7 +94,8 @@ class Observer:
             opened.enter_context(collected_between_turns(loop))
             report("waits to become a member", {"place": f"{self.place[0]}:{self.place[1]}"})
             tell_supervisor()
-            return await ended, node
+            joined = await ended
+        return None if signals else joined, node
 
     def _to_ask(self, config: ClusterConfig) -> ClusterConfig:
         """The configuration with which to observe. A file that names us may have been edited by hand, so a member must name its epoch."""

@@ -333,7 +333,7 @@ async def _serve(
         )
         host = opened.enter_context(closing(patiently(new_host)))
         leaving = Leaving(host, partial(resolve, ended))
-        opened.enter_context(ended_by_signals(partial(_begin_to_leave, loop, leaving, disk or identity)))
+        signals = opened.enter_context(ended_by_signals(partial(_begin_to_leave, loop, leaving, disk or identity)))
         failures.take_from(loop)
         opened.enter_context(role.show(host, config))
         host.start(node := build(host))
@@ -349,7 +349,7 @@ async def _serve(
         if disk is not None:
             with suppress(NoRoom):  # nothing was promised that is not on the disk
                 disk.sync(loop, with_hints=True)
-        if isinstance(reason, Membership) and leaving.signal is None:
+        if isinstance(reason, Membership) and not signals:
             return node, reason, _patiently(failures, _PATIENCE_S, host.sockets.duplicate)
         report(f"{role.kind} ends", {role.kind: role.number, "signal": leaving.signal})
         return None
