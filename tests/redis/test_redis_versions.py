@@ -295,3 +295,8 @@ def test_version_4_reads_all_bits_that_redis_has(command):
 @pytest.mark.parametrize("command", ["DUMP", "dump", "DUMP key", "MEMORY"])
 def test_a_command_of_a_later_version_is_unknown_whatever_its_arguments(command):
     assert answers_of(1, [command])[0].startswith(b"-ERR unknown command")
+
+
+@pytest.mark.parametrize("command", ["EVAL redis.call('config','get','x') 0", "EVAL_RO redis.call('restore','k','0','x') 0"])
+def test_a_command_of_a_later_version_is_unknown_to_scripts_too(command):
+    assert b"unknown command" in answers_of(1, [command])[0]

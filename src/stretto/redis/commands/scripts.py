@@ -93,7 +93,7 @@ def _refusal(version: int, entry: Entry | None, words: Sequence[bytes], may_writ
 
 def _first_refusal(entry: Entry | None, words: Sequence[bytes], may_write: bool) -> bytes | None:
     """The same in version 1 of the store."""
-    if entry is None:
+    if entry is None or entry.since > 1:
         return None
     if entry.group == "stream" and may_wait(entry, words):
         return _WITH_BLOCK % words[0]
