@@ -13,9 +13,12 @@ from stretto.cli.main import run
 from stretto.cli.old_data import convert, former_digests
 from stretto.core.config import load_config
 from stretto.core.node import Message
+from stretto.protocols.adaptive import ADAPTIVE
+from stretto.runtime.disk import Disk
 from stretto.runtime.files import DirectoryFiles
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.storage.backup import Header, write
+from stretto.storage.contents import is_data_file
 from stretto.storage.files import StorageFailure
 from stretto.storage.format import Identity
 from stretto.storage.store import Store
@@ -118,3 +121,17 @@ def test_a_single_replica_is_not_repaired_from_others(tmp_path, capsys):
     cluster = LocalCluster(unpacked("a670420-unreplicated.tar.xz", tmp_path))
     assert run(["replica", "--config", str(cluster.file), "--index", "0", "--data", str(cluster.data[0]), "--repair"]) == 2
     assert "a single replica has no others to recover from" in capsys.readouterr().err
+
+
+def test_a_start_rewrites_data_of_version_1_as_version_2(tmp_path):
+    folder = unpacked("a670420-adaptive.tar.xz", tmp_path)
+    data = folder / "replica-0.data"
+
+    def versions():
+        return {int.from_bytes(file.read_bytes()[4:6]) for file in data.iterdir() if is_data_file(file.name)}
+
+    assert versions() == {1}
+    before = records_of(*read_directory(data))
+    Disk(data, ADAPTIVE, load_config(folder / "cluster.toml"), 0).close()
+    assert versions() == {2}
+    assert records_of(*read_directory(data)) == before

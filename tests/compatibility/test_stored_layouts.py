@@ -39,11 +39,10 @@ def is_record(layout):
 @pytest.mark.parametrize("commit", RELEASES)
 def test_a_stored_layout_changes_with_its_version_alone(commit, what):
     release = RELEASES[commit][what]
-    if release["version"] != records.VERSIONS[what]:
-        return
     present = records.stored()[what]
     found = {name: reason for name, former in release["layouts"].items() if (reason := changes(former, present.get(name)))}
-    found |= {name: "is new" for name in present.keys() - release["layouts"].keys() if is_record(present[name])}
+    if release["version"] == records.VERSIONS[what]:  # a later version may add records, and reads the former ones as they are
+        found |= {name: "is new" for name in present.keys() - release["layouts"].keys() if is_record(present[name])}
     if any(DATA.glob(f"{commit}-*.tar.xz")):
         found = {name: reason for name, reason in found.items() if reason != "has more fields"}
     assert found == {}, f"{what} need a new version"
