@@ -125,3 +125,7 @@ def test_a_write_with_a_large_result_is_kept(start):
         state.replay(record)
     assert (state.machine.service.made.value, state.committed) == (8, state.log.last)
     assert of(Matched, records) == [Matched(state.log.last)]
+
+
+def test_an_empty_directory_of_a_single_server_begins_no_cluster():
+    assert converted([], CLUSTER._replace(n=1), 0) == []

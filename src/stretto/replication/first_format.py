@@ -18,7 +18,7 @@ Each replica converts alone, so equal logs must convert to equal logs:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from typing import NamedTuple
 from zlib import crc32
@@ -157,7 +157,7 @@ class _Replica:
                 self.first_incarnation = incarnation
 
 
-def converted(records: Iterable[Message], cluster: FirstCluster, index: int) -> list[Message]:
+def converted(records: Sequence[Message], cluster: FirstCluster, index: int) -> list[Message]:
     """Convert the records of replica `index`. Returns none if the replica had lost its state and had not recovered yet.
 
     Raises msgspec.DecodeError if a checkpoint is malformed.
@@ -165,7 +165,7 @@ def converted(records: Iterable[Message], cluster: FirstCluster, index: int) -> 
     replica = _Replica()
     for record in records:
         replica.replay(record)
-    if not replica.known and cluster.n == 1:
+    if records and not replica.known and cluster.n == 1:
         replica.view = 0  # a single server had no views, and was in service at once
     if replica.view < 0:
         return _converted_first_start(replica, index)
