@@ -11,7 +11,7 @@ import signal
 import warnings
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 import pytest
@@ -680,3 +680,13 @@ def test_a_generator_of_a_failed_operation_does_not_write_after_the_rollback(is_
     machine = ServiceMachine(Seats)
     machine.execute(ServiceCodec(Seats).encode("book"), 0, 0)
     assert machine.service.sold.value == 0
+
+
+def test_a_result_with_keys_of_text_is_encoded_as_in_earlier_releases_whatever_its_annotation():
+    class Stock(Service):
+        @operation
+        def count(self) -> dict[Literal["available", "sold"], int]:
+            return {"sold": 1, "available": 9}
+
+    result, _ = ServiceMachine(Stock).execute(ServiceCodec(Stock).encode("count"), 0, 0)
+    assert result == b"\x82\xa9available\x09\xa4sold\x01"

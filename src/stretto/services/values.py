@@ -195,8 +195,11 @@ def encode_any(value: Any) -> bytes:
 
 
 def encode_any_result(value: Any) -> bytes:
-    """As `encode_any`, but only `bytes` are binary. Replicas of all releases must give the same result for an operation."""
-    return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=(bytes, datetime))))
+    """As `encode` where that works, since replicas of all releases must give the same result. Else as `encode_any`, without bytearrays."""
+    try:
+        return encode(value)
+    except TypeError:
+        return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=(bytes, datetime))))
 
 
 def _sorted(value: Any) -> Any:
