@@ -259,3 +259,13 @@ def test_a_service_without_later_versions_may_use_their_names():
         assert copy.snapshot() == machine.snapshot()
     with pytest.raises(TypeError, match="Releases calls something of its own 'version', a name that all combined services share"):
         combine(Releases, First)
+
+
+def test_a_version_that_is_read_in_init_gets_a_warning():
+    with pytest.warns(UserWarning, match=r"Fees.__init__ uses the version: there it is that of the code"):
+
+        class Fees(Service):
+            version = 2
+
+            def __init__(self) -> None:
+                self.fee = 5 if self.version >= 2 else 1

@@ -40,7 +40,7 @@ from stretto.services.pieces import ServicePast, ServiceRefill
 from stretto.services.signatures import Mark, Method, checked, methods_of, restored_of, warn_of_hidden_restored
 from stretto.services.threads import on_own_stack, present_variables, with_reserve
 from stretto.services.values import type_name
-from stretto.services.versions import SINCE_MARK, check_versions, code_version, has, since_of, written
+from stretto.services.versions import SINCE_MARK, check_versions, code_version, has, since_of, warn_of_early_version, written
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -128,6 +128,7 @@ class Service:
         super().__init_subclass__(**kwargs)
         cls.__stretto_methods__ = methods_of(cls)
         warn_of_hidden_restored(cls)
+        warn_of_early_version(cls)
         names = [error.__name__ for error in cls.errors if issubclass(error, ApplicationError)]
         if len(set(names)) < len(cls.errors):
             raise TypeError(f"{cls.__name__}.errors: each must be a subclass of ApplicationError, and no two may have the same name")
