@@ -640,3 +640,18 @@ def test_a_restarted_observer_writes_its_deleted_mark_again(tmp_path: Path) -> N
             (tmp_path / "observed").rename(tmp_path / "away")
             assert disk.files.lost() == ["observed"]
             (tmp_path / "away").rename(tmp_path / "observed")
+
+
+def test_a_replica_that_sends_nothing_writes_its_hints_too(play, synced, monkeypatch):
+    config = local_config(1)
+    definition = ProtocolDefinition("notes", (Note,), (Note, Hint), UNREPLICATED.replica, UNREPLICATED.client)
+
+    async def scenario(hosting):
+        disk = Disk(synced.directory, definition, config, 0)
+        hosting.replica(0, disk).port.persist(Hint(1))
+        await hosting.until(lambda: synced.count)
+        disk.close()
+
+    monkeypatch.setattr(disk_module, "_HINTS_NS", 0)
+    monkeypatch.setattr(disk_module, "_FILES_S", 0.01)
+    play(config, scenario)

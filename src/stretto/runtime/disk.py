@@ -60,7 +60,7 @@ class Disk:
 
     `owner`: the digest of the cluster and the index with which the data is marked, if they differ from the present ones.
     `on_failure(error)`: called if a compaction fails. `on_full()`: asks for a compaction, because room is scarce or a file is lost.
-    `on_compacted()`: asks for a `sync`, which begins a compaction that has waited.
+    `ask_for_sync()`: asks for a `sync`, because a compaction or a hint has waited.
 
     When the disk is full, what has to be written waits for room; see `stretto.runtime.ballast`. A compaction is tried again later.
 
@@ -91,7 +91,7 @@ class Disk:
             raise
         self.on_failure: Callable[[BaseException], None] = _raise
         self.on_full: Callable[[], None] = _nothing
-        self.on_compacted: Callable[[], None] = _nothing
+        self.ask_for_sync: Callable[[], None] = _nothing
         self._ask_due_ns = 0
         self._hints_due_ns = monotonic_ns() + _HINTS_NS
         self.persist = self._store.append
@@ -212,15 +212,20 @@ class Disk:
         if self._look is None and self._lacks_room:
             self._look = loop.call_later(0, self._look_for_room, loop)
         if self._files_look is None:
-            self._files_look = loop.call_later(_FILES_S, self._write_lost_files, loop)
+            self._files_look = loop.call_later(_FILES_S, self._look_after_files, loop)
 
     def give_up(self) -> None:
         """Store nothing that has not been synced yet, as if the process had crashed."""
         self._is_given_up = True
 
-    def _write_lost_files(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Write again what another program has deleted or cut, such as a clean-up of old files. The state is still in memory."""
-        self._files_look = loop.call_later(_FILES_S, self._write_lost_files, loop)
+    def _look_after_files(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Write again what another program has deleted or cut, such as a clean-up of old files. The state is still in memory.
+
+        Also write the hints of a replica that sends nothing.
+        """
+        self._files_look = loop.call_later(_FILES_S, self._look_after_files, loop)
+        if self._store.has_hints:
+            self.ask_for_sync()
         for name in self.files.lost():
             if name in self._small:
                 self.files.replace(name, iter([self._small[name]]))  # as for a checkpoint: it does not wait for room
@@ -245,7 +250,7 @@ class Disk:
                 compaction.lacks_room = True
             self.ballast.hold(self.files.data_bytes())
             self._store.is_held = False
-            loop.call_soon_threadsafe(self.on_compacted)
+            loop.call_soon_threadsafe(self.ask_for_sync)
         except BaseException as error:
             with suppress(RuntimeError):  # the loop has ended
                 loop.call_soon_threadsafe(self.on_failure, error)

@@ -129,7 +129,7 @@ class NodeHost:
         if disk is not None:
             disk.on_failure = bursts.fail
             disk.on_full = self._ask_for_compaction
-            disk.on_compacted = self._sync
+            disk.ask_for_sync = self._sync
         self._use(sockets)
         self.place(sockets.names.known())
         self.upkeep = Upkeep(self, config)
