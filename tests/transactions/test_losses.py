@@ -5,7 +5,7 @@ Transactions append to lists. What was answered must be in every later list, unt
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import count
 from random import Random
 
@@ -574,3 +574,17 @@ def walk_while_empty(seed):
 def test_nothing_is_lost_while_a_group_is_empty_before_its_restore(seeds):
     for seed in seeds:
         walk_while_empty(seed)
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_slow_commit_succeeds_only_if_a_group_that_it_has_only_read_has_kept_its_locks(is_restored):
+    world = Losses()
+    program, backup = Program(world), world.backup("second")
+    seen, _ = program.run(program.coordinator.read("am"))
+    task = program.begin(program.coordinator.commit(seen, {"a": b"\x90"})).until("commit_transaction")
+    world.rest(1)
+    if is_restored:
+        world.lose("second", backup)
+        world.mend()
+    with pytest.raises(OutcomeUnknown, match="'second' has not confirmed") if is_restored else nullcontext():
+        task.end()

@@ -304,12 +304,13 @@ class Coordinator:
         """
         transaction = f"{self._random.getrandbits(96):024x}"
         *others, decides = sorted(parts, key=lambda group: (self._lateness[group], len(parts[group][1])))
+        began_s = self._now_s()
         votes = yield [Ask(group, Participant.prepare_transaction, (transaction, decides, *parts[group]), lives[group]) for group in others]
         refused = [(group, vote) for group, vote in zip(others, votes, strict=True) if not isinstance(vote, int)]
         obstacle = refused[0] if refused else None
         if obstacle is None:
             decision = Decision(transaction, True, min(votes, default=0), tuple(others))
-            obstacle = yield from self._decide(decision, decides, parts, lives)
+            obstacle = yield from self._decide(decision, decides, parts, lives, began_s)
             if obstacle is not None and isinstance(obstacle[1], Conflict) and str(obstacle[1]) == TOO_LATE:
                 self._lateness[others[votes.index(decision.until_ns)]] = self._lateness[decides] + 1
         if obstacle is not None:
@@ -317,11 +318,15 @@ class Coordinator:
             yield [Ask(group, Participant.finish_transaction, (transaction, False)) for group in prepared]
         return obstacle
 
-    def _decide(self, decision: Decision, decides: str, parts: Mapping[str, Part], before: dict[str, int]) -> Steps[tuple[str, Any] | None]:
-        """Commit a transaction that is prepared at all other groups. `before`: the groups' lives before that. Returns as `_try`."""
+    def _decide(
+        self, decision: Decision, decides: str, parts: Mapping[str, Part], before: dict[str, int], began_s: float
+    ) -> Steps[tuple[str, Any] | None]:
+        """Commit a transaction that is prepared at all other groups. Returns as `_try`.
+
+        `before`, `began_s`: the groups' lives and the time before it was prepared.
+        """
         transaction, until_ns, others = decision.transaction, decision.until_ns, decision.groups
-        lives = {group: before[group] or self._life(group) for group in others if parts[group][1]}
-        began_s = self._now_s()
+        lives = {group: before[group] or self._life(group) for group in others}
         arguments = transaction, until_ns, list(others), *parts[decides]
         [answer] = yield [Ask(decides, Participant.commit_transaction, arguments, before[decides])]
         life = before[decides] or self._life(decides)
@@ -340,6 +345,8 @@ class Coordinator:
             return decides, holder
         if unfinished is not None:
             yield Later(self._finish_old(unfinished, decides))
+        if abs(self._now_s() - began_s) <= _MENDED_AFTER_S:  # else a group may have lost the locks on what was only read
+            lives = {group: lives[group] for group in others if parts[group][1]}
         if lives:
             yield from self._confirm(transaction, lives)
             if abs(self._now_s() - began_s) > _MENDED_AFTER_S:  # a mending gives the other parts up if the record was lost
