@@ -300,3 +300,7 @@ def test_a_command_of_a_later_version_is_unknown_whatever_its_arguments(command)
 @pytest.mark.parametrize("command", ["EVAL redis.call('config','get','x') 0", "EVAL_RO redis.call('restore','k','0','x') 0"])
 def test_a_command_of_a_later_version_is_unknown_to_scripts_too(command):
     assert b"unknown command" in answers_of(1, [command])[0]
+
+
+def test_version_1_removes_with_the_lowest_count_as_its_release_did():
+    assert answers_of(1, ["RPUSH l a b a", f"LREM l {-(2**63)} a"])[0].endswith(b":2\r\n")

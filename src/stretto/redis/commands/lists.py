@@ -157,8 +157,7 @@ def lrem(database: Database, key: bytes, count: bytes, element: bytes) -> Reply:
     """Removes the first elements that equal this one; with a negative count the last ones, with 0 all."""
     most = integer(count)
     items = database.read(key, List)
-    limit = abs(most) if database.space.version == 1 else min(abs(most), MOST)  # version 1 fails with the lowest count
-    removed = list(islice(items.find(element, reverse=most < 0), limit or None))
+    removed = list(islice(items.find(element, reverse=most < 0), min(abs(most), MOST) or None))
     if removed:
         items.drop(sorted(removed))
         database.changed(key)
