@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from enum import Enum
 
 import pytest
 
 import stretto
 from combined_clusters import Start, config_of
 from stretto import ClusterClosed
-from stretto.batteries import Records, watch, watch_async
+from stretto.batteries import Records, changes_of, watch, watch_async
+from stretto.batteries.queues import topic_of
 
 
 def test_it_ends_when_the_cluster_is_closed(cluster: stretto.Cluster) -> None:
@@ -37,3 +39,9 @@ def test_it_ends_in_asyncio_when_the_cluster_is_closed(processes: Start) -> None
             await waiting
 
     asyncio.run(main())
+
+
+def test_a_member_of_an_enumeration_has_the_topics_of_its_value():
+    name = Enum("Key", {"COLOR": "color"}, type=str).COLOR
+    assert changes_of(Records.present_record, name) == changes_of(Records.present_record, "color")
+    assert topic_of(name) == topic_of("color")

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
+from enum import Enum
 from math import inf
 from time import monotonic
 from typing import ClassVar
@@ -183,7 +184,7 @@ def _check_time(time_ms: float) -> None:
 
 def topic_of(queue: str) -> str:
     """The topic of the events that say that a queue has a job."""
-    return f"queue {queue}"
+    return f"queue {queue.value if isinstance(queue, Enum) else queue}"  # the service gets the value
 
 
 class _Waiting:

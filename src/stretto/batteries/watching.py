@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import suppress
 from copy import deepcopy
+from enum import Enum
 from time import monotonic
 from typing import Any, TypeVar
 
@@ -28,7 +29,7 @@ _NOTHING: Any = object()
 
 def changes_of(method: Callable[..., Any], name: str) -> str:
     """The topic of the events that say that `method` returns something else for `name` than before."""
-    return f"{method.__name__} {name}"
+    return f"{method.__name__} {name.value if isinstance(name, Enum) else name}"  # the service gets the value
 
 
 def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> Generator[T, None, None]:
