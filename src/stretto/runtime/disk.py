@@ -100,6 +100,13 @@ class Disk:
         """See `Store.compact`."""
         self._store.compact(records)
 
+    def discard(self) -> None:
+        """Remove all records, durably. No node may have used this disk yet. Raises StorageFailure."""
+        self._store.compact(())
+        compaction = self._store.sync()
+        assert compaction is not None
+        compaction.run()
+
     def keep(self, name: str, content: bytes) -> None:
         """Write a small file beside the data, and again if another program deletes it. Raises StorageFailure.
 

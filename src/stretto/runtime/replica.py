@@ -172,7 +172,16 @@ class _Member:
         if self._place in config.places and (config.epoch is None or start.membership is not None):
             return config, start
         has_data = bool(start.records) or self._known is not None  # a member's data may still be needed
-        return self._observer.join(runner, config, start, None if has_data else self._disk)
+        config, joined = self._observer.join(runner, config, start, None if has_data else self._disk)
+        if joined is None or self._disk is None or not self._has_left_other_life(joined.membership):
+            return config, joined
+        self._disk.discard()  # records name no life, so they must be gone before the epoch file names this one
+        return config, replace(joined, records=())
+
+    def _has_left_other_life(self, membership: Membership | None) -> bool:
+        """Whether the directory is that of a member which was removed in another life of the cluster than this one."""
+        left = None if self._known is None else self._known.membership
+        return left is not None and membership is not None and left.life != membership.life and self._place not in left.replicas
 
     def run(self, runner: asyncio.Runner, config: ClusterConfig, start: Start) -> tuple[ClusterConfig, Start | None]:
         """Run the replica for one epoch. Returns the configuration of the next one, and how the replica starts there; None if it ends."""
