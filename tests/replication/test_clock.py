@@ -460,3 +460,12 @@ def test_a_client_whose_file_lacks_members_of_its_epoch_takes_no_minority_for_a_
         port.advance(2_000 * MS)
         client.on_timer("tick")
         assert "was not sent. The cluster has 3 members, and the configuration names 1" in str(outcomes[0])
+
+
+def test_a_clock_beyond_what_a_message_can_carry_does_not_spoil_the_answers():
+    port, clock = clock_of(error_ns=1 << 62)
+    hear(clock, port, 0, 0)
+    port.take_sent()
+    clock.on_get_time(CLIENT, GetTime(0))
+    [(_, told)] = port.take_sent()
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(told), type=TimeReply).cluster_ns == T + port.now_ns
