@@ -45,3 +45,9 @@ def test_a_member_of_an_enumeration_has_the_topics_of_its_value():
     name = Enum("Key", {"COLOR": "color"}, type=str).COLOR
     assert changes_of(Records.present_record, name) == changes_of(Records.present_record, "color")
     assert topic_of(name) == topic_of("color")
+
+
+def test_a_method_that_takes_an_enumeration_has_the_topic_of_the_member():
+    def level(self, room: Enum) -> tuple[int, None]: ...
+
+    assert changes_of(level, Enum("Room", {"HALL": "hall"}, type=str).HALL) == "level Room.HALL"

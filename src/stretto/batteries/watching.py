@@ -16,7 +16,7 @@ from contextlib import suppress
 from copy import deepcopy
 from enum import Enum
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_type_hints
 
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
@@ -29,7 +29,9 @@ _NOTHING: Any = object()
 
 def changes_of(method: Callable[..., Any], name: str) -> str:
     """The topic of the events that say that `method` returns something else for `name` than before."""
-    return f"{method.__name__} {name.value if isinstance(name, Enum) else name}"  # the service gets the value
+    if isinstance(name, Enum) and str in get_type_hints(method).values():  # the service gets only the value
+        name = name.value
+    return f"{method.__name__} {name}"
 
 
 def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> Generator[T, None, None]:
