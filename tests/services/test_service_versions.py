@@ -262,10 +262,11 @@ def test_a_service_without_later_versions_may_use_their_names():
 
 
 def test_a_version_that_is_read_in_init_gets_a_warning():
-    with pytest.warns(UserWarning, match=r"Fees.__init__ uses the version: there it is that of the code"):
+    class Base(Service):
+        def __init__(self) -> None:
+            self.fee = 5 if self.version >= 2 else 1
 
-        class Fees(Service):
+    with pytest.warns(UserWarning, match=r"Fees.__init__ seems to use the version: there it is that of the code"):
+
+        class Fees(Base):
             version = 2
-
-            def __init__(self) -> None:
-                self.fee = 5 if self.version >= 2 else 1

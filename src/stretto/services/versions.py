@@ -40,12 +40,12 @@ def code_version(service: Any) -> int:
     return version
 
 
-def warn_of_early_version(service: type) -> None:
+def warn_of_early_version(service: Any) -> None:
     """Warn if the `__init__` of a service with several versions reads `version`: what it derives would hold for older calls too."""
-    code = getattr(vars(service).get("__init__"), "__code__", None)
+    code = getattr(service.__init__, "__code__", None)
     if code is not None and "version" in code.co_names and code_version(service) > 1:
         reason = "there it is that of the code, not the active one; read self.version in the operations"
-        warnings.warn(f"{service.__name__}.__init__ uses the version: {reason}", stacklevel=1)
+        warnings.warn(f"{service.__name__}.__init__ seems to use the version: {reason}", stacklevel=1)
 
 
 def check_versions(where: str, newest: int, since: Any, until: Any) -> None:
