@@ -19,6 +19,7 @@ from stretto.runtime import tripwires
 from stretto.runtime.addresses import endpoint_to_int
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.tripwires import Tripwire
+from waiting import wait_for
 
 PAUSE_S = 0.05
 
@@ -144,6 +145,7 @@ def test_a_leader_is_replaced_where_no_timeout_would_pass(tmp_path, protocol, nu
                 cluster.pid_files[address].signal(number)
                 assert cluster.pid_files[address].wait(30)
                 store.put(b"key", b"%d" % address)
+            wait_for(lambda: events(cluster, 1, "member ended"), "the notice is in the log")
             assert events(cluster, 1, "member ended")[0]["is_leaving"] == (number == signal.SIGTERM)
     finally:
         cluster.stop()
