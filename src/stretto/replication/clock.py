@@ -18,7 +18,7 @@ from typing import Any
 from stretto.core.node import Address
 from stretto.replication.messages import GetTime, TimeQuality, TimeReply
 from stretto.replication.part import Part, Shared
-from stretto.replication.timekeeping import Timekeeper
+from stretto.replication.timekeeping import LATEST_NS, Timekeeper
 
 INTERVAL_NS = 1_000_000_000
 """The nanoseconds between two questions for the replicas' clocks."""
@@ -40,9 +40,6 @@ _STEP_NS = 100_000_000
 
 _LEAD_NS = 200_000_000
 """The largest lead of a stamp over the time that a leader keeps, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
-
-_LATEST_NS = (1 << 62) - 1
-"""The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
 
 _NEVER = 1 << 63
 
@@ -213,7 +210,7 @@ class ClusterClock(Part):
         now_ns, offset_ns = self.port.boot_ns, self.keeper.offset_ns
         cluster_ns, age_ns = (0, 0) if offset_ns is None else (now_ns + offset_ns, self.keeper.age_ns(now_ns))
         median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0
-        times = min(self.port.wall_ns or 0, _LATEST_NS), cluster_ns, self.keeper.quality(now_ns), median_ns
+        times = min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, self.keeper.quality(now_ns), median_ns
         self.port.send(asker, TimeReply(sent_ns, *times, self.group.life, self.state.committed, self.keeper.era, age_ns, self.group.n))
 
     def on_time_reply(self, source: Address, message: TimeReply) -> None:

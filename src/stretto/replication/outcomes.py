@@ -291,7 +291,8 @@ class OutcomeComparison(Part):
         votes = independent_votes({peer: theirs.digest for peer, theirs in known.items()}, copied_from)
         others = any(theirs.digest == own.digest and _origin(peer, copied_from) != origin for peer, theirs in known.items())
         is_confirmed = votes[own.digest] >= group.quorums.majority if origin == SEVERAL else others  # by independent replicas
-        if is_confirmed or sum(theirs.digest == own.digest for theirs in known.values()) == group.n:  # or nobody is left to outvote
+        is_unanimous = sum(theirs.digest == own.digest for theirs in known.values()) == group.n  # so no copy can outvote a sound state
+        if is_confirmed or is_unanimous:
             self.transfer.rest_on(group.index)
         winner, count = max(votes.items(), key=itemgetter(1), default=(own.digest, 0))
         if count >= group.quorums.majority and winner != own.digest:

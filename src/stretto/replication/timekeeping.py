@@ -34,8 +34,11 @@ _LAG_NS = 250_000_000
 _PROMPT_NS = 50_000_000
 """The longest round trip whose answer is taken without a second question, in nanoseconds."""
 
-_PLAUSIBLE_NS = range(1_600_000_000 * 10**9, 1 << 62)
-"""The times that are worth keeping, in nanoseconds since 1970: a clock before 2020 was never set, and messages end in 2116."""
+LATEST_NS = (1 << 62) - 1
+"""The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
+
+_PLAUSIBLE_NS = range(1_600_000_000 * 10**9, LATEST_NS + 1)
+"""The times that are worth keeping, in nanoseconds since 1970. A clock before 2020 was never set."""
 
 _ORIGINS = 1 << 30
 """The largest step from one origin to the next. It is drawn, so that two leaders do not choose the same."""

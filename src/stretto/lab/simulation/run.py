@@ -187,7 +187,8 @@ class Simulation:
         self._max_events = _EVENTS_AT_LEAST + _EVENTS_PER_OPERATION * spec.operations
         self._settled_ms: float | None = None
         self._steps = 0
-        self._timed_calls = 0 if "clock_drift" in spec.faults else None  # the number of first calls whose leases must hold; None for all
+        self._timed_calls = 0 if "clock_drift" in spec.faults else None  # no lease is safe with a boot clock of twice the speed
+        """The number of calls, from the first, whose leases must hold; None for all."""
         self._history_verdict: str | None = None
 
     @property
