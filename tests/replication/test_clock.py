@@ -236,7 +236,7 @@ def test_a_limit_that_was_allowed_once_is_not_computed_again() -> None:
     assert clock.allows(T + HOUR)
 
 
-def test_a_replica_that_has_just_started_allows_no_stamp_until_it_has_the_time() -> None:
+def test_a_replica_that_has_just_started_allows_no_stamp_until_it_has_heard_the_others() -> None:
     port, clock = clock_of()
     assert clock.allows(T), "a new cluster has no leases, and its first calls need not wait"
     clock.state.append(Request(CLIENT, OPEN_SESSION, 1, T - HOUR, 0, ()))

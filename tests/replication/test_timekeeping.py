@@ -353,3 +353,13 @@ def test_the_only_member_that_stays_does_not_undo_the_steering_that_it_has_misse
     port.advance(FRESH_NS + 50_000 * MS)
     clock.on_timer()
     assert clock.keeper.offset_ns == T - lost_ns
+
+
+@pytest.mark.parametrize(("told_ns", "judged_by_ns"), [(T - HOUR, T - HOUR), (0, T)], ids=["the others' time", "the clocks"])
+def test_a_replica_that_waits_for_the_leaders_time_judges_stamps_by_what_it_has_heard(told_ns, judged_by_ns):
+    port, clock = clock_of(1)
+    clock.state.committed = 1
+    clock.on_time_reply(2, TimeReply(0, T, told_ns, STALE))
+    assert clock.keeper.offset_ns is None
+    assert clock.allows(judged_by_ns + port.now_ns)
+    assert not clock.allows(judged_by_ns + port.now_ns + 300 * MS)

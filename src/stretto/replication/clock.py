@@ -244,16 +244,22 @@ class ClusterClock(Part):
     def allows(self, time_ns: int) -> bool:
         """Whether a request's stamp is not too far ahead of the cluster's time.
 
-        A replica that lacks that time allows no stamp, since even a follower's entry can enter the log of the next view; unless it has
+        Even a follower's entry can enter the log of the next view. So a replica that lacks that time estimates it, unless it has
         committed nothing, as in a new cluster. A stamp that is too far ahead makes us ask the others for the time.
         """
         if self.keeper.offset_ns is None:
-            return self.port.wall_ns is None or not self.state.committed
+            return self.port.wall_ns is None or not self.state.committed or self._is_likely(time_ns)
         lead_ns = 2 * self._skew_ns if self.keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
         self.limit_ns = self.port.boot_ns + self.keeper.offset_ns + lead_ns
         if time_ns > self.limit_ns and self.port.boot_ns - self._asked_ns >= _SOON_NS:
             self.port.set_timer("clock", 0)  # our time may be behind, after a pause
         return time_ns <= self.limit_ns
+
+    def _is_likely(self, time_ns: int) -> bool:
+        """Whether a stamp fits the time that a leader would take now: that of the others, or else the median of the clocks."""
+        told_ns = self.keeper.told_offset_ns(self.port.boot_ns)
+        offset_ns = self.samples.offset_ns if told_ns is None else told_ns
+        return self.samples.known and time_ns <= self.port.boot_ns + offset_ns + _LEAD_NS
 
     # Watching
 

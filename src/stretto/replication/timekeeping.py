@@ -135,6 +135,11 @@ class Timekeeper:
             return TimeQuality.STALE
         return TimeQuality.KEPT if self._kept_view == self._group.view else TimeQuality.FRESH
 
+    def told_offset_ns(self, now_ns: int) -> int | None:
+        """The highest time of the latest origin that we have heard of; None if no replica has told one."""
+        _, times = self._latest_times({peer: self._readings[peer] for peer in self._answers}, now_ns)
+        return max((offset_ns for _, offset_ns in times), default=None)
+
     def doubt(self, now_ns: int) -> None:
         """This machine may have been paused: our time and what we have heard so far may be behind."""
         self._since_ns, self._confirmed_ns = now_ns, min(self._confirmed_ns, now_ns - FRESH_NS - 1)
