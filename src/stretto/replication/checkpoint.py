@@ -136,7 +136,8 @@ class Checkpoint:
             self._last = (key, piece, following)
             return piece[cut.offset : end], _encode(Cut(cut.piece, end, key.room))
         self._last = None
-        return piece[cut.offset :], None if following is None else _encode(Cut(following))
+        rest = piece[cut.offset :] or piece  # a reader that is beyond the end must notice that; see `TornPiece`
+        return rest, None if following is None else _encode(Cut(following))
 
     def _read_piece(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
         if not self._groups:
@@ -180,6 +181,29 @@ class Checkpoint:
             self._groups[name % _GROUPS].append((name, record))
 
 
+class TornPiece(msgspec.DecodeError):
+    """The chunks of a piece do not fit together. They came from two releases, of which the earlier keeps the texts of failures."""
+
+
+class Assembly:
+    """Joins the chunks into which a large piece was cut."""
+
+    def __init__(self) -> None:
+        self._begun = bytearray()
+
+    def add(self, data: bytes, following: bytes | None) -> Piece | None:
+        """Take the next bytes; `following`: the place after them. Returns the piece if it is whole. Raises msgspec.DecodeError."""
+        was_cut = bool(self._begun)
+        self._begun += data
+        if following is not None and _decode_cut(following).offset:
+            return None
+        whole, self._begun = self._begun, bytearray()
+        try:
+            return _decode_piece(whole)
+        except msgspec.DecodeError as error:
+            raise TornPiece(error) if was_cut else error from None
+
+
 class Arrival:
     """A state that is being received, in the pieces of a checkpoint. `size`: the bytes received so far."""
 
@@ -188,16 +212,14 @@ class Arrival:
         self.sessions: list[tuple[int, SessionRecord]] = []
         self.machine = refill_of(machine)
         self.size = 0
-        self._begun = bytearray()
+        self._assembly = Assembly()
 
     def add(self, data: bytes, following: bytes | None) -> None:
         """Take the next bytes; `following`: the place after them. Raises msgspec.DecodeError if they do not fit this service."""
         self.size += len(data)
-        self._begun += data
-        if following is not None and _decode_cut(following).offset:
+        piece = self._assembly.add(data, following)
+        if piece is None:
             return
-        piece = _decode_piece(self._begun)
-        self._begun = bytearray()
         self.head = piece.head or self.head
         self.sessions += piece.sessions
         if piece.machine:

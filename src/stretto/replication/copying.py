@@ -6,8 +6,11 @@ from collections.abc import Callable
 from typing import Any
 from zlib import crc32
 
+import msgspec
+
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port
+from stretto.replication.checkpoint import Assembly
 from stretto.replication.messages import CheckpointChunk, Entries, Fetch, FetchCheckpoint
 from stretto.replication.overtaking import EarlyChunks
 
@@ -47,6 +50,7 @@ class Copying:
         self._position = 0  # the records up to this position have arrived
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
         self._early = EarlyChunks()
+        self._assembly = Assembly()
         self._ask()
 
     def _ask(self) -> None:
@@ -73,12 +77,21 @@ class Copying:
                     self._take(chunk)
 
     def _take(self, chunk: CheckpointChunk) -> None:
+        """Take the next chunk. If it ends a piece that no restore could read, fetch the checkpoint again."""
+        if not chunk.place:
+            self._begin()
+            self._assembly = Assembly()
         self._add(chunk)
-        if chunk.following is None:
+        following = chunk.following
+        try:
+            self._assembly.add(chunk.data, following)
+        except msgspec.DecodeError:
+            following = b""
+        if following is None:
             self._next = None
             self._go_on_after(chunk.position)
         else:
-            self._next = FetchCheckpoint(chunk.position, chunk.hash, chunk.following, _ROOM)
+            self._next = FetchCheckpoint(chunk.position, chunk.hash, following, _ROOM)
             self._ask()
 
     def _is_next(self, chunk: CheckpointChunk) -> bool:
@@ -87,10 +100,7 @@ class Copying:
             return False
         if self._next is not None and (chunk.position, chunk.hash, chunk.place) == (self._next.position, self._next.hash, self._next.place):
             return True
-        if chunk.place or chunk.position <= (self._position if self._next is None else self._next.position):
-            return False
-        self._begin()
-        return True
+        return not chunk.place and chunk.position > (self._position if self._next is None else self._next.position)
 
     def _go_on_after(self, position: int) -> None:
         self._position = position

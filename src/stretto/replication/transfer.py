@@ -25,6 +25,7 @@ from zlib import crc32
 import msgspec
 
 from stretto.core.node import Address, Message
+from stretto.replication.checkpoint import TornPiece
 from stretto.replication.forgetting import Forgetting
 from stretto.replication.group import Status
 from stretto.replication.log import Log, chain
@@ -368,6 +369,9 @@ class StateTransfer(Part):
             if message.following is not None:
                 return self._ask_for_next(transfer, source)
             removed = self.state.install(message)
+        except TornPiece:
+            transfer.download = self.state.arrival = None
+            return self._ask_for_next(transfer, source)
         except msgspec.DecodeError as error:
             transfer.early.clear()
             self.port.stop(
