@@ -85,6 +85,17 @@ def test_two_clocks_of_five_that_are_ahead_never_count_even_if_only_three_have_a
     assert chosen[2:] == [100, 300, 300]
 
 
+@pytest.mark.parametrize(
+    ("majority", "clocks", "median"),
+    [(2, (0, T), T), (2, (0, T, T + HOUR), T), (2, (0, 1, T), 1), (2, (0,), 0), (3, (0, T + HOUR), 0), (3, (0, T + HOUR, T), T)],
+)
+def test_a_minority_of_clocks_that_were_never_set_does_not_count_while_others_are_down(majority, clocks, median):
+    samples = ClockSamples(majority)
+    for replica, wall_ns in enumerate(clocks):
+        samples.add(replica, 0, wall_ns, 0)
+    assert samples.offset_ns == median
+
+
 def test_a_clock_that_was_set_is_noticed_by_the_next_answer() -> None:
     """Also if that is less exact: no error of it explains the difference."""
     samples = ClockSamples(1)

@@ -11,6 +11,7 @@ accepted once that time has caught up.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Sequence
 from typing import Any
@@ -18,7 +19,7 @@ from typing import Any
 from stretto.core.node import Address
 from stretto.replication.messages import GetTime, TimeQuality, TimeReply
 from stretto.replication.part import Part, Shared
-from stretto.replication.timekeeping import LATEST_NS, Timekeeper
+from stretto.replication.timekeeping import LATEST_NS, PLAUSIBLE_NS, Timekeeper
 
 INTERVAL_NS = 1_000_000_000
 """The nanoseconds between two questions for the replicas' clocks."""
@@ -89,8 +90,14 @@ class ClockSamples:
         was_set = abs(offset_ns - former_ns) > error_ns + former_error_ns + 1
         if error_ns <= former_error_ns or was_set:
             self._samples[replica] = (error_ns, offset_ns, now_ns)
-            offsets = sorted(offset for _, offset, _ in self._samples.values())
-            self.offset_ns = offsets[min((len(offsets) - 1) // 2, max(0, len(offsets) - self._needed))]
+            self.offset_ns = self._median_ns(now_ns)
+
+    def _median_ns(self, now_ns: int) -> int:
+        """The median passes over a minority of clocks that were never set, as after a power failure with a dead battery."""
+        offsets = sorted(offset for _, offset, _ in self._samples.values())
+        middle = min((len(offsets) - 1) // 2, max(0, len(offsets) - self._needed))
+        unset = bisect_left(offsets, PLAUSIBLE_NS.start - now_ns)
+        return offsets[max(middle, unset) if unset < self._needed <= len(offsets) else middle]
 
     @property
     def known(self) -> bool:

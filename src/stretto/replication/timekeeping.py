@@ -37,7 +37,7 @@ _PROMPT_NS = 50_000_000
 LATEST_NS = (1 << 62) - 1
 """The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
 
-_PLAUSIBLE_NS = range(1_600_000_000 * 10**9, LATEST_NS + 1)
+PLAUSIBLE_NS = range(1_600_000_000 * 10**9, LATEST_NS + 1)
 """The times that are worth keeping, in nanoseconds since 1970. A clock before 2020 was never set."""
 
 _ORIGINS = 1 << 30
@@ -217,11 +217,11 @@ class Timekeeper:
         """Steer our time. Adopt the highest time of any replica instead if we have not been keeping it, or our machine was paused."""
         offset_ns, steered_ns = self.offset_ns, self._steered_ns
         if offset_ns is None or steered_ns is None or now_ns - steered_ns > FRESH_NS or highest_ns > offset_ns + _LAG_NS:
-            offset_ns = max(highest_ns, log_time_ns - now_ns) if log_time_ns in _PLAUSIBLE_NS else highest_ns
+            offset_ns = max(highest_ns, log_time_ns - now_ns) if log_time_ns in PLAUSIBLE_NS else highest_ns
         else:
             most_ns = (now_ns - steered_ns) // STEERING
             offset_ns += max(-most_ns, min(most_ns, median_ns - offset_ns))
-        self.offset_ns = offset_ns if now_ns + offset_ns in _PLAUSIBLE_NS else median_ns
+        self.offset_ns = offset_ns if now_ns + offset_ns in PLAUSIBLE_NS else median_ns
         self._steered_ns = now_ns
 
     def snapshot(self) -> list[Any]:
