@@ -20,9 +20,11 @@ LINE = re.compile(r"^ {4}((?:│   |    )*)[├└]── (\w+) +\S")
 
 def drawn() -> Iterator[tuple[str, str]]:
     """Each exception of the drawing with its base."""
-    path = ["Exception"]
+    path = []
     for line in (errors.__doc__ or "").splitlines():
-        if found := LINE.match(line):
+        if line.strip().isidentifier():
+            path = [line.strip()]
+        elif found := LINE.match(line):
             depth = len(found[1]) // 4 + 1
             path[depth:] = [found[2]]
             yield path[depth], path[depth - 1]
