@@ -79,6 +79,21 @@ def test_time_in_which_a_replica_did_not_run_is_no_silence_of_others(monkeypatch
     assert 1 in r1.detector.suspects
 
 
+def test_a_pause_excuses_no_silence_after_it(monkeypatch):
+    """r1 stood still for ten seconds, and reads the heartbeats of that time before its timer fires."""
+    late = {}
+    monkeypatch.setattr(StagePort, "late_ns", property(lambda port: late.get(port.address, 0)))
+    stage, (_, r1, _) = stage_of()
+    late[1] = 10_000 * MS
+    stage.now_ns += late[1]
+    r1.detector.hear_leader()
+    stage.fire(1, "leader")
+    late.clear()
+    stage.now_ns += 100 * MS
+    stage.fire(1, "leader")
+    assert 1 in r1.detector.suspects
+
+
 def test_a_leader_that_stood_still_does_not_suspect_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     """It has not read yet what the others have sent."""
     late = {0: 1_000 * MS}

@@ -121,10 +121,10 @@ class FailureDetector(Part):
 
     def _excuse(self) -> None:
         """If this timer is late, this replica was paused and could not receive: do not count that time as silence."""
-        late_ns = self.port.late_ns
+        now_ns, late_ns = self.port.now_ns, self.port.late_ns
         if late_ns > self._timeout_ns // 4:
-            self._leader_heard_ns += late_ns
-            self._heard_ns = {peer: heard_ns + late_ns for peer, heard_ns in self._heard_ns.items()}
+            self._leader_heard_ns = min(now_ns, self._leader_heard_ns + late_ns)  # the messages that waited may have been read already
+            self._heard_ns = {peer: min(now_ns, heard_ns + late_ns) for peer, heard_ns in self._heard_ns.items()}
 
     def on_woken(self, rested_ns: int) -> None:
         """See `Part`."""

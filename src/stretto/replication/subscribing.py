@@ -88,7 +88,7 @@ class Subscriber:
         """
         if self._waits:
             return
-        self._heard_ns += self._port.late_ns  # this process was paused, and could not receive
+        self._heard_ns = min(self._port.now_ns, self._heard_ns + self._port.late_ns)  # this process was paused, and could not receive
         silent_ns = self._port.now_ns - self._heard_ns
         if self._missing and silent_ns >= max(self._timeout_ns // 2, self._n * self._interval_ns):  # the others may be down for good
             self._end_as_missed()

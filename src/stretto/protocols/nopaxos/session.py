@@ -148,7 +148,7 @@ class SequencerSession(Part):
         group = self.group
         self.port.set_timer("watch", self._timeout_ns // 4)
         if self.port.late_ns > self._timeout_ns // 4:
-            self._heard_ns += self.port.late_ns  # we were paused, and the messages of that time are still unread
+            self._heard_ns = min(self.port.now_ns, self._heard_ns + self.port.late_ns)  # we were paused, and could not receive
         if not self._silent:
             self.suspects = {}
             if self._is_silent_for(self._timeout_ns // 2):
