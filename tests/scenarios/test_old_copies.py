@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import takewhile
 from typing import cast
 
 import pytest
@@ -15,7 +16,8 @@ from stretto.core.node import Message
 from stretto.core.protocol import Start
 from stretto.core.state_machine import NullMachine
 from stretto.replication.group import Status, new_incarnation
-from stretto.replication.messages import Commit, GetWritten, Heartbeat, Prepare, Remember, StartView, Written, WrittenReply
+from stretto.replication.messages import Bootstrap, Commit, GetWritten, Heartbeat, Prepare, Remember, StartView, Written, WrittenReply
+from stretto.replication.records import Known
 from stretto.replication.replica import Replica
 from stretto.testing.stage import Stage, StagePort
 
@@ -426,7 +428,7 @@ def test_a_single_replica_has_nobody_to_ask(name) -> None:
 
 
 def test_one_that_resumes_asks_again_until_f_have_answered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a hundred times it says that it waits. An answer about another life of the cluster is none against it."""
+    """After a hundred times it says that it waits. An answer from another life of the cluster, or from none, does not count."""
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
     copies = Copies("adaptive")
     stage = copies.stage
@@ -437,7 +439,9 @@ def test_one_that_resumes_asks_again_until_f_have_answered(monkeypatch: pytest.M
     stage.fire(1, "resumption")
     (question,) = (cast(GetWritten, flight.message) for flight in stage.waiting(GetWritten, source=1, to=0))
     stage.lose()
-    r1.on_message(0, WrittenReply(question.nonce, new_incarnation(2, b"another life", 0), 0))
+    for incarnation in (new_incarnation(2, b"another life", 0), 0, r1.group.incarnation):
+        assert not r1.group.in_service
+        r1.on_message(0, WrittenReply(question.nonce, incarnation, 0))
     assert r1.group.in_service
     assert "resumption" not in stage.ports[1].timers
     assert copies.stopped() == []
@@ -477,6 +481,20 @@ def test_data_of_a_later_epoch_is_not_given_up_as_that_of_another_life(monkeypat
     for source in (0, 2):
         after.on_message(source, WrittenReply(after.resumption._nonce, group.incarnation ^ 1, 0))
     assert stage.ports[1].stopped is None
+    assert after.group.status is Status.RESUMING, "in service, it would give its checkpoint to members that catch up"
+
+
+def test_a_copy_from_the_middle_of_the_first_start_is_refused(monkeypatch):
+    """It has entered no view, but has the incarnation under which the replica has voted since."""
+    with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
+    copies = Copies("adaptive")
+    early = list(takewhile(lambda record: isinstance(record, Known | Bootstrap), copies.stage.ports[1].records))
+    assert Bootstrap in map(type, early)
+    copies.put(b"a")
+    copies.stage.crash(1)
+    copies.stage.replicas[1] = copies.stage._begin(1, Start(records=early, written=2))
+    copies.stage.run(500 * MS)
+    assert copies.stopped() == [1]
 
 
 @pytest.mark.parametrize("has_lost_state", [False, True])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from stretto.core.config import ClusterConfig
 from stretto.core.membership import Place
@@ -55,7 +56,7 @@ class PeerReplica(Replica):
         self.transfer = self.add(StateTransfer(shared, self.forgetting, self._on_transferred))
         self.following = self.add(Following(shared, self.transfer))
         self.outcomes = self.add(OutcomeComparison(shared, self.transfer, self._suspect_leader))
-        self.resumption = self.add(Resumption(shared, self._resume))
+        self.resumption = self.add(Resumption(shared))
         hooks = ViewHooks(self.merge, self.matched_in_last_view, self.on_placed, self.on_committed)
         self.view_change = self.add(ViewChange(shared, self.transfer, self.startup, self.outcomes, self.forgetting, hooks))
         self.view_change.has_ended_last_epoch = has_ended_last_epoch
@@ -127,11 +128,13 @@ class PeerReplica(Replica):
         self._membership, self._remembered = start.membership, start.incarnation
         self._is_copy = self.state is start.observed and self.state.log.start > 0
         if start.membership is None and not self.view_change.has_entered:
-            self.startup.begin(start)
-        elif start.written is None or not self.group.peers or not (self.view_change.has_entered or start.incarnation):
-            self._resume()  # without an entered view or an incarnation, it has lost its state and recovers
+            go_on, keeps_incarnation = partial(self.startup.begin, start), self.startup.bootstrapping
         else:
-            self.resumption.begin(start.written)
+            go_on, keeps_incarnation = partial(self._resume), self.view_change.has_entered or bool(start.incarnation)
+        if keeps_incarnation and start.written is not None and self.group.peers:
+            self.resumption.begin(start.written, go_on)
+        else:
+            go_on()
 
     def _resume(self) -> None:
         """Go on in the view that was entered last. If there is none in this epoch, begin it."""

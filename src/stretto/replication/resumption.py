@@ -9,6 +9,8 @@ counters only in memory, and lose them if all are down at once; see `stretto.rep
 
 A directory from a clone of the cluster, which went on by itself, may have a higher counter. So a replica also reports its committed
 position and hash, and its data must match them.
+
+Only members of the same life count. Checkpoints do not name their life, so data from before a restore must never come into service.
 """
 
 from __future__ import annotations
@@ -17,9 +19,9 @@ from collections.abc import Callable
 from typing import Any
 
 from stretto.core.node import Address
-from stretto.replication.group import FIRST, Status, start_number
+from stretto.replication.group import Status
 from stretto.replication.messages import GetWritten, Written, WrittenReply
-from stretto.replication.part import Part, Shared
+from stretto.replication.part import Part, Shared, ignore_event
 
 INTERVAL_NS = 1_000_000_000
 """The time between two reports of the write counter, in nanoseconds."""
@@ -38,11 +40,9 @@ class Resumption(Part):
       came with it.
     - `found`: while this replica asks, its directory's counter before this start. `answered`: the members that answered. `strangers`: those
       that answered from another life of the cluster; they do not count.
-
-    Parameters: `resume` is called when the replica may go on with its data.
     """
 
-    def __init__(self, shared: Shared, resume: Callable[[], None]) -> None:
+    def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
         self.told: dict[Address, tuple[int, int]] = {}
         self.committed: dict[Address, tuple[int, bytes]] = {}
@@ -51,14 +51,14 @@ class Resumption(Part):
         self.strangers: set[Address] = set()
         self._nonce = 0
         self._ticks = 0
-        self._resume = resume
+        self._resume: Callable[[], None] = ignore_event
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self.handlers = {GetWritten: self.on_get_written, WrittenReply: self.on_written_reply, Written: self.on_written}
         self.timers = {"resumption": self.on_timer, "written": self.on_written_timer}
 
-    def begin(self, found: int) -> None:
-        """Ask the peers before resuming with data whose write counter is `found`."""
-        self.found = found
+    def begin(self, found: int, resume: Callable[[], None]) -> None:
+        """Ask the peers about data whose write counter is `found`. `resume` is called when the replica may go on with it."""
+        self.found, self._resume = found, resume
         self.group.change_status(Status.RESUMING)
         self._nonce = self.port.random.getrandbits(_NONCE_BITS)
         self.on_timer()
@@ -112,19 +112,25 @@ class Resumption(Part):
         if message.committed > 0 and message.committed >= log.start and not log.matches(message.committed, message.hash):
             heard = f"replica {source} has heard what it committed at position {message.committed}"
             return self._refuse(f"{heard}, and this data has another history")
-        if not group.epoch and start_number(message.incarnation) == FIRST and message.incarnation != group.first[group.index]:
+        if not group.epoch and group.last_normal_view < 0:
+            return self._count(source)  # a first start that was interrupted compares the incarnations itself
+        if not message.incarnation:
+            return group.ignore("answer of a replica that knows no life")
+        if not group.is_of_this_life([message.incarnation if member == group.index else 0 for member in range(group.n)]):
             self.strangers.add(source)
-            if len(self.strangers) >= group.quorums.majority:
+            if len(self.strangers) >= group.quorums.majority and not group.epoch:  # converted data is given up for this reason
                 return self.port.stop(f"replicas {sorted(self.strangers)} go on without this data: {OTHER_LIFE}", distrust=True)
             return group.ignore("answer from another life")
-        if message.incarnation > group.incarnation and group.is_of_this_life((message.incarnation,) * group.n):
+        if message.incarnation > group.incarnation:
             return self._refuse(f"replica {source} knows a later start of this replica with new state")
+        return self._count(source)
+
+    def _count(self, source: Address) -> None:
         self.answered.add(source)
-        if len(self.answered) >= group.quorums.f:
+        if len(self.answered) >= self.group.quorums.f:
             self.found = None
             self.port.cancel_timer("resumption")
             self._resume()
-        return None
 
     def _refuse(self, evidence: str) -> None:
         self.port.report("older data refused", evidence=evidence)
