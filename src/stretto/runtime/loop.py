@@ -7,10 +7,10 @@ datagrams itself. It returns to the loop only for other work: a stream, a signal
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures.thread  # noqa: F401, asyncio would load it for the first compaction, when there may be no file to spare
 import select
 import selectors
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol
@@ -88,6 +88,9 @@ def plain_serve(selector: _DatagramSelector, epoll: select.epoll, turns: dict[in
             looked = now
             selector.after_turn()
 
+
+with suppress(RuntimeError):  # Python refuses it once the main thread has returned; a client in another thread does without
+    import concurrent.futures.thread  # noqa: F401, asyncio would load it for the first compaction, when there may be no file to spare
 
 if TYPE_CHECKING:
     serve = plain_serve
