@@ -484,6 +484,20 @@ def test_data_of_a_later_epoch_is_not_given_up_as_that_of_another_life(monkeypat
     assert after.group.status is Status.RESUMING, "in service, it would give its checkpoint to members that catch up"
 
 
+def test_empty_replicas_admit_a_directory_only_when_others_have_had_time_to_object(monkeypatch):
+    with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})
+    copies = Copies("adaptive")
+    copies.stage.crash(0)
+    copies.stage.crash(2)
+    copies.restore(2, [])
+    resuming(copies, 1, 60)
+    copies.stage.restart(2)
+    copies.stage.run(400 * MS)
+    assert copies.replicas[1].group.status is Status.RESUMING
+    copies.stage.run(200 * MS)
+    assert copies.replicas[1].group.in_service
+
+
 def test_a_copy_from_the_middle_of_the_first_start_is_refused(monkeypatch):
     """It has entered no view, but has the incarnation under which the replica has voted since."""
     with_numbers(monkeypatch, {0: 50, 1: 60, 2: 70})

@@ -31,6 +31,8 @@ OTHER_LIFE = "it is of another life of the cluster than theirs"
 
 _NONCE_BITS = 32
 _TICKS_PER_REPORT = 100
+_PATIENT_TICKS = 50
+"""The number of questions after which the answers of empty replicas count, if no other life has answered: this may be the last copy."""
 
 
 class Resumption(Part):
@@ -114,7 +116,7 @@ class Resumption(Part):
             return self._refuse(f"{heard}, and this data has another history")
         if not group.epoch and group.last_normal_view < 0:
             return self._count(source)  # a first start that was interrupted compares the incarnations itself
-        if not message.incarnation:
+        if not message.incarnation and (self.strangers or self._ticks < _PATIENT_TICKS):
             return group.ignore("answer of a replica that knows no life")
         if not group.is_of_this_life([message.incarnation if member == group.index else 0 for member in range(group.n)]):
             self.strangers.add(source)
@@ -155,4 +157,5 @@ class Resumption(Part):
             sorted(self.answered),
             sorted(self.strangers),
             self._nonce,
+            self._ticks >= _PATIENT_TICKS,
         ]
