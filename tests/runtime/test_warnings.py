@@ -197,3 +197,11 @@ def test_members_that_have_begun_separately_are_named():
 
     assert "replica 0; replicas 1, 2." in said("aa", "bb", "bb")
     assert not said("", "bb", "bb")
+
+
+def test_a_member_that_waits_with_the_data_of_another_life_is_named():
+    config = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
+    (kind,) = (kind for kind in KINDS if kind.name == "several_lives")
+    waiting = {"metrics": {"status": "resuming", "in_service": False, "life": "aa"}}
+    serving = {"metrics": {"status": "normal", "in_service": True, "life": "bb"}}
+    assert "replica 0; replicas 1, 2." in "".join(kind.find(Seen(config, [waiting, serving, serving])))

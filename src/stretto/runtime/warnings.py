@@ -276,7 +276,7 @@ def observer_behind(seen: Seen) -> Iterator[str]:
 def several_lives(seen: Seen) -> Iterator[str]:
     lives: dict[str, list[int]] = {}
     for address, metrics in seen.replicas.items():
-        if metrics.get("life") and metrics.get("in_service"):
+        if metrics.get("life") and (metrics.get("in_service") or metrics.get("status") == "resuming"):
             lives.setdefault(metrics["life"], []).append(address)
     if seen.other_life is not None:
         yield f"{seen.other_life[1]}. While a majority of those serves too, clients call neither cluster"
