@@ -86,7 +86,7 @@ class Copying:
         try:
             self._assembly.add(chunk.data, following)
         except msgspec.DecodeError:
-            following = b""
+            following = b""  # the place of the first chunk
         if following is None:
             self._next = None
             self._go_on_after(chunk.position)

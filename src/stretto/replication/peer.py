@@ -134,7 +134,7 @@ class PeerReplica(Replica):
         if keeps_incarnation and start.written is not None and self.group.peers:
             self.resumption.begin(start.written, go_on)
         else:
-            go_on()
+            go_on()  # it has no vote that an old copy could misuse, or nobody to ask
 
     def _resume(self) -> None:
         """Go on in the view that was entered last. If there is none in this epoch, begin it."""

@@ -10,7 +10,8 @@ counters only in memory, and lose them if all are down at once; see `stretto.rep
 A directory from a clone of the cluster, which went on by itself, may have a higher counter. So a replica also reports its committed
 position and hash, and its data must match them.
 
-Only members of the same life count. Checkpoints do not name their life, so data from before a restore must never come into service.
+Answers from another life of the cluster do not count, and those of empty replicas only after a wait. Checkpoints do not name their life,
+so a replica that served with data from before a restore would give it to the others.
 """
 
 from __future__ import annotations
@@ -120,7 +121,7 @@ class Resumption(Part):
             return group.ignore("answer of a replica that knows no life")
         if not group.is_of_this_life([message.incarnation if member == group.index else 0 for member in range(group.n)]):
             self.strangers.add(source)
-            if len(self.strangers) >= group.quorums.majority and not group.epoch:  # converted data is given up for this reason
+            if len(self.strangers) >= group.quorums.majority and not group.epoch:  # a stop may start a repair; later epochs just wait
                 return self.port.stop(f"replicas {sorted(self.strangers)} go on without this data: {OTHER_LIFE}", distrust=True)
             return group.ignore("answer from another life")
         if message.incarnation > group.incarnation:

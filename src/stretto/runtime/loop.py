@@ -15,6 +15,9 @@ from contextvars import Context
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Protocol
 
+with suppress(RuntimeError):  # Python refuses it once the main thread has returned; a client in another thread does without
+    import concurrent.futures.thread  # noqa: F401, asyncio would load it for the first compaction, when there may be no file to spare
+
 Turn = Callable[[], None]
 
 _AFTER_TURNS_S = 0.001
@@ -88,9 +91,6 @@ def plain_serve(selector: _DatagramSelector, epoll: select.epoll, turns: dict[in
             looked = now
             selector.after_turn()
 
-
-with suppress(RuntimeError):  # Python refuses it once the main thread has returned; a client in another thread does without
-    import concurrent.futures.thread  # noqa: F401, asyncio would load it for the first compaction, when there may be no file to spare
 
 if TYPE_CHECKING:
     serve = plain_serve
