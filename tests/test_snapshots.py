@@ -148,7 +148,6 @@ NOT_IN_SNAPSHOT = {
     "nopaxos.Ordering.no_ops": STATISTIC,
     "Replica.gate": "a table that never changes; whether it keeps requests follows from the timer `interrupted`",
     "Part.timers": "which timers a part has, always the same",
-    "Resumption._ticks": "only for reports",
     "nopaxos.Sequencer.ignored": STATISTIC,
     "speculative.SpeculativeClient._conflicts": STATISTIC,
     "speculative.Synchronisation.conflicts": STATISTIC,
