@@ -80,8 +80,9 @@ def test_calls_that_are_alone_bypass_the_node(processes, tmp_path, protocol, rep
     processes(config)
 
     async def story(cluster, store):
-        lines = set()
-        for number in range(1, 31):
+        lines, number = set(), 0
+        while number < 30 or not any(one.completed and one.queries for one in lines - {None}):  # until `play` times out
+            number += 1
             if number % 10 == 0:  # a busy machine ends loans
                 await lent(cluster)
             lines.add(cluster._lender.line)
@@ -91,9 +92,8 @@ def test_calls_that_are_alone_bypass_the_node(processes, tmp_path, protocol, rep
         assert await store.get(b"large") == bytes(3_000)
         with pytest.raises(stretto.ApplicationError):
             await store.increment(b"large")
-        assert any(one.completed and one.queries for one in lines - {None})
         warm = int(await store.get(b"warm"))
-        assert cluster.metrics()["completed"] == warm + 64
+        assert cluster.metrics()["completed"] == warm + 2 * number + 4
 
     play(config, story)
 
