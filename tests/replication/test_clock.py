@@ -480,3 +480,29 @@ def test_a_clock_beyond_what_a_message_can_carry_does_not_spoil_the_answers():
     clock.on_get_time(CLIENT, GetTime(0))
     [(_, told)] = port.take_sent()
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(told), type=TimeReply).cluster_ns == T + port.now_ns
+
+
+def test_a_client_that_reads_the_time_late_stamps_no_call_long_before_it_began():
+    """Its event loop is blocked for 0.8 s at a time. A lease would end that much earlier than its holder expects."""
+    port = ClockPort(CLIENT, replicas=3)
+    client = AdaptiveClient(port, CONFIG)
+    client.call(b"early", lambda outcome: None)
+    port.end_burst(client)
+    replied(client, port, msgspec.msgpack.encode(1 << 62))
+    for _ in range(2):
+        answer = TimeReply(port.now_ns, T + port.now_ns, T + port.now_ns, TimeQuality.FRESH)
+        port.advance(800 * MS)
+        for replica in range(3):
+            hear_client(client, port, replica, answer)
+    replied(client, port, b"done")
+    assert client.is_idle, "that call has waited long enough"
+    port.take_sent()
+    began_ns, loan = T + port.now_ns, client.lend()
+    client.call(b"lock", lambda outcome: None)
+    for _ in range(140):
+        port.end_burst(client)
+        client.check_invariants()
+        port.advance(5 * MS)
+        client.on_timer("tick")
+    assert {message.time_ns for _, message in port.sent if isinstance(message, Request)} == {began_ns - 150 * MS}
+    assert loan is None, "a line would stamp at once"

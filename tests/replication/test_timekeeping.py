@@ -363,3 +363,18 @@ def test_a_replica_that_waits_for_the_leaders_time_judges_stamps_by_what_it_has_
     assert clock.keeper.offset_ns is None
     assert clock.allows(judged_by_ns + port.now_ns)
     assert not clock.allows(judged_by_ns + port.now_ns + 300 * MS)
+
+
+@pytest.mark.parametrize(("slow", "wait_ms"), [((0,), 0), ((0, 1), 650)])
+def test_calls_wait_for_their_stamps_only_while_a_majority_answers_slowly(slow, wait_ms):
+    """The slow answers fit a time that is 0.8 s ahead of that of the prompt ones."""
+    port = ClockPort(CLIENT, replicas=3)
+    clock = ClientClock(port, 3, None)
+    for _ in range(2):
+        late = reply(port, FRESH, 800 * MS)
+        port.advance(800 * MS)
+        for replica in range(3):
+            clock.take(replica, late if replica in slow else reply(port, FRESH))
+    assert clock.wait_ns == wait_ms * MS
+    clock.take(0, reply(port, FRESH))
+    assert clock.is_exact

@@ -29,10 +29,13 @@ class Batching:
         self._result_room = min(self._datagram_room, MOST_TOGETHER)
         self._result_bytes = 0  # the mean size of a result in the last answer; this estimate falls only slowly
 
-    def take(self, waiting: deque[Call], outstanding: Iterable[SentRequest]) -> list[Call]:
-        """Remove the calls for the next request from `waiting`. A call stays while a call of its order is `outstanding`."""
+    def take(self, waiting: deque[Call], outstanding: Iterable[SentRequest], latest_ns: int | None = None) -> list[Call]:
+        """Remove the calls for the next request from `waiting`.
+
+        A call stays while a call of its order is `outstanding`, or if it has begun after `latest_ns`.
+        """
         room, most = self._datagram_room, max(1, min(self._max_operations, self._result_room // (self._result_bytes + OPERATION_BYTES)))
-        if not self.has_order and (len(waiting) == 1 or (len(waiting) <= most and size_of_calls(waiting) <= room)):
+        if latest_ns is None and not self.has_order and (len(waiting) == 1 or (len(waiting) <= most and size_of_calls(waiting) <= room)):
             calls = list(waiting)
             waiting.clear()
             return calls
@@ -41,6 +44,8 @@ class Batching:
         passed_over: list[Call] = []
         while waiting:
             call = waiting[0]
+            if latest_ns is not None and call.begun_ns > latest_ns:
+                break
             if call.order in busy:  # an outstanding request has earlier calls of this order, and might be overtaken
                 passed_over.append(waiting.popleft())
                 continue

@@ -153,7 +153,7 @@ class SessionClient(ABC):
             return self._end(Call(operation, done, 0), RequestTooLarge(reason))
         now_ns = self.port.now_ns
         deadline_ns = now_ns + (self._timeout_ns if timeout_ns is None else timeout_ns)
-        call = Call(operation, done, deadline_ns, order)
+        call = Call(operation, done, deadline_ns, order, now_ns)
         if reads and not self._clock.told_n:
             self._clock.ask(self._pacing.timeout_ns)
         if reads and not order and self.may_query() and self._queries.take(call, now_ns):
@@ -183,12 +183,13 @@ class SessionClient(ABC):
     def _send(self) -> None:
         """Send the calls that wait, as far as sessions are idle. If there are too few, open another."""
         self._sends_soon = False
+        latest_ns = self.port.now_ns - self._clock.wait_ns if self._clock.wait_ns else None
         time_ns = self._clock.stamp()
-        if time_ns is None:
+        if time_ns is None or latest_ns is not None:
             self._clock.ask(self._pacing.timeout_ns)
-            self._pacing.tick_on()  # to ask again
-        elif self._idle:
-            while self._waiting and self._idle and (calls := self._batching.take(self._waiting, self._sent.values())):
+            self._pacing.tick_on()  # to try again
+        if time_ns is not None:
+            while self._waiting and self._idle and (calls := self._batching.take(self._waiting, self._sent.values(), latest_ns)):
                 session, number = self._idle.pop()
                 operations = tuple([call.operation for call in calls])
                 request = Request(self._address, session, number + 1, time_ns, self._random_bits(_ENTROPY_BITS), operations)
@@ -323,7 +324,7 @@ class SessionClient(ABC):
         """Lend a session, if a quorum is likely to answer at once and alike. A replica counts if it has answered one of the last two
         questions for the time."""
         may = self._idle and self.is_idle and self.on_sent is None and (self._bound is None or not self._bound.in_use)
-        if not may or not self._clock.is_known or not self.may_query() or not self.completes_query(self._clock.answering, True):
+        if not may or not self._clock.is_exact or not self.may_query() or not self.completes_query(self._clock.answering, True):
             return None
         self._is_lent = True
         answers = ((votes, has_leader) for votes in range(1, self.n + 1) for has_leader in (False, True))

@@ -14,6 +14,9 @@ from stretto.replication.timekeeping import Reading, origin_of
 _USABLE_NS = 2_000_000_000
 """The age up to which a client stamps with an answer, in nanoseconds since it sent the question."""
 
+_BEHIND_NS = 150_000_000
+"""The most that a stamp may lie before its call began, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
+
 _LONGEST_PATIENCE_NS = 250_000_000
 """The longest wait before a client that does not know the time asks again, in nanoseconds."""
 
@@ -29,6 +32,8 @@ class ClientClock:
     - `offset_ns`: how far the cluster's time is ahead of the boot clock. Of the times that f+1 replicas have told, it is the highest
       of the latest era's origin, since a replica whose machine was paused is behind.
       `until_ns`: when these answers are too old, by the boot clock;
+    - `wait_ns`: for how long a call waits for its stamp; 0 unless the answers were slow. Then the offset may be too low by their round
+      trip, and a lease that was stamped at once would end before its holder expects it;
     - `samples`: the median of the wall clocks, for deadlines;
     - `progress`: the highest committed position that a replica has reported;
     - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the client would count wrong quorums.
@@ -42,7 +47,7 @@ class ClientClock:
         self._bound = bound
         self.samples = ClockSamples(1)
         self.progress = Progress()
-        self.offset_ns = 0
+        self.offset_ns = self.wait_ns = 0
         self._port = port
         self._has_clock = port.wall_ns is not None
         self.told_n = n if is_n_sure or not self._has_clock else 0
@@ -57,6 +62,11 @@ class ClientClock:
     def is_known(self) -> bool:
         """Whether requests can be stamped."""
         return self._port.boot_ns < self.until_ns
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether calls can be stamped at once."""
+        return self.is_known and not self.wait_ns
 
     def stamp(self) -> int | None:
         """The cluster's time; None if the replicas must be asked first."""
@@ -81,9 +91,9 @@ class ClientClock:
         return f". The cluster has {self.told_n} members, and the configuration names {self.n}: use the members' file"
 
     def ask(self, patience_ns: int) -> None:
-        """Ask the replicas, if it is time. `patience_ns`: when to ask again as long as the time is not known."""
+        """Ask the replicas, if it is time. `patience_ns`: when to ask again as long as the time is not exact."""
         now_ns = self._port.boot_ns
-        interval_ns = INTERVAL_NS if now_ns < self.until_ns else min(patience_ns, _LONGEST_PATIENCE_NS)
+        interval_ns = INTERVAL_NS if self.is_exact else min(patience_ns, _LONGEST_PATIENCE_NS)
         if self._has_clock and now_ns - self._asked_ns >= interval_ns:
             if self._vain_questions < _VAIN_QUESTIONS and 0 < len(self._usable(now_ns)) <= self.n // 2:
                 self._vain_questions += 1
@@ -126,8 +136,10 @@ class ClientClock:
         if len(usable) >= needed:
             readings = [reading for replica, reading in usable.items() if not self._wall_only >> replica & 1]
             origin = origin_of(max((reading.era for reading in readings), default=()))
-            told = (reading.offset_ns for reading in readings if origin_of(reading.era) == origin)
-            self.offset_ns = max(told, default=self.samples.offset_ns)
+            told = [reading for reading in readings if origin_of(reading.era) == origin]
+            self.offset_ns = max((reading.offset_ns for reading in told), default=self.samples.offset_ns)
+            most_ns = max(sorted(reading.most_ns for reading in told)[:needed], default=self.offset_ns)
+            self.wait_ns = max(0, most_ns - self.offset_ns - _BEHIND_NS)
             self.until_ns = sorted(reading.asked_ns for reading in usable.values())[-needed] + _USABLE_NS
 
     def follow(self, n: int) -> None:
@@ -145,4 +157,4 @@ class ClientClock:
         """The fields as canonical plain data."""
         readings = [[replica, *reading.snapshot()] for replica, reading in sorted(self._readings.items())]
         asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n]
-        return [*self.samples.snapshot(), self.progress, self.offset_ns, self.until_ns, readings, self._wall_only, *asking]
+        return [*self.samples.snapshot(), self.progress, self.offset_ns, self.wait_ns, self.until_ns, readings, self._wall_only, *asking]

@@ -66,10 +66,11 @@ class Reading:
     """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
 
     The offset is a lower bound at first. It changes only as far as a later answer contradicts it, so a slow answer does not spoil it.
+    `most_ns` is the upper bound by the last answer.
     """
 
     def __init__(self) -> None:
-        self.offset_ns = 0
+        self.offset_ns = self.most_ns = 0
         self.era: Era = ()
         self.asked_ns = -_NEVER
         self._slow_since_ns = -_NEVER  # when the last answer came that was slower than expected
@@ -93,12 +94,12 @@ class Reading:
             return False
         least_ns, most_ns = told_ns - now_ns, told_ns - sent_ns
         self.offset_ns = min(max(self.offset_ns, least_ns), most_ns) if sent_ns - self.asked_ns <= FRESH_NS else least_ns
-        self.asked_ns, self.era = sent_ns, era
+        self.most_ns, self.asked_ns, self.era = most_ns, sent_ns, era
         return True
 
     def snapshot(self) -> list[Any]:
         """The fields as plain data."""
-        return [self.offset_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns]
+        return [self.offset_ns, self.most_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns]
 
 
 class Timekeeper:
