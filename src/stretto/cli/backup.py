@@ -218,7 +218,7 @@ def _of_these_members(config: ClusterConfig, known: dict[int, dict[str, Any]]) -
     """
     from stretto.runtime.inquiry import members_in
 
-    epoch = 0 if config.epoch is None else config.epoch.number
+    epoch = config.epoch_number
     named = {index: members for index, metrics in known.items() if (members := members_in(metrics)) is not None}
     later = {index for index, members in named.items() if members.epoch > epoch and members.replicas != config.places}
     if later and len(known) - len(later) <= config.n // 2:

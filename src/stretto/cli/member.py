@@ -65,7 +65,9 @@ def show(config_file: Path, write: bool, as_json: bool) -> None:
         _write_after_a_call(config_file, config, _PATIENCE_SECONDS)
     lacking = _lacking(config)
     if as_json:
-        print_json({"epoch": _epoch(config), "members": [list(place) for place in config.places], "joining": joining, "lacking": lacking})
+        print_json(
+            {"epoch": config.epoch_number, "members": [list(place) for place in config.places], "joining": joining, "lacking": lacking}
+        )
         return
     members = list(map(_text, config.places))
     for name, place in [*((f"replica {index}", place) for index, place in enumerate(members)), *(("joining", place) for place in joining)]:
@@ -180,9 +182,9 @@ def _change(
         raise click.UsageError(f"that would make {len(places)} members; their number must be odd, so add or remove two at once")
     msgspec.structs.replace(config, replicas=tuple(Member(*place) for place in places)).validate()
     _refuse_members_in_memory(config, [place for place in places if place not in config.places])
-    began, epoch, patience, has_begun = time.monotonic(), _epoch(config), _Patience(timeout_s), False
+    began, epoch, patience, has_begun = time.monotonic(), config.epoch_number, _Patience(timeout_s), False
     while config.places != places:
-        if _epoch(config) != epoch:
+        if config.epoch_number != epoch:
             members = ", ".join(map(_text, config.places))
             raise StrettoError(f"the members have changed since; they are {members}: decide again")
         try:
@@ -194,7 +196,7 @@ def _change(
             raise ClusterUnavailable(f"{error}. The members may have changed, or change yet: {advice}") from None
         has_begun = True
         asks_again = time.monotonic() + min(patience.left_s, _PATIENCE_SECONDS)
-        while _epoch(config) == epoch and time.monotonic() < asks_again:
+        while config.epoch_number == epoch and time.monotonic() < asks_again:
             time.sleep(_PAUSE_SECONDS)
             with suppress(ClusterUnavailable):  # they are busy with the change
                 config, _ = present_members(config)  # the file may name only members that leave
@@ -205,7 +207,7 @@ def _change(
             f"the members have changed, and {config_file} has them, but {reason} after {timeout_s:g} seconds: {_KEEP_RUNNING}"
         )
     if as_json:
-        print_json({"epoch": _epoch(config), "members": [list(place) for place in places], "seconds": time.monotonic() - began})
+        print_json({"epoch": config.epoch_number, "members": [list(place) for place in places], "seconds": time.monotonic() - began})
     else:
         click.echo(f"the members are {members}; {config_file} has them")
 
@@ -252,7 +254,7 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
     from stretto.replication.messages import Reconfigure, ReconfigureReply
     from stretto.runtime.status import ask_members
 
-    question = partial(Reconfigure, epoch=_epoch(config), replicas=places)
+    question = partial(Reconfigure, epoch=config.epoch_number, replicas=places)
     reason, shows_at = "see stretto status", time.monotonic()
     new = [place for place in places if place not in config.places]
     lives = {(member["metrics"] or {}).get("life", "") for member in ask_members(config)} - {""} if new else set()
@@ -364,10 +366,6 @@ def with_members(text: str, config: ClusterConfig) -> str:
     except tomllib.TOMLDecodeError as error:
         raise ConfigurationError(str(error)) from None
     return changed
-
-
-def _epoch(config: ClusterConfig) -> int:
-    return 0 if config.epoch is None else config.epoch.number
 
 
 def _text(place: Any) -> str:

@@ -277,6 +277,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Eight bytes that stay equal in all epochs of a cluster."""
         return _digest(self.common()) if self.epoch is None else bytes.fromhex(self.epoch.cluster)
 
+    @property
+    def epoch_number(self) -> int:
+        """How often the members have changed."""
+        return 0 if self.epoch is None else self.epoch.number
+
     def with_members(self, membership: Membership) -> ClusterConfig:
         """This configuration in the members' epoch. If it is of that epoch already, it keeps addresses that are not reordered."""
         epoch, named = Epoch(membership.epoch, membership.cluster.hex()), membership.replicas

@@ -73,7 +73,7 @@ class Inquiry:
                 self._thread.start()
 
     def _ask(self, endpoints: Collection[int], strangers: Collection[int]) -> None:
-        epoch, is_confirmed = 0 if self._config.epoch is None else self._config.epoch.number, False
+        epoch, is_confirmed = self._config.epoch_number, False
         objection, is_refuted = "", _is_refuted if self._place is None else _is_of_clone  # a replica judges another life itself
         for endpoint in endpoints:
             with suppress(StrettoError, msgspec.ValidationError):
@@ -129,7 +129,7 @@ def _is_of_clone(config: ClusterConfig, answers: Sequence[dict[str, Any]], membe
     Old copies would have forgotten the change. So a replica counts only if it has heard, in this epoch, the write counter of one that names
     the members: it has not restarted since.
     """
-    life, epoch = members.life.hex(), 0 if config.epoch is None else config.epoch.number
+    life, epoch = members.life.hex(), config.epoch_number
     naming = {str(index) for index, metrics in enumerate(answers) if members_in(metrics) == members}
     unaware = [each for each in answers if is_normal(each) and each.get("epoch") == epoch and not later_members(config, [members_in(each)])]
     witnesses = [each for each in unaware if each.get("life") == life and naming.intersection(each.get("written_by_others", ()))]
@@ -253,7 +253,7 @@ def names_other_members(config: ClusterConfig) -> bool:
 def later_members(config: ClusterConfig, known: Iterable[Membership | None]) -> Membership | None:
     """Return the latest of the `known` memberships; None if the configuration has it already. A None in `known` is the first epoch."""
     last = max(filter(None, known), key=lambda membership: membership.epoch, default=None)
-    return None if last is None or last.epoch <= (0 if config.epoch is None else config.epoch.number) else last
+    return None if last is None or last.epoch <= config.epoch_number else last
 
 
 def members_in(metrics: dict[str, object]) -> Membership | None:

@@ -213,7 +213,7 @@ def different_results(seen: Seen) -> Iterator[str]:
 
 @_kind("critical", "15s", "calls with this configuration are ignored: the cluster has begun anew since.")
 def forgotten_members(seen: Seen) -> Iterator[str]:
-    epoch = 0 if seen.config.epoch is None else seen.config.epoch.number
+    epoch = seen.config.epoch_number
     if max((metrics.get("epoch", 0) for metrics in seen.answers.values()), default=epoch) < epoch:
         yield (
             f"no call completes with this configuration: no member knows of change {epoch} of the members, which it has in [epoch]; if the"
@@ -379,7 +379,7 @@ def upgrade_waits(seen: Seen) -> Iterator[str]:
 
 @_kind("warning", "5m", "the members have changed since a configuration was written; let it have them: stretto member list --write")
 def members_changed(seen: Seen) -> Iterator[str]:
-    epoch = 0 if seen.config.epoch is None else seen.config.epoch.number
+    epoch = seen.config.epoch_number
     if seen.other_life is None and any(metrics.get("epoch", 0) > epoch for metrics in seen.answers.values()):
         yield "the members have changed since this configuration was written; let it have them: stretto member list --write"
 
