@@ -366,7 +366,7 @@ def test_revoked_names_and_replaced_keys(wire: Wire) -> None:
 
 def test_a_member_whose_index_is_gone_is_not_told_to_change_its_key(wire: Wire) -> None:
     staying, leaving = wire.member(0), wire.member(2)
-    staying.seals.follow(1)
+    staying.seals.follow(1, 1)
     leaving.say(0, b"hello")
     assert not staying.heard
     for process in (staying, leaving):
@@ -399,7 +399,7 @@ def test_a_second_process_of_a_member_takes_its_place(wire: Wire) -> None:
 def test_when_the_members_change_another_process_is_expected_once(wire):
     other, member = wire.member(1), wire.member(0)
     member.say(1, b"first")
-    other.seals.follow(3)
+    other.seals.follow(3, 0)
     other.seals.name_life(b"ours")
     wire.member(0, place=200).say(1, b"second")
     assert other.warnings == []
@@ -544,7 +544,19 @@ def test_a_first_start_goes_on_at_places_that_are_not_listed(wire):
 def test_the_life_outlasts_a_change_of_the_members_and_of_the_keys(wire):
     client = wire.client()
     assert says_to(of_life(wire, b"running", 0), client, b"listed")
-    client.seals.follow(3)
+    client.seals.follow(3, 0)
     client.seals = Seals(ALICE, None, 3, client, wire.random.randbytes, lambda: wire.now_ns, client.seals.instance, client.seals.places)
     assert not says_to(of_life(wire, b"trial", 0, 200), client, b"trial")
     assert says_to(of_life(wire, b"running", 0, 300), client, b"moved")
+
+
+def test_a_removed_member_does_not_take_the_place_of_the_one_that_has_its_index_now(wire):
+    member, heir, removed = of_life(wire, b"running", 0), of_life(wire, b"running", 1), of_life(wire, b"running", 1, 201)
+    member.seals.follow(3, 1)
+    heir.say(0, b"behind, but listed")
+    removed.say(0, b"removed")
+    assert (member.heard, member.endpoints[1]) == ([(101, b"behind, but listed")], 101)
+    moved = of_life(wire, b"running", 1, 301)
+    moved.seals.follow(3, 1)
+    moved.say(0, b"moved")
+    assert member.endpoints[1] == 301

@@ -256,7 +256,7 @@ class NodeHost:
         if self.sealing is None:
             self.streams.prefixes = (frame_prefix(config.digest()),)
         else:
-            self.sealing.follow(len(config.members))
+            self.sealing.follow(len(config.members), config.epoch_number)
         self.place(names.known())
         self.upkeep.close()
         self.upkeep = Upkeep(self, config)

@@ -114,7 +114,7 @@ class Sealing:
         """Why the key file cannot be used now."""
         self._marks = Marks([self._file])
         self._seen: object = None  # the keys may be older than the file
-        places = Places(lambda member: host.sockets.names.known().get(member), self._on_stranger)
+        places = Places(lambda member: host.sockets.names.known().get(member), self._on_stranger, config.epoch_number)
         self._new_seals = partial(Seals, member=member, owner=self, random_bytes=os.urandom, now_ns=monotonic_ns, places=places)
         self.seals = self._new_seals(keys, members=self._members)
         self.questions = SealedQuestions(keys)
@@ -148,10 +148,10 @@ class Sealing:
         assert self._host.node is not None
         self.seals.name_life(bytes.fromhex(self._host.node.metrics().get("life", "")))
 
-    def follow(self, members: int) -> None:
+    def follow(self, members: int, epoch: int) -> None:
         """Switch to a new epoch with this number of `members`. They will introduce themselves."""
         self._members = members
-        self.seals.follow(members)
+        self.seals.follow(members, epoch)
 
     # What the seals ask for
 

@@ -10,6 +10,8 @@ its place moves only within one life. A process that wants to be heard as a memb
 
 A process that names another life from another place is never heard. A claim weaker than the present process's counts only when that process
 has stopped answering. A node without a life of its own adopts the life that most members at listed places name.
+
+A change of members renumbers them. So a process of an earlier epoch is heard only from its listed place: its index may be another's now.
 """
 
 from __future__ import annotations
@@ -44,19 +46,21 @@ class Verdict(Enum):
     HEARD = ""
     OTHER_LIFE = "it belongs to another life of the cluster, such as a restored backup; give that cluster another name and other keys"
     UNKNOWN_LIFE = "this configuration lists another place, and no member at a listed place vouches for it; write the file anew"
+    EARLIER_EPOCH = "it has not followed the last change of members"
     TAKEN = "the member's former process may still run; if it has ended, this one is heard in some seconds"
 
 
 @dataclass
 class Holder:
     """The process that is heard as a member. `heard_ns`: when it last spoke; `unanswered`: the liveness checks since then, the last one at
-    `asked_ns`.
+    `asked_ns`. `epoch`: None for an earlier release.
     """
 
     process: bytes
     place: int
     life: bytes
     heard_ns: int
+    epoch: int | None = None
     unanswered: int = 0
     asked_ns: int = -_QUESTION_NS
 
@@ -64,12 +68,15 @@ class Holder:
 class Places:
     """The members' processes, as one node sees them. `listed(member)` returns the place that the configuration has now, if it is known.
 
-    - `own_life`: this node's life, if it is a replica that knows its life; otherwise empty.
+    - `own_life`: this node's life, if it is a replica that knows its life; otherwise empty. `epoch`: the number of its epoch.
     - `holders`: by member, the process that is heard.
     - `on_stranger(place)` is called when a process with our keys speaks as a member and is not heard: the members may have changed.
     """
 
-    def __init__(self, listed: Callable[[Address], int | None], on_stranger: Callable[[int], None] = lambda place: None) -> None:
+    def __init__(
+        self, listed: Callable[[Address], int | None], on_stranger: Callable[[int], None] = lambda place: None, epoch: int = 0
+    ) -> None:
+        self.epoch = epoch
         self.listed = listed
         self.on_stranger = on_stranger
         self.own_life = b""
@@ -85,9 +92,9 @@ class Places:
         (most, count), *others = Counter(self._named.values()).most_common(2)
         return b"" if others and others[0][1] == count else most
 
-    def follow(self) -> None:
+    def follow(self, epoch: int) -> None:
         """Forget all holders after a change of members, which renumbers them. The life stays."""
-        self._former_life = self.life
+        self.epoch, self._former_life = epoch, self.life
         self._named.clear()
         self.holders.clear()
 
@@ -99,6 +106,8 @@ class Places:
         is_there = holder is not None and (holder.process == new.process or holder.place == new.place)
         if claim is _Claim.NONE and (self.life or self._named or not is_there):
             return Verdict.OTHER_LIFE if self.life else Verdict.UNKNOWN_LIFE
+        if new.epoch is not None and new.epoch < self.epoch and new.place != self.listed(member):
+            return Verdict.EARLIER_EPOCH
         if holder is not None and not is_there and (holder.unanswered < _QUESTIONS or new.heard_ns - holder.heard_ns < _SILENCE_NS):
             held = self._claim(member, holder)
             if claim < held or claim == held == _Claim.NO_LIFE:

@@ -24,7 +24,7 @@ frames of an unknown process:
 The cookie is derived from the place that the frame came from, so the receiver keeps no state for senders that do not answer. Frames with
 lower numbers than the introduction names are dropped, so recorded frames cannot be replayed. After that, each number counts once.
 
-A member also names its life. `stretto.security.places` decides by that whether it is heard from its place.
+A member also names its life and epoch. `stretto.security.places` decides by these whether it is heard from its place.
 
 This module does no input or output, and takes clock and randomness from its host, so that simulations run it too.
 """
@@ -94,7 +94,7 @@ class SealsOwner(Protocol):
 
 class _Introduction(msgspec.Struct, frozen=True, array_like=True):
     """The identity of a process. `asker`: the node that sent the challenge; `numbers`: by way, the numbers that the process's frames to the
-    asker have reached; `life`: the life of a member's cluster, empty if it knows none.
+    asker have reached; `life`: the life of a member's cluster, empty if it knows none; `epoch`: the member's.
     """
 
     generation: int
@@ -105,6 +105,7 @@ class _Introduction(msgspec.Struct, frozen=True, array_like=True):
     cookie: bytes
     numbers: tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)], ...]
     life: bytes = b""
+    epoch: int | None = None
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -206,11 +207,11 @@ class Seals:
         self.parts = self._peers, self._sealers[TO_ONE], self._recent, self._repeated
         """What `stretto.runtime._wire` needs for the usual case of `open`, `begin_burst` and `seal`: these objects, and no copies."""
 
-    def follow(self, members: int) -> None:
+    def follow(self, members: int, epoch: int) -> None:
         """Switch to a new epoch with this number of `members`. Each index may now belong to another process."""
         self._members = members
         self._succeeded = set(range(members))
-        self.places.follow()
+        self.places.follow(epoch)
 
     def name_life(self, life: bytes) -> None:
         """Set this member's life. It takes a new instance, so that all peers ask it for a new introduction."""
@@ -384,7 +385,7 @@ class Seals:
         secret = self._clients[asker].secret if asker in self._clients else self._secret
         numbers = to_one.skip(), to_all.skip(), by_stream.skip()
         who = self._keys.generation, self._role, self._name, self.instance
-        body = _encode(_Introduction(*who, asker, cookie, numbers, self.places.own_life))
+        body = _encode(_Introduction(*who, asker, cookie, numbers, self.places.own_life, self.places.epoch))
         start = start_of(INTRODUCTION, self._keys.cluster, self._id)
         self._owner.send_control(place, start + _proof(secret, start, body) + body)
         if asker not in self._repeated and self._owner.endpoints.get(asker) == place:  # resend only to the proven place
@@ -412,7 +413,7 @@ class Seals:
         process = data[8:START_BYTES]
         if process != _process_id(told.role, told.name, told.instance, told.generation):
             return
-        if told.role != _MEMBER or self._hears_member(int(told.name), Holder(process, place, told.life, self._now_ns())):
+        if told.role != _MEMBER or self._hears_member(int(told.name), Holder(process, place, told.life, self._now_ns(), told.epoch)):
             self._meet(process, told, place, secret)
 
     def _hears_member(self, member: Address, new: Holder) -> bool:
