@@ -111,6 +111,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: the disk of a replica is full; delete something, or make room."
+      - alert: StrettoMixedDurability
+        expr: max by (job) (stretto_warning{kind="mixed_durability"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: some replicas store their state on disk, and others do not; a power cut can lose answered calls."
       - alert: StrettoDataDeleted
         expr: max by (job) (stretto_warning{kind="data_deleted"}) > 0
         for: 15s

@@ -205,3 +205,18 @@ def test_a_member_that_waits_with_the_data_of_another_life_is_named():
     waiting = {"metrics": {"status": "resuming", "in_service": False, "life": "aa"}}
     serving = {"metrics": {"status": "normal", "in_service": True, "life": "bb"}}
     assert "replica 0; replicas 1, 2." in "".join(kind.find(Seen(config, [waiting, serving, serving])))
+
+
+@pytest.mark.parametrize(
+    ("name", "first", "others", "said"),
+    [
+        ("mixed_durability", {}, {"fsyncs": 1}, 'the durability is "memory" at replica 0 and'),
+        ("different_state", {"unequal": [1, 2]}, {}, "the checkpoint of replica 0 differs from that of replicas 1, 2;"),
+    ],
+)
+def test_a_replica_that_differs_from_the_others_is_named(name, first, others, said):
+    config = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
+    (kind,) = (kind for kind in KINDS if kind.name == name)
+    odd, usual = ({"metrics": {"status": "normal", "in_service": True, **metrics}} for metrics in (first, others))
+    assert said in "".join(kind.find(Seen(config, [odd, usual, usual])))
+    assert not list(kind.find(Seen(config, [usual] * 3)))

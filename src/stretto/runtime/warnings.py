@@ -302,6 +302,14 @@ def disk_full(seen: Seen) -> Iterator[str]:
             yield f"the disk of {seen.name(address)} is full: {advice}; {left}{takes}"
 
 
+@_kind("warning", "5m", "some replicas store their state on disk, and others do not; a power cut can lose answered calls.")
+def mixed_durability(seen: Seen) -> Iterator[str]:
+    serving = {address: metrics for address, metrics in seen.replicas.items() if is_normal(metrics)}
+    in_memory = [address for address, metrics in serving.items() if "fsyncs" not in metrics]
+    if 0 < len(in_memory) < len(serving):
+        yield f'the durability is "memory" at {seen.names(in_memory)} and "disk" at others: a power cut can lose answered calls'
+
+
 @_kind("warning", "15s", "the data of a running replica was moved or deleted; move it back, or else see stretto status.")
 def data_deleted(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
