@@ -870,8 +870,9 @@ def test_a_cluster_on_disk_takes_no_members_in_memory(machines):
     file.write_text(file.read_text().replace('"disk"', '"memory"'))
     machines.start(new[1])
     wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
-    with pytest.raises(click.UsageError, match=f'durability "disk", but not {new[1]}:'):
-        member_command.command.main(["add", *new, "--config", str(file)], standalone_mode=False)
+    status, _, errors = machines.outcome("member", "add", *new, "--config", str(file))
+    assert status == 1
+    assert f'durability "disk", but not {new[1]}:' in errors
 
 
 @pytest.mark.thorough
@@ -888,12 +889,6 @@ def test_a_member_without_data_comes_back_with_a_file_that_names_no_other_member
     shutil.rmtree(machines.data(first))
     machines.start(first)
     wait_for(machines.serving, "the member does not come back")
-
-
-def test_members_that_answer_late_are_not_taken_for_members_on_disk(monkeypatch):
-    monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: [{"metrics": None}])
-    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda *_: {"durability": "memory"})
-    member_command._refuse_members_in_memory(parse(tomllib.loads(TABLES)), [("d", 4)])
 
 
 @pytest.mark.parametrize(("doubt", "said"), [("", "^refused$"), (IN_DOUBT, "^refused. The members may have changed, or change yet")])

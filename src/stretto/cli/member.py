@@ -181,7 +181,6 @@ def _change(
     if len(places) % 2 == 0:
         raise click.UsageError(f"that would make {len(places)} members; their number must be odd, so add or remove two at once")
     msgspec.structs.replace(config, replicas=tuple(Member(*place) for place in places)).validate()
-    _refuse_members_in_memory(config, [place for place in places if place not in config.places])
     began, epoch, patience, has_begun = time.monotonic(), config.epoch_number, _Patience(timeout_s), False
     while config.places != places:
         if config.epoch_number != epoch:
@@ -210,20 +209,6 @@ def _change(
         print_json({"epoch": config.epoch_number, "members": [list(place) for place in places], "seconds": time.monotonic() - began})
     else:
         click.echo(f"the members are {members}; {config_file} has them")
-
-
-def _refuse_members_in_memory(config: ClusterConfig, new: Sequence[Place]) -> None:
-    """Raise UsageError if a new member runs in memory, and the cluster on disk: calls could be answered that are on no disk."""
-    from stretto.runtime.metrics import metrics_or_none
-    from stretto.runtime.status import ask_members
-
-    in_memory = [_text(place) for place in new if (metrics_or_none(config.observed_at(place), 0) or {}).get("durability") == "memory"]
-    answers = [member["metrics"] for member in ask_members(config) if member["metrics"]] if in_memory else []
-    if in_memory and (all("fsyncs" in metrics for metrics in answers) if answers else config.durability == "disk"):
-        raise click.UsageError(
-            f'the members have durability "disk", but not {", ".join(in_memory)}: a power cut could lose answered calls. Start new'
-            ' members with "disk" and --data'
-        )
 
 
 class _Patience:

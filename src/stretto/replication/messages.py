@@ -281,13 +281,14 @@ class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
     """A process that wants to become a member, to all replicas, from time to time: I am waiting, in this incarnation.
 
     `position`: the end of its committed log; None from a release that discards that log when it becomes a member. `fetched_bytes`: how much
-    it has of the last checkpoint that it began to fetch.
+    it has of the last checkpoint that it began to fetch. `is_in_memory`: whether its durability is "memory"; earlier releases do not say.
     """
 
     place: Place
     incarnation: Incarnation
     position: Position | None = None
     fetched_bytes: Position = 0
+    is_in_memory: bool = False
 
 
 class Reconfigure(Message, frozen=True, array_like=True, tag=93, gc=False):

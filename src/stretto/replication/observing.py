@@ -108,6 +108,7 @@ class Observer:
         self._port = port
         self._n = config.n
         self._place = place
+        self._is_in_memory = config.durability == "memory"
         self._on_joined: Callable[[Membership, int], None] | None = on_joined
         self._source = port.random.randrange(config.n)
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
@@ -157,7 +158,7 @@ class Observer:
             state = self.state
             fetched_bytes = state.checkpoints.size if state.arrival is None else state.arrival.size
             for replica in range(self._n):
-                self._port.send(replica, Join(self._place, self._incarnation, state.committed, fetched_bytes))
+                self._port.send(replica, Join(self._place, self._incarnation, state.committed, fetched_bytes, self._is_in_memory))
             self._port.set_timer("join", JOIN_INTERVAL_NS)
 
     def on_message(self, source: Address, message: Any) -> None:

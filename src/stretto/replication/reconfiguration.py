@@ -164,6 +164,12 @@ class Reconfiguration(Part):
                 f"no process waits at {', '.join(absent)} to become a member; start it with: stretto replica --at HOST:PORT."
                 " If it runs, it asks other members: start it again with the present file, and without data from before a restore"
             )
+        in_memory = [_text(place) for place in wanted if place not in staying and self.joining[place].join.is_in_memory]
+        if in_memory and self._config.durability == "disk":
+            return (
+                f'the leader has durability "disk", but not {", ".join(in_memory)}: a power cut could lose answered calls. Start new'
+                ' members with "disk" and --data'
+            )
         needed = needed_to_end(group.n, n)
         silent = [place for place in staying if not self._is_heard(self._config.places.index(place))]
         if len(staying) - len(silent) < needed:

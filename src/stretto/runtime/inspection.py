@@ -82,7 +82,6 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
         endpoints={str(member): text_of(host.endpoints[member]) for member in host.other_replicas},
         address=host.address,
         pid=os.getpid(),
-        durability=host.config.durability,
         clock_error_ms=clock_error_ms(),
         uptime_s=(monotonic_ns() - host.started_ns) / 1e9,
         cpu_s=time.process_time(),
