@@ -172,10 +172,9 @@ class Store:
             f"this is data of replica {found.index} with protocol {found.protocol}, not of replica {own.index} with protocol {own.protocol}"
         )
         if (found.index, found.protocol) == (own.index, own.protocol):
-            reason = (
-                "this was written with another name, service or number of replicas, or by an earlier version with other addresses; if the"
-                " members have changed since, start the replica once with its former configuration"
-            )
+            reason = "this was written with another name, service or number of replicas, or by an earlier version with other addresses"
+        if found.protocol == own.protocol:
+            reason += "; if the members have changed since, start the replica once with its former configuration"
         raise ConfigurationError(reason, file=f"{self._files.place}/{file.name}")
 
     def _begin(self, contents: list[File]) -> None:
