@@ -941,3 +941,19 @@ def test_a_file_of_a_former_life_is_refused(monkeypatch, tmp_path, read, epoch, 
     )
     with pytest.raises(ConfigurationError, match="names other members") if is_refused else nullcontext():
         read(file)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("memory", False), ("disk", True)], ids=["memory", "disk"], indirect=True)
+def test_a_member_that_has_missed_a_change_comes_back_with_the_present_file(machines):
+    _, absent, *others = machines.places
+    machines.begin_alone(4)
+    machines.member("add", absent, others[0])
+    machines.run("call", "add_to_counter", "calls", "7")
+    machines.end(absent)
+    wait_for(lambda: set(others[1:]) <= set(machines.joining()), "a process does not wait to become a member")
+    machines.member("add", *others[1:])
+    shutil.copy(machines.folder / "cluster.toml", machines.folder / "first.toml")
+    machines.start(absent)
+    wait_for(machines.serving, "the member does not come back")
+    assert machines.run("call", "add_to_counter", "calls", "1") == "8\n"

@@ -241,7 +241,7 @@ class _Member:
             incarnation = 0 if self._known is None else self._known.incarnation
             return replace(start, bootstrap=False, records=records, written=disk.found, incarnation=incarnation)
         refuse_stored_log(data)
-        if start.membership is not None or not is_member:
+        if config.epoch is not None or not is_member:  # only the first epoch can be begun, so only it needs an identity
             self._opened = DirectoryFiles(data)
             return start
         self._opened = identity = IdentityFile(data, index, config.n)
