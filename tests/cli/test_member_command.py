@@ -957,3 +957,23 @@ def test_a_member_that_has_missed_a_change_comes_back_with_the_present_file(mach
     machines.start(absent)
     wait_for(machines.serving, "the member does not come back")
     assert machines.run("call", "add_to_counter", "calls", "1") == "8\n"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("disk", True)], indirect=True)
+def test_the_first_members_leave_and_come_back_with_their_data(machines):
+    """The others inherit their indices. In the end, all restart with the file with which the cluster began."""
+    places = machines.places
+    machines.begin_alone(4)
+    machines.member("add", *places[1:])
+    with counting(machines.folder / "cluster.toml") as counted:
+        machines.member("remove", *places[:2])
+        for place in places[:2]:
+            assert machines.processes[place].wait(60) == 0
+            machines.start(place)
+        machines.member("add", *places[:2])
+    machines.end(*places)
+    for place in places:
+        machines.start(place)
+    wait_for(machines.serving, "a member does not come back")
+    assert machines.run("call", "add_to_counter", "calls", "0") == f"{counted[0]}\n"
