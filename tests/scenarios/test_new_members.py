@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
+from stretto.cli.log import last_entered
 from stretto.core.config import Limits
 from stretto.core.protocol import Start
 from stretto.replication import reconfiguration
@@ -285,3 +286,27 @@ def test_a_new_member_does_not_claim_the_events_from_before_it_was_one():
         cluster.replica(place).on_message(OPERATOR, Subscribe(1, 0, ()))
         cluster.last._end_burst(cluster.replica(place).group.index)
     assert [flight.message.last is None for flight in cluster.last.waiting(Published)] == [False, True, True]
+
+
+@pytest.mark.parametrize("by_earlier_release", [False, True])
+def test_new_members_that_compact_before_they_have_the_state_do_not_serve_after_a_restart(monkeypatch, by_earlier_release):
+    cluster = Growing(1, durable=True)
+    for place in places(1, 2):
+        cluster.observe(place, durable=True)
+    cluster.last.run(500 * MS)
+    assert cluster.ask(0, 1, 2).reason == ""
+    cluster.last.in_flight.clear()
+    for address, _, _ in cluster.observers.values():
+        cluster.last.end(address)
+    with monkeypatch.context() as frozen:
+        frozen.setattr(cluster, "run", lambda _: None)
+        cluster.become_members()
+    for index, place in enumerate(places(1, 2), 1):
+        replica, port = cluster.replica(place), cluster.last.ports[index]
+        port.compact(replica.records())
+        assert last_entered(port.records).view is None
+        port.records += [replica.view_change.start_view] * by_earlier_release
+        cluster.restart(place)
+        assert not cluster.replica(place).group.accepting
+    cluster.run(500 * MS)
+    assert cluster.values() == VALUES

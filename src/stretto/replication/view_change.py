@@ -526,14 +526,15 @@ class ViewChange(Part):
         """See `Part`. Restore the view that an earlier start entered, or tried to enter."""
         if isinstance(record, StartViewChange):
             self.group.restore_view(record.view, was_entered=False)
-        elif isinstance(record, StartView):
+        elif isinstance(record, StartView) and record.commit_base >= self.group.begins_after:  # earlier releases stored others too
             self.start_view = record
             self.group.restore_view(record.view, was_entered=True)
 
     def records(self) -> list[Message]:
-        """See `Part`."""
+        """See `Part`. After `enter_late`, `start_view` lacks the epoch's state, and a restart must not serve with it."""
         group = self.group
-        return [self.start_view, StartViewChange(group.incarnations, group.view)] if group.in_service else []
+        entered = [self.start_view] if self.start_view.commit_base >= group.begins_after else []
+        return [*entered, StartViewChange(group.incarnations, group.view)] if group.in_service else []
 
     @property
     def has_entered(self) -> bool:
@@ -589,6 +590,7 @@ class ViewChange(Part):
         assert self.start_view.view == group.last_normal_view or not group.in_service
         if group.status in ENTERED:
             assert group.last_normal_view == group.view
+            assert self.state.committed >= group.begins_after
             assert self.start_last <= self.state.committed or self.state.log.matches(self.start_last, self.start_hash)
             assert not self.votes
             assert self.installing is None
