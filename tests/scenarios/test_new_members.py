@@ -310,3 +310,16 @@ def test_new_members_that_compact_before_they_have_the_state_do_not_serve_after_
         assert not cluster.replica(place).group.accepting
     cluster.run(500 * MS)
     assert cluster.values() == VALUES
+
+
+def test_a_replica_whose_epoch_file_is_lost_stops():
+    """It would end the first epoch again, and drop the entries that it has promised to keep since."""
+    cluster = Growing(1, durable=True)
+    for place in places(1, 2):
+        cluster.observe(place, durable=True)
+    cluster.last.run(500 * MS)
+    assert cluster.ask(0, 1, 2).reason == ""
+    cluster.become_members()
+    port, records = RecordingPort(0, 1, durable=True), cluster.last.ports[0].records
+    protocol("adaptive").replica(port, cluster.stages[0].config, 0, newest(KeyValueStore), Start(records=records))
+    assert "the file `epoch` beside it is missing" in port.stopped

@@ -152,6 +152,13 @@ class PeerReplica(Replica):
 
     def records_that_count(self, records: Sequence[Message]) -> Sequence[Message]:
         """See `Replica`. Of the records from earlier epochs, only those of the state count."""
+        last = next((record.epoch for record in reversed(records) if isinstance(record, EpochBegan)), 0)
+        if last > self.group.epoch:  # ending the earlier epoch again would drop what was promised since
+            self.port.stop(
+                f"its data is of epoch {last}, but the file `epoch` beside it is missing or older: put that back, or move the directory"
+                " away to recover from the others"
+            )
+            return ()
         if not self.group.epoch:
             return records
         counting: list[Message] = []
