@@ -30,7 +30,7 @@ from stretto.lab.simulation.faults.attacker import Attacker
 from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, Strength, Stricken, log_uniform
 from stretto.lab.simulation.faults.clocks import ClocksSet, PausedVirtualMachine, Sleep
 from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, LateBegin, PowerCut, Restart, SequencerRestart
-from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, SlowDisk
+from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
 from stretto.lab.simulation.faults.machines import ClockDrift, DamagedState, Member, Pause, RollOut, Skip, SlowNode, WrongClock
 from stretto.lab.simulation.faults.network import Deaf, Duplication, Loss, OneWayPartition, Partition, Reordering, SlowLink, StalledLink
 from stretto.lab.simulation.faults.notices import Notice
@@ -65,7 +65,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     "kill": (Kill,),
     "power_cut": (PowerCut,),
     "slow_disk": (SlowDisk,),
-    "disk_full": (DiskFull,),
+    "disk_full": (DiskFull, ScarceRoom),
     "failing_sync": (FailingSync,),
     "bit_flip": (BitFlip,),
     "false_bootstrap": (FalseBootstrap, LateBegin),

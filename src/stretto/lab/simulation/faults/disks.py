@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from stretto.core.node import COMPACT_NOW
 from stretto.lab.simulation.durable import DurableMachine
-from stretto.lab.simulation.faults.base import MachineFault
+from stretto.lab.simulation.faults.base import Fault, MachineFault
 from stretto.lab.simulation.faults.crashes import REST_NS
 
 
@@ -49,6 +50,23 @@ class DiskFull(DiskFault):
         """Make room, and restart the replica."""
         self.machine.disk.full = False
         self.lifecycle.restart(self.machine)
+
+
+class ScarceRoom(Fault):
+    """All disks are nearly full, so the hosts ask for a compaction, whatever their replicas are doing."""
+
+    needs_disk = for_good = True
+    longest_rest_ns = REST_NS
+
+    def begin(self) -> dict[str, Any]:
+        """Ask each replica that runs."""
+        for machine in self.lifecycle.replicas:
+            if not machine.crashed:
+                machine.set_timer(COMPACT_NOW, 1)
+        return {"compacts": True}
+
+    def end(self) -> None:
+        """Nothing lasts."""
 
 
 class FailingSync(DiskFault):
