@@ -447,3 +447,12 @@ def test_a_replica_that_two_names_lead_to_is_no_majority_for_a_backup(monkeypatc
     monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
+
+
+def test_no_backup_is_made_from_members_that_are_still_storing_the_end_of_their_epoch(monkeypatch):
+    """Their disks hang. The member that stays has answered calls since, and is silent now."""
+    ending = {"status": "sealed", "in_service": True, "life": "aa", "view": 3, "leader": 0, "committed": 12, "last_position": 12}
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda _, index: ending | {"is_ending": True} if index else None)
+    monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.1)
+    with pytest.raises(stretto.ClusterUnavailable):
+        _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)

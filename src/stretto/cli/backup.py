@@ -116,6 +116,7 @@ def rescue(directory: Path, file: Path, config_file: Path, as_json: bool) -> Non
 def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[int, int, Entered]:
     """Copy all that the replica at `place` has into `file`. Returns the size in bytes, the position, and its last view."""
     from stretto.catalog import protocol_for
+    from stretto.runtime.inquiry import members_in
     from stretto.runtime.metrics import fetch_metrics, is_normal, require_admin
     from stretto.storage.backup import BackupWriter
 
@@ -137,6 +138,8 @@ def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[in
         if any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
+    if (members := members_in(before)) is not None and position < members.position:  # it lacks the log with which its epoch began
+        return writer.size, position, Entered()
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
     return writer.size, position, Entered(before.get("epoch", 0), view)
 
@@ -223,6 +226,7 @@ def _of_these_members(config: ClusterConfig, known: dict[int, dict[str, Any]]) -
     later = {index for index, members in named.items() if members.epoch > epoch and members.replicas != config.places}
     if later and len(known) - len(later) <= config.n // 2:
         raise _MembersChanged("the members have changed meanwhile; try again")
+    later |= {index for index, metrics in known.items() if metrics.get("is_ending")}
     return {index: metrics for index, metrics in known.items() if index not in later and metrics.get("address", index) == index}
 
 

@@ -229,11 +229,15 @@ class Reconfiguration(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`. Processes follow `membership`, and another thread tells it during a sync. So it shows only a durable change."""
+        """See `Part`. Processes follow `membership`, and another thread tells it during a sync. So it shows only a durable change.
+
+        `is_ending`: whether a change is committed here that it does not show yet. The next members may be serving already.
+        """
         has_ended = self._is_leaving and (self._unsynced is None or self._unsynced != self.port.written)
         return {
             "epoch": self.group.epoch,
             "membership": msgspec.to_builtins(self.group.successor if has_ended else self.group.membership),
+            "is_ending": self.group.successor is not None and not has_ended,
             "joining": [_text(place) for place in self.joining if self._is_joining(place)],
         }
 
