@@ -219,3 +219,10 @@ def test_a_common_base_is_upgraded_and_restored_once():
     assert both.steps.value == 11
     with pytest.warns(UserWarning, match="Pay and Audit share Ledger.upgrade"):
         stretto.combine(Pay, Audit, version=2)
+
+
+@pytest.mark.parametrize("name", ["publish", "now_ns", "random"])
+def test_a_part_that_replaces_what_all_services_have_is_warned_of(name):
+    site = type("Site", (Service,), {name: lambda self: None})
+    with pytest.warns(UserWarning, match=f"Site.{name} replaces Service.{name} for Locks too"):
+        stretto.combine(Locks, site)

@@ -52,6 +52,7 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
             _refuse_common({name for name in own.keys() & other.keys() if own[name] is not other[name]})
     _warn_of_common_operators(services)
     _warn_of_common_hooks(services)
+    _warn_of_overrides(services)
     for service in services:
         _refuse_own(service, service.__stretto_methods__.keys() & _OWN)
         if restoring:
@@ -119,6 +120,14 @@ def _warn_of_common_hooks(services: tuple[type[Service], ...]) -> None:
         if common and getattr(one, name) is not getattr(other, name):
             shared = f"{one.__name__} and {other.__name__} share {common[0].__name__}.{name}"
             warnings.warn(f"{shared}, which runs exactly once only if neither overrides it", stacklevel=3)
+
+
+def _warn_of_overrides(services: tuple[type[Service], ...]) -> None:
+    """Warn if one service has its own `publish`, `now_ns` or `random`. It is no error, since the others may not use that of `Service`."""
+    for service in services:
+        for name in sorted(_attributes_of(service).keys() & vars(Service).keys()):
+            if others := [other.__name__ for other in services if name not in _attributes_of(other)]:
+                warnings.warn(f"{service.__name__}.{name} replaces Service.{name} for {' and '.join(others)} too; rename it", stacklevel=3)
 
 
 def _refuse_own(service: type[Service], names: set[str]) -> None:
