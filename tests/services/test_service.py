@@ -564,7 +564,11 @@ class Short(ApplicationError):
         return f"{self.missing} are missing"
 
 
-def test_an_error_keeps_a_text_that_it_makes_from_its_attributes():
+@pytest.mark.parametrize("has_default", [False, True])
+def test_an_error_keeps_a_text_that_it_makes_from_its_attributes(monkeypatch, has_default):
+    if has_default:
+        monkeypatch.setattr(Short, "missing", 0, raising=False)
+
     class Stock(Service):
         errors = (Short,)
 

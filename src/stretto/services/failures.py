@@ -10,6 +10,7 @@ import logging
 import re
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import PurePath
 from traceback import clear_frames
 from types import CodeType
@@ -100,14 +101,13 @@ def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]],
 
 
 def error_with(kind: type[ApplicationError], text: str) -> ApplicationError:
-    """An error for the caller, which has only its text. If the `__str__` of `kind` needs more than that, a subclass shows the text."""
+    """An error for the caller, which has only its text. If the `__str__` of `kind` shows anything else, a subclass shows the text."""
     error = kind.__new__(kind, text)
-    try:
-        str(error)
-    except Exception:
-        plain: type[ApplicationError] = type(kind.__name__, (kind,), {"__str__": BaseException.__str__, "__module__": kind.__module__})
-        return plain.__new__(plain, text)
-    return error
+    with suppress(Exception):
+        if str(error) == text:
+            return error
+    plain: type[ApplicationError] = type(kind.__name__, (kind,), {"__str__": BaseException.__str__, "__module__": kind.__module__})
+    return plain.__new__(plain, text)
 
 
 TOO_DEEP = failure_of(RecursionError("the operation recurses deeper than a stack of its own allows"), ())
