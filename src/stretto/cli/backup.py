@@ -138,7 +138,7 @@ def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[in
         if any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
-    if (members := members_in(before)) is not None and position < members.position:  # it lacks the log with which its epoch began
+    if (began := members_in(before)) is not None and position < began.position:  # it lacks the log with which its epoch began
         return writer.size, position, Entered()
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
     return writer.size, position, Entered(before.get("epoch", 0), view)
