@@ -694,3 +694,18 @@ def test_a_result_with_keys_of_text_is_encoded_as_in_earlier_releases_whatever_i
 
     result, _ = ServiceMachine(Stock).execute(ServiceCodec(Stock).encode("count"), 0, 0)
     assert result == b"\x82\xa9available\x09\xa4sold\x01"
+
+
+def test_a_method_that_is_replaced_after_its_class_was_made_is_warned_of():
+    class Checked(KeyValueStore):
+        pass
+
+    Checked.put = functools.wraps(Checked.put)(lambda *arguments: None)
+    with pytest.warns(UserWarning, match="Checked.put was replaced after its class was made"):
+        ServiceMachine(Checked)
+
+
+def test_errors_that_hide_those_of_a_base_are_warned_of():
+    base = type("Base", (Service,), {"errors": (Unwilling,)})
+    with pytest.warns(UserWarning, match="Shop.errors hides those of Base"):
+        type("Shop", (base,), {"errors": (Short,)})

@@ -37,10 +37,11 @@ from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_
 from stretto.services.interruption import is_interrupt, raise_interrupted
 from stretto.services.journal import Container, Journal, roll_back
 from stretto.services.pieces import ServicePast, ServiceRefill
-from stretto.services.signatures import Mark, Method, checked, methods_of, restored_of, warn_of_hidden_restored
+from stretto.services.pitfalls import warn_of_definition, warn_of_replaced_methods
+from stretto.services.signatures import Mark, Method, checked, methods_of, restored_of
 from stretto.services.threads import on_own_stack, present_variables, with_reserve
 from stretto.services.values import type_name
-from stretto.services.versions import SINCE_MARK, check_versions, code_version, has, since_of, warn_of_early_version, written
+from stretto.services.versions import SINCE_MARK, check_versions, code_version, has, since_of, written
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -127,8 +128,7 @@ class Service:
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls.__stretto_methods__ = methods_of(cls)
-        warn_of_hidden_restored(cls)
-        warn_of_early_version(cls)
+        warn_of_definition(cls)
         names = [error.__name__ for error in cls.errors if issubclass(error, ApplicationError)]
         if len(set(names)) < len(cls.errors):
             raise TypeError(f"{cls.__name__}.errors: each must be a subclass of ApplicationError, and no two may have the same name")
@@ -253,7 +253,7 @@ class ServiceMachine:
     """
 
     def __init__(self, service_class: type[Service]) -> None:
-        methods = _methods(service_class)
+        self._methods = methods = _methods(service_class)
         self.service = service_class()
         self._variables = present_variables()
         self._context = context = self.service.__stretto_context__
@@ -266,7 +266,6 @@ class ServiceMachine:
         context.journal.clear()
         self.code_version = code_version(service_class)
         self.version = 1
-        self._methods = methods
         self._codes = {method.call_type: method.code for method in methods.values()}
         self._signatures: dict[int, tuple[str, ...]] = {}
         self._decode = _call_decoder(methods)
@@ -590,6 +589,7 @@ def _methods(service_class: type[Service]) -> dict[str, Method]:
         raise TypeError(f"{service_class!r} is not a subclass of stretto.Service; a service is a class: class Name(stretto.Service)")
     if not service_class.__stretto_methods__:
         raise TypeError(f"{service_class.__name__} has no method that is marked @operation or @query")
+    warn_of_replaced_methods(service_class)
     return service_class.__stretto_methods__
 
 

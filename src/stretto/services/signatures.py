@@ -175,14 +175,6 @@ def restored_of(service_class: type) -> Callable[[Any], None] | None:
     return method if named <= 1 else None
 
 
-def warn_of_hidden_restored(service_class: type) -> None:
-    """Warn if a service's own `restored` hides that of a base, on which the base may depend."""
-    own = restored_of(service_class) if "restored" in vars(service_class) else None
-    hidden = [base.__name__ for base in service_class.__bases__ if restored_of(base) is not None]
-    if own is not None and hidden and "restored" not in inspect.unwrap(own).__code__.co_names:
-        warnings.warn(f"{service_class.__name__}.restored hides that of {hidden[0]}; call super().restored() in it", stacklevel=1)
-
-
 def checked(method: Method) -> Callable[[Any, Any], bytes]:
     """`method.run`, but it fails if a query changes the state, or if the caller of an operation could not decode its result."""
     run, decode = method.run, method.decode_result

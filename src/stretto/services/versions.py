@@ -7,7 +7,6 @@ that their code gives for the active version.
 
 from __future__ import annotations
 
-import warnings
 from typing import Any, Protocol
 
 from msgspec import inspect
@@ -38,14 +37,6 @@ def code_version(service: Any) -> int:
     if type(version) is not int or version < 1:
         raise TypeError(f"{service.__name__}.version: {version!r} is not a version; it is a number from 1 on")
     return version
-
-
-def warn_of_early_version(service: Any) -> None:
-    """Warn if the `__init__` of a service with several versions reads `version`: what it derives would hold for older calls too."""
-    code = getattr(service.__init__, "__code__", None)
-    if code is not None and "version" in code.co_names and code_version(service) > 1:
-        reason = "there it is that of the code, not the active one; read self.version in the operations"
-        warnings.warn(f"{service.__name__}.__init__ seems to use the version: {reason}", stacklevel=1)
 
 
 def check_versions(where: str, newest: int, since: Any, until: Any) -> None:

@@ -1,0 +1,51 @@
+"""Warnings of service classes that are valid, but hardly do what their authors expect.
+
+None is corrected or refused: a cluster may have run such a class, and its log must replay alike.
+"""
+
+from __future__ import annotations
+
+import inspect
+import warnings
+from collections.abc import Iterator
+from typing import Any
+
+from stretto.services.signatures import restored_of
+from stretto.services.versions import code_version
+
+
+def warn_of_definition(service: Any) -> None:
+    """Warn of the pitfalls that show when the class is made."""
+    for find in (_hidden_restored, _hidden_errors, _early_version):
+        for text in find(service):
+            warnings.warn(f"{service.__name__}.{text}", stacklevel=1)
+
+
+def warn_of_replaced_methods(service: Any) -> None:
+    """Warn of methods that were replaced after the class was made. Calls run the former ones."""
+    for name, method in service.__stretto_methods__.items():
+        if getattr(getattr(service, name, None), "__code__", None) is not method.code:
+            reason = "as by a class decorator, and replicas ignore that; decorate the method itself"
+            warnings.warn(f"{service.__name__}.{name} was replaced after its class was made, {reason}", stacklevel=1)
+
+
+def _hidden_restored(service: Any) -> Iterator[str]:
+    """A base may depend on its `restored`."""
+    own = restored_of(service) if "restored" in vars(service) else None
+    hidden = [base.__name__ for base in service.__bases__ if restored_of(base) is not None]
+    if own is not None and hidden and "restored" not in inspect.unwrap(own).__code__.co_names:
+        yield f"restored hides that of {hidden[0]}; call super().restored() in it"
+
+
+def _hidden_errors(service: Any) -> Iterator[str]:
+    """The clients of a base may depend on the classes of its errors."""
+    for base in service.__bases__:
+        if hasattr(base, "__stretto_methods__") and not set(base.errors) <= set(service.errors):
+            yield f"errors hides those of {base.__name__}, which arrive as ApplicationError; add *{base.__name__}.errors"
+
+
+def _early_version(service: Any) -> Iterator[str]:
+    """What `__init__` derives from the version would hold for older calls too."""
+    code = getattr(service.__init__, "__code__", None)
+    if code is not None and "version" in code.co_names and code_version(service) > 1:
+        yield "__init__ seems to use the version: there it is that of the code, not the active one; read self.version in the operations"
