@@ -15,6 +15,7 @@ import pytest
 
 import stretto
 from stretto.batteries import Job, LockLost, Locks, NoJob, Queues, Records, hold, hold_async, renewing, take, take_async, watch, watch_async
+from stretto.batteries.blocks import block
 from stretto.batteries.locks import BadLease
 from stretto.batteries.queues import BadTime
 from stretto.testing import local
@@ -618,3 +619,12 @@ def test_a_delayed_job_whose_queue_has_too_long_a_name_stops_no_other_queue():
     queues.put_job("mail", b"ready")
     assert queues.take_job("mail", 1_000).value == b"ready"
     assert queues.take_job("x" * 70_000, 1_000).value == b"delayed"
+
+
+def test_a_coroutine_behind_another_decorator_does_not_run_after_the_lease():
+    @block
+    def lease():
+        yield
+
+    with pytest.raises(TypeError, match="@lease would end before an `async def` runs"):
+        lease()(lambda: asyncio.sleep(0))()

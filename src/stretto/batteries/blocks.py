@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import _GeneratorContextManager
 from functools import wraps
-from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
-from typing import Any, ParamSpec, TypeVar
+from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction
+from typing import Any, ParamSpec, TypeVar, cast
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -19,11 +19,20 @@ class Block(_GeneratorContextManager[T]):
     def __call__(self, function: F) -> F:
         """Decorate a function, so that each call runs in such a block."""
         name = self.func.__name__
+        refusal = f"@{name} would end before an `async def` runs; write `async with {name}_async(...)` inside it"
         if iscoroutinefunction(function) or isasyncgenfunction(function):
-            raise TypeError(f"@{name} would end before an `async def` runs; write `async with {name}_async(...)` inside it")
+            raise TypeError(refusal)
         if isgeneratorfunction(function):
             raise TypeError(f"@{name} would end before a generator runs; write `with {name}(...)` inside it")
-        return super().__call__(function)
+
+        @wraps(function)
+        def checked(*arguments: Any, **named: Any) -> Any:
+            if iscoroutine(result := function(*arguments, **named)):  # another decorator has hidden the `async def`
+                result.close()
+                raise TypeError(refusal)
+            return result
+
+        return super().__call__(cast(F, checked))
 
 
 def block(generator: Callable[P, Iterator[T]]) -> Callable[P, Block[T]]:
