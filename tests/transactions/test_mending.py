@@ -537,3 +537,17 @@ def test_a_group_that_began_empty_during_a_move_gives_away_nothing_that_it_lost(
     groups.lose("second", backup)
     groups.mend()
     assert groups.read("m") == [1]
+
+
+def test_mending_does_not_choose_between_two_running_groups_that_own_a_key(groups, monkeypatch):
+    """An earlier release does not notice that the map is lost, and spreads the store again."""
+    groups.shift("b", "second")
+    groups.lose("first")
+    with monkeypatch.context() as earlier:
+        earlier.setattr("stretto.transactions.coordinator._holdings", lambda group: iter(()))
+        groups.write(b=7)
+    with pytest.raises(StrettoError, match=r"spread anew beside .* its keys from 'b' on too; nothing was changed"):
+        groups.mend()
+    groups.lose("second", groups.backup("second"))
+    groups.mend()
+    assert groups.read("b") == [7]

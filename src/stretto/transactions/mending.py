@@ -133,7 +133,7 @@ def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]
         maps.append((places, moves_begun))
     if unknown := sorted(named - {"", *groups}):
         raise unknown_group(unknown[0])
-    yield from _check_none_left_out(found)
+    yield from _check_one_owner(found)
     if not found[groups[0]].is_restored:
         _check_names(found, *maps[0])
     return found, maps[0][0]
@@ -172,18 +172,20 @@ def _check_names(holdings: Mapping[str, Holdings], places: Places, moves_begun: 
             raise ConfigurationError(f"what is named {having[0]!r} here is the group {owner!r} of the store; nothing was changed")
 
 
-def _check_none_left_out(holdings: Mapping[str, Holdings]) -> Steps[None]:
-    """Raise if an earlier mending has left out a group, and given its keys to another: both may have answered writes since."""
+def _check_one_owner(holdings: Mapping[str, Holdings]) -> Steps[None]:
+    """Raise if two groups that were not restored own the same keys: both may have answered writes to them."""
     current = [(group, held) for group, held in holdings.items() if not held.is_restored]
     for (left_out, old), (other, new) in permutations(current, 2):
         common = [start for start, _ in (*old.owned, *new.owned) if old.owns(start) and new.owns(start)]
-        if common and new.last_move >= first_number(old.generation + 1):
+        if common and new.last_move >= old.last_move:
             old_now = yield from call(left_out, Participant.read_holdings)
             new_now = yield from call(other, Participant.read_holdings)
             if (old_now.last_move, new_now.last_move) != (old.last_move, new.last_move):
                 continue  # the keys have moved between the two looks
+            is_mended = new.last_move >= first_number(old.generation + 1)
+            cause = "an earlier mending has left out" if is_mended else "the store was spread anew beside"
             raise StrettoError(
-                f"an earlier mending has left out the group {left_out!r}, and {other!r} has its keys from {min(common)!r} on too; nothing"
+                f"{cause} the group {left_out!r}, and {other!r} has its keys from {min(common)!r} on too; nothing"
                 " was changed. Back up the group whose values of these keys are to go, let it begin again with that backup, and mend again"
             )
 
