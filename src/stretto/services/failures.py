@@ -15,7 +15,7 @@ from pathlib import PurePath
 from traceback import clear_frames
 from types import CodeType
 
-from stretto.core.errors import ApplicationError, NotActive
+from stretto.core.errors import ApplicationError, NotActive, ResultTooLarge
 from stretto.core.results import LARGE
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, encode
 from stretto.services.interruption import is_interrupt
@@ -104,7 +104,7 @@ def error_with(kind: type[ApplicationError], text: str) -> ApplicationError:
     """An error for the caller, which has only its text. If the `__str__` of `kind` shows anything else, a subclass shows the text."""
     error = kind.__new__(kind, text)
     with suppress(Exception):
-        if str(error) == text:
+        if str(error) == text or kind is ResultTooLarge:  # that adds a remedy
             return error
     plain: type[ApplicationError] = type(kind.__name__, (kind,), {"__str__": BaseException.__str__, "__module__": kind.__module__})
     return plain.__new__(plain, text)
