@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from stretto import Cell, Service, operation
 from stretto.core.config import Limits
 from stretto.protocols.multipaxos import MULTIPAXOS
-from stretto.replication.checkpoint import Checkpoint
+from stretto.replication.checkpoint import Assembly, Checkpoint, Cut, TornPiece
 from stretto.replication.copying import Copying
 from stretto.replication.messages import CheckpointChunk
+from stretto.replication.observing import Observer
 from stretto.replication.state import ReplicatedState
 from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.testing import RecordingPort
 from stretto.testing.stage import Stage
 
 MS = 1_000_000
@@ -38,6 +41,14 @@ def stage(request, monkeypatch):
     stage = Stage(MULTIPAXOS, 3, lambda: ServiceMachine(Page), limits=Limits(checkpoint_operations=10, max_transfer_bytes=100))
     earlier, without_texts = stage.replicas[request.param].state.sessions, Checkpoint._without_texts
     monkeypatch.setattr(Checkpoint, "_without_texts", lambda self, of: of if self._sessions is earlier else without_texts(self, of))
+    read = Checkpoint.read
+
+    def read_without_marks(self, place, room):
+        if place and self._sessions is earlier:
+            place = msgspec.msgpack.encode(msgspec.msgpack.decode(place, type=Cut))
+        return read(self, place, room)
+
+    monkeypatch.setattr(Checkpoint, "read", read_without_marks)
     codec, writer = ServiceCodec(Page), stage.client()
     stage.call(stage.client(), codec.encode("fail", ()))
     for number in range(35):
@@ -51,10 +62,12 @@ def silent_after(chunks):
     places = set()
 
     def keep(flight):
-        if type(flight.message) is not CheckpointChunk or flight.source == 0:
+        if type(flight.message) is not CheckpointChunk:
             return True
+        if flight.source != 1:
+            return flight.source == 0 and len(places) > chunks
         places.add(flight.message.place)
-        return flight.source == 1 and len(places) <= chunks
+        return len(places) <= chunks
 
     return keep
 
@@ -73,8 +86,36 @@ def test_a_backup_can_be_restored(stage, chunks):
     records, leader = [], stage.replicas[0]
     stage.nodes[BACKUP] = Copying(stage._port(BACKUP), stage.config, 1, leader.state.committed, records.clear, records.append, lambda: None)
     stage.run(5_000 * MS, silent_after(chunks))
+    assert all(len(msgspec.msgpack.decode(record.place)) == 3 for record in records if getattr(record, "place", b"")), "no marks"
     state = ReplicatedState(ServiceMachine(Page), 10, 10)
     state.begin_life(leader.group.life)
     for record in records:
         state.replay(record)
     assert state.machine.snapshot() == leader.state.machine.snapshot()
+
+
+@pytest.mark.parametrize("chunks", CHUNKS)
+def test_an_observer_gets_the_state(stage, chunks):
+    observer = Observer(stage._port(BACKUP), RecordingPort(0), stage.config, ("here", 1), ServiceMachine(Page), stage.client(), print)
+    stage.nodes[BACKUP] = observer
+    stage.run(5_000 * MS, silent_after(chunks))
+    assert observer.state.machine.snapshot() == stage.replicas[0].state.machine.snapshot()
+
+
+def test_a_piece_whose_middle_comes_from_the_other_release_is_refused(stage):
+    """Its length would fit, and its value would have shifted bytes."""
+    codec, writer = ServiceCodec(Page), stage.client()
+    for _ in range(25):
+        stage.call(writer, codec.encode("write", (str(list(range(2_000))),)))
+        stage.run(20 * MS)
+
+    def fetch():
+        assembly, place, sources = Assembly(), b"", iter((0, 1))
+        while place is not None:
+            state = stage.replicas[next(sources, 0)].state
+            while (chunk := state.checkpoints.read(BACKUP, state.checkpoint, place, 1_000)) is None:
+                pass
+            assembly.add(chunk.data, place := chunk.following)
+
+    with pytest.raises(TornPiece):
+        fetch()

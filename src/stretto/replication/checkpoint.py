@@ -18,7 +18,7 @@ import msgspec
 
 from stretto.core.membership import Membership
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, Past, StateMachine, Undo, comparable, encode, refill_of
-from stretto.replication.messages import Configuration
+from stretto.replication.messages import CheckpointChunk, Configuration
 from stretto.replication.sessions import SessionRecord, SessionTable, SessionUndo
 
 _GROUPS = 256
@@ -70,7 +70,28 @@ class Cut(msgspec.Struct, frozen=True, array_like=True, gc=False):
     room: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
-_decode_cut = msgspec.msgpack.Decoder(Cut).decode
+class MarkedCut(Cut, frozen=True, array_like=True, gc=False):
+    """`lacks_texts`: the bytes so far are of a piece without the texts of its failures. An earlier release drops this mark."""
+
+    lacks_texts: bool = False
+
+
+_decode_cut = msgspec.msgpack.Decoder(MarkedCut).decode
+
+_TORN = b"torn"
+"""The place that follows if a piece cannot be continued. No release can decode it, so none uses the piece."""
+
+
+def as_record(chunk: CheckpointChunk) -> CheckpointChunk:
+    """The chunk for a disk or a backup, whose formats have no marks."""
+    return msgspec.structs.replace(chunk, place=_unmarked(chunk.place), following=chunk.following and _unmarked(chunk.following))
+
+
+def _unmarked(place: bytes) -> bytes:
+    try:
+        return _encode(msgspec.msgpack.decode(place, type=Cut))
+    except msgspec.DecodeError:  # the first place, or `_TORN`
+        return place
 
 
 class Checkpoint:
@@ -100,7 +121,7 @@ class Checkpoint:
         self._sessions = sessions
         self._former_sessions: dict[int, SessionRecord] = {}
         self._groups: list[list[tuple[int, SessionRecord]]] = []
-        self._last: tuple[Cut, bytes, bytes | None] | None = None  # a piece that has been returned only in part
+        self._last: tuple[Cut, bytes, bytes | None, bool] | None = None  # a piece that has been returned only in part
 
     def note(self, session: int, undo: SessionUndo, machine_undos: Sequence[Undo]) -> None:
         """Note the undo data of the next entry, which belongs to `session`."""
@@ -123,23 +144,27 @@ class Checkpoint:
 
         All entries after the checkpoint must be noted.
         """
-        cut = _decode_cut(place) if place else Cut(b"")
+        cut = _decode_cut(place) if place else MarkedCut(b"")
         key = Cut(cut.piece, 0, cut.room if cut.offset else room)
         if self._last is not None and self._last[0] == key:
-            _, piece, following = self._last
+            _, piece, following, lacks_texts = self._last
         else:
-            piece, following = self._read_piece(cut.piece, key.room)
-            if not piece:
+            content, following = self._read_piece(cut.piece, key.room)
+            if content is None:
                 return b"", place
+            piece, lacks_texts = _encode(content), self.lacks_texts and any(_FAILED in record.results for _, record in content.sessions)
+        if cut.offset and lacks_texts != cut.lacks_texts:
+            return _TORN, _TORN
         end = cut.offset + 2 * room
         if end < len(piece):
-            self._last = (key, piece, following)
-            return piece[cut.offset : end], _encode(Cut(cut.piece, end, key.room))
+            self._last = (key, piece, following, lacks_texts)
+            within = cut.piece, end, key.room
+            return piece[cut.offset : end], _encode(MarkedCut(*within, True) if lacks_texts else Cut(*within))
         self._last = None
         rest = piece[cut.offset :] or piece  # a reader that is beyond the end must notice that; see `TornPiece`
         return rest, None if following is None else _encode(Cut(following))
 
-    def _read_piece(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
+    def _read_piece(self, place: bytes, room: int) -> tuple[Piece | None, bytes | None]:
         if not self._groups:
             self._group_sessions()
         group, inner = _decode_place(place) if place else (0, b"")
@@ -147,15 +172,15 @@ class Checkpoint:
         sessions: list[tuple[int, SessionRecord]] = []
         while group < _GROUPS:
             if room <= 0:
-                return _encode(Piece(head, sessions, b"")), _encode((group, b""))
+                return Piece(head, sessions, b""), _encode((group, b""))
             if more := [(name, self._without_texts(record)) for name, record in self._groups[group]]:
                 room -= sum(_SESSION_BYTES + sum(map(len, record.results)) for _, record in more)
                 sessions += sorted(more)
             group += 1
         machine, following = self._machine.read(inner, max(room, 1))
         if following == inner:
-            return b"", place
-        return _encode(Piece(head, sessions, machine)), None if following is None else _encode((group, following))
+            return None, place
+        return Piece(head, sessions, machine), None if following is None else _encode((group, following))
 
     def _without_texts(self, record: SessionRecord) -> SessionRecord:
         if all(comparable(result) is result for result in record.results):
@@ -193,6 +218,8 @@ class Assembly:
 
     def add(self, data: bytes, following: bytes | None) -> Piece | None:
         """Take the next bytes; `following`: the place after them. Returns the piece if it is whole. Raises msgspec.DecodeError."""
+        if following == _TORN:
+            raise TornPiece("another release has begun this piece")
         was_cut = bool(self._begun)
         self._begun += data
         if following is not None and _decode_cut(following).offset:

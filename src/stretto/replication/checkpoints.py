@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 from zlib import crc32
 
-from stretto.replication.checkpoint import Checkpoint
+from stretto.replication.checkpoint import Checkpoint, as_record
 from stretto.replication.effects import Effects
 from stretto.replication.messages import CheckpointChunk
 
@@ -182,7 +182,7 @@ class Checkpoints:
         while checkpoint is not None and place is not None:
             piece = self.read("pieces", checkpoint, place, _PIECE_BYTES)
             if piece is not None:
-                yield piece
+                yield as_record(piece)
                 place = piece.following
         self.release("pieces")
 

@@ -10,7 +10,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port
-from stretto.replication.checkpoint import Assembly
+from stretto.replication.checkpoint import Assembly, as_record
 from stretto.replication.messages import CheckpointChunk, Entries, Fetch, FetchCheckpoint
 from stretto.replication.overtaking import EarlyChunks
 
@@ -81,7 +81,7 @@ class Copying:
         if not chunk.place:
             self._begin()
             self._assembly = Assembly()
-        self._add(chunk)
+        self._add(as_record(chunk))
         following = chunk.following
         try:
             self._assembly.add(chunk.data, following)

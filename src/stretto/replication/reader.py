@@ -10,7 +10,7 @@ from typing import Any
 from zlib import crc32
 
 from stretto.core.node import COMPACT_NOW
-from stretto.replication.checkpoint import Checkpoint
+from stretto.replication.checkpoint import Checkpoint, as_record
 from stretto.replication.messages import CheckpointChunk
 from stretto.replication.part import Part, Shared
 
@@ -97,7 +97,7 @@ class CheckpointReader(Part):
             self.digest = crc32(piece.data, self.digest)
             self._size += len(piece.data)
             if self.port.durable:
-                self._pieces.append(piece)
+                self._pieces.append(as_record(piece))
             if piece.following is None:
                 return self._finish(checkpoint)
             self.place = piece.following

@@ -28,7 +28,7 @@ from stretto.core.state_machine import (
     VersionedMachine,
     past_of,
 )
-from stretto.replication.checkpoint import Arrival, Checkpoint, Head
+from stretto.replication.checkpoint import Arrival, Checkpoint, Head, as_record
 from stretto.replication.checkpoints import BYTES_PER_OPERATION, BYTES_PER_OPERATION_READ, LOG_BYTES, Checkpoints
 from stretto.replication.configurations import configuration_in
 from stretto.replication.effects import Effects
@@ -469,7 +469,7 @@ class ReplicatedState:
             self.arrival = Arrival(self.machine)
         self.arrival.add(piece.data, piece.following)
         if self.persist is not None and piece.following is not None:
-            self.persist(piece)
+            self.persist(as_record(piece))
 
     def install(self, last: CheckpointChunk) -> list[Request]:
         """The last piece of a checkpoint after the committed position has been received: replace the state by it.
@@ -483,7 +483,7 @@ class ReplicatedState:
         removed = self.roll_back_to(self.committed)
         arrival.machine.finish()
         if self.persist is not None:
-            self.persist(last)
+            self.persist(as_record(last))
         self.arrival = None
         self.sessions.restore(arrival.sessions)
         self._begin_after(last.position, last.hash, last.outcome, arrival.head, arrival.size)
