@@ -506,12 +506,18 @@ def test_a_time_that_no_call_can_carry_is_out_of_bounds(plain, asynchronous, nam
 class Reborn(Granting):
     """Another call of the program meets a new life before the caller has looked at its answer."""
 
+    def execute(self, operation):
+        self.life = 1
+
     def call(self, method, *arguments):
         self.life = 2
         return super().call(method, *arguments)
 
 
 class AsyncReborn(AsyncGranting):
+    async def execute(self, operation):
+        self.life = 1
+
     async def call(self, method, *arguments):
         await asyncio.sleep(0)
         self.life = 2
@@ -519,8 +525,10 @@ class AsyncReborn(AsyncGranting):
 
 
 @pytest.mark.parametrize("take_it", [hold, take, hold_async, take_async])
-def test_a_lease_is_of_the_life_in_which_it_was_asked_for(take_it):
+@pytest.mark.parametrize("known_life", [0, 1])
+def test_a_lease_is_of_the_life_in_which_it_was_asked_for(take_it, known_life):
     cluster = Reborn() if take_it in (hold, take) else AsyncReborn()
+    cluster.life = known_life
 
     async def work():
         async with AsyncExitStack() as stack:

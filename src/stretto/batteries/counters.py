@@ -12,6 +12,7 @@ import asyncio
 import os
 import threading
 
+from stretto.batteries.renewing import life_of, life_of_async
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError
@@ -113,10 +114,10 @@ class Ids:
         if self._process != os.getpid():  # the process that forked this one has the same block, and may have held the lock just then
             self._left, self._lock, self._process = iter(range(0)), threading.Lock(), os.getpid()
         with self._lock:
-            life, resets = self._cluster.life, self._cluster.resets  # another call may find a new life before this caller wakes
+            life, resets = life_of(self._cluster), self._cluster.resets
             if self._known != (life, resets) or (number := next(self._left, None)) is None:
                 number = self._cluster.call(Counters.take_ids, self._name, self._block)
-                self._left, self._known = iter(range(number + 1, number + self._block)), (life or self._cluster.life, resets)
+                self._left, self._known = iter(range(number + 1, number + self._block)), (life, resets)
             return number
 
 
@@ -139,8 +140,8 @@ class AsyncIds:
         if self._process != os.getpid():  # see `Ids.__next__`
             self._left, self._lock, self._process = iter(range(0)), asyncio.Lock(), os.getpid()
         async with self._lock:
-            life, resets = self._cluster.life, self._cluster.resets  # another call may find a new life before this caller wakes
+            life, resets = await life_of_async(self._cluster), self._cluster.resets
             if self._known != (life, resets) or (number := next(self._left, None)) is None:
                 number = await self._cluster.call(Counters.take_ids, self._name, self._block)
-                self._left, self._known = iter(range(number + 1, number + self._block)), (life or self._cluster.life, resets)
+                self._left, self._known = iter(range(number + 1, number + self._block)), (life, resets)
             return number

@@ -31,7 +31,7 @@ from time import CLOCK_BOOTTIME, clock_gettime
 import msgspec
 
 from stretto.batteries.blocks import block
-from stretto.batteries.renewing import grantor, milliseconds, renewing, renewing_async
+from stretto.batteries.renewing import grantor, life_of, life_of_async, milliseconds, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.sweeping import EVERY, sweep
 from stretto.batteries.watching import changes_of
@@ -267,9 +267,8 @@ def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, pla
 
 def _try(cluster: Cluster, name: str, ttl: float, places: int, value: str) -> tuple[_Granted | None, float]:
     """Ask for the lock once. Returns it, or None and the seconds after which to ask again at the latest."""
-    until, life = _now() + reliable_s(ttl), cluster.life
+    life, until = life_of(cluster), _now() + reliable_s(ttl)
     token, taken_ms = cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), places, value)
-    life = life or cluster.life
     if token and _now() >= until:  # the answer took longer than the lease, so another client may have the lock by now
         grantor(cluster, life).call(Locks.release_lock, name, token)
         return None, _AGAIN_S
@@ -277,12 +276,11 @@ def _try(cluster: Cluster, name: str, ttl: float, places: int, value: str) -> tu
 
 
 async def _try_async(cluster: AsyncCluster, name: str, ttl: float, places: int, value: str) -> tuple[_Granted | None, float]:
-    until, life = _now() + reliable_s(ttl), cluster.life
+    life, until = await life_of_async(cluster), _now() + reliable_s(ttl)
     token, taken_ms = await unless_cancelled(
         cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), places, value),
-        lambda taken: grantor(cluster, life or cluster.life).call(Locks.release_lock, name, taken[0]),
+        lambda taken: grantor(cluster, life).call(Locks.release_lock, name, taken[0]),
     )
-    life = life or cluster.life
     if token and _now() >= until:
         await grantor(cluster, life).call(Locks.release_lock, name, token)
         return None, _AGAIN_S

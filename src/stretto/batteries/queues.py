@@ -22,7 +22,7 @@ from typing import ClassVar
 import msgspec
 
 from stretto.batteries.blocks import block
-from stretto.batteries.renewing import grantor, milliseconds, renewing, renewing_async
+from stretto.batteries.renewing import grantor, life_of, life_of_async, milliseconds, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
@@ -229,7 +229,7 @@ def take(
 
     def ask() -> Job | int:
         nonlocal asked, life
-        asked, life = monotonic(), cluster.life
+        life, asked = life_of(cluster), monotonic()
         return _take(cluster, queue, lease, life)
 
     job = ask()
@@ -238,7 +238,6 @@ def take(
             while not isinstance(job := ask(), Job):
                 put.wait(waiting.pause_s(job))
     number, attempt, last = job.number, job.attempt, monotonic() + longest
-    life = life or cluster.life
 
     def renew() -> bool:
         return monotonic() < last and grantor(cluster, life).call(Queues.return_job, number, attempt, round(lease * 1_000))
@@ -266,7 +265,7 @@ async def take_async(
 
     async def ask() -> Job | int:
         nonlocal asked, life
-        asked, life = monotonic(), cluster.life
+        life, asked = await life_of_async(cluster), monotonic()
         return await _take_async(cluster, queue, lease, life)
 
     job: Job | int = 0
@@ -278,7 +277,6 @@ async def take_async(
                         async with asyncio.timeout(waiting.pause_s(job)):
                             await anext(put, None)  # if the cluster was closed, the next call says so
     number, attempt, last = job.number, job.attempt, monotonic() + longest
-    life = life or cluster.life
 
     async def renew() -> bool:
         return monotonic() < last and await grantor(cluster, life).call(Queues.return_job, number, attempt, round(lease * 1_000))
@@ -304,7 +302,7 @@ def _take(cluster: Cluster, queue: str, lease: float, life: int) -> Job | int:
     job = cluster.call(Queues.take_job, queue, lease_ms)
     if not isinstance(job, Job) or monotonic() < until:
         return job
-    return job if grantor(cluster, life or cluster.life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
+    return job if grantor(cluster, life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
 
 
 async def _take_async(cluster: AsyncCluster, queue: str, lease: float, life: int) -> Job | int:
@@ -313,10 +311,10 @@ async def _take_async(cluster: AsyncCluster, queue: str, lease: float, life: int
         job = await cluster.call(Queues.take_job, queue, lease_ms)
         if not isinstance(job, Job) or monotonic() < until:
             return job
-        return job if await grantor(cluster, life or cluster.life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
+        return job if await grantor(cluster, life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
 
     async def give_back(job: Job | int) -> None:
         if isinstance(job, Job):
-            await grantor(cluster, life or cluster.life).call(Queues.return_job, job.number, job.attempt)
+            await grantor(cluster, life).call(Queues.return_job, job.number, job.attempt)
 
     return await unless_cancelled(ask(), give_back)

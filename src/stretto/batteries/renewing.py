@@ -16,6 +16,7 @@ from threading import RLock
 from time import monotonic
 from typing import TypeVar, cast
 
+from stretto.client.async_cluster import AsyncCluster
 from stretto.client.calls import Calls
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ClusterReset, StrettoError
@@ -47,11 +48,24 @@ def _warn_of_short_leases() -> None:
     logger.warning("a lease of less than %g s has no margin: it may end while its holder still counts on it", SHORTEST_SAFE_S)
 
 
+def life_of(cluster: Cluster) -> int:
+    """The life to note before asking for a lease. Afterwards is too late: another call may find a new one before the caller wakes."""
+    if not cluster.life:
+        cluster.execute(b"")  # changes nothing
+    return cluster.life
+
+
+async def life_of_async(cluster: AsyncCluster) -> int:
+    """`life_of` for asyncio."""
+    if not cluster.life:
+        await cluster.execute(b"")
+    return cluster.life
+
+
 def grantor(cluster: C, life: int) -> C:
     """Return the cluster for calls about a lease that it has granted in this `life`. Raises ClusterReset if it has another one now.
 
     A new life gives out the same tokens and job numbers again, so a call about the old lease would end the lease of another client.
-    Read `life` before asking for the lease, unless it is not known then: another call may find a new life before the caller wakes.
     """
     if cluster.life != life:
         raise ClusterReset("the cluster was started anew since it granted this lease")
