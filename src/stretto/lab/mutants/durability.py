@@ -66,7 +66,7 @@ MUTANTS = (
         "installed-checkpoint-not-persisted",
         "A checkpoint that is installed is on disk before anything that depends on it",
         _STATE,
-        "            self.persist(last)\n",
+        "            self.persist(as_record(last))\n",
         "            pass\n",
         disks(),
     ),

@@ -81,8 +81,8 @@ MUTANTS = (
         "time-lowest-answer-stamps",
         "A client stamps with the highest time that f+1 replicas tell",
         "stretto.replication.client_clock",
-        "max(told, default=self.samples.offset_ns)",
-        "min(told, default=self.samples.offset_ns)",
+        "max((reading.offset_ns for reading in told), default=self.samples.offset_ns)",
+        "min((reading.offset_ns for reading in told), default=self.samples.offset_ns)",
         scenario("test_time.py::test_a_follower_whose_virtual_machine_was_paused_misleads_no_client"),
     ),
     Mutant(
