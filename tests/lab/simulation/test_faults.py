@@ -192,7 +192,7 @@ def test_every_fault_strikes_and_is_healed(name: str) -> None:
     assert max(record.time_ns for record in begun + ended) <= run.healed_ns
     assert run.network.tamperings == []
     if name != "crash":
-        assert len(begun) == len(ended)
+        assert sum("compacts" not in record.details for record in begun) == len(ended)  # a compaction has no end
         after = [record for record in run.records if record.time_ns > run.healed_ns + 100_000_000 - 3 * INTERVAL_NS]
         assert len({record.node for record in after if type(record) is Delivered}) == 5
         assert not any(type(record) is Dropped for record in after)
