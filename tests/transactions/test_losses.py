@@ -588,3 +588,37 @@ def test_a_slow_commit_succeeds_only_if_a_group_that_it_has_only_read_has_kept_i
         world.mend()
     with pytest.raises(OutcomeUnknown, match="'second' has not confirmed") if is_restored else nullcontext():
         task.end()
+
+
+def without_groups(program, *silent):
+    """Let the program's calls to these groups time out."""
+    perform = program.perform
+    program.perform = lambda ask, sent_in: RequestTimeout("no answer") if ask.group in silent else perform(ask, sent_in)
+
+
+@pytest.mark.parametrize("used", ["a", "t"], ids=["never called", "called before"])
+@pytest.mark.parametrize("reads", [True, False], ids=["read", "blind write"])
+def test_a_running_client_finds_the_keys_of_a_retired_group(used, reads):
+    """Only the retired group could say that its keys have moved."""
+    world = Losses()
+    program = Program(world)
+    program.append(used).end()
+    Program(world).move("t", None, "second").end()
+    world.mend()
+    without_groups(program, "third")
+
+    def call():
+        program.run(program.coordinator.read(["t"]) if reads else program.coordinator.commit({}, {"t": None}))
+
+    with pytest.raises((GroupUnavailable, OutcomeUnknown)):
+        call()
+    call()
+
+
+def test_a_client_keeps_its_map_while_no_newer_one_can_be_read():
+    program = Program(Losses())
+    program.append("a", "m", "t").end()
+    without_groups(program, "first", "third")
+    with pytest.raises(GroupUnavailable, match="third"):
+        program.append("t").end()
+    assert len(program.append("m").end()["m"]) == 1

@@ -210,6 +210,12 @@ class Coordinator:
         self._map, self._store_life = (places, lives), lives[first] or former or 0
         return places, lives
 
+    def _refresh_map(self, silent: str) -> Steps[None]:
+        """Try to read the map again after a group did not answer. A retired group cannot say that its keys have moved."""
+        if silent != self._groups[0]:
+            with suppress(StrettoError):
+                yield from self._read_map()
+
     def mend(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Steps[Mended]:
         """See `stretto.transactions.mending`. It begins anew whenever a group has lost this client's session, as after a restore."""
         self._map = None
@@ -294,7 +300,11 @@ class Coordinator:
                 return parts, lives
             asked |= parts.keys()
             for group in parts:  # the map counts only for lives that had begun when it was read
-                yield from self._learn_life(group)
+                try:
+                    yield from self._learn_life(group)
+                except GroupUnavailable:
+                    yield from self._refresh_map(group)
+                    raise
 
     def _try(self, parts: Mapping[str, Part], lives: dict[str, int]) -> Steps[tuple[str, Any] | None]:
         """Try to commit once. Returns None on success; else the group that refused, with the reason: then nothing has happened, or will.
@@ -337,6 +347,7 @@ class Coordinator:
                 return decides, Conflict("the transaction was given up, since the group that decides did not answer")
             answer = (None, None) if happened is True else answer
         if isinstance(answer, OutcomeUnknown):
+            yield from self._refresh_map(decides)
             raise answer
         if isinstance(answer, StrettoError):
             return decides, answer
@@ -383,6 +394,7 @@ class Coordinator:
     def _overcome(self, group: str, obstacle: Any, waiting: Waiting) -> Steps[None]:
         """Wait for the obstacle to a read, a commit or a move in a group. If it lasts, finish the move or settle the transaction."""
         if isinstance(obstacle, OutcomeUnknown):
+            yield from self._refresh_map(group)
             raise unavailable(group, obstacle) from obstacle
         if not isinstance(obstacle, Holder | NotHere):
             raise obstacle
