@@ -13,6 +13,7 @@ import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.cli import begin
 from stretto.cli.main import run
+from stretto.runtime import beginning
 from stretto.runtime.local_cluster import in_service, loopback_config
 from stretto.runtime.metrics import metrics_or_none
 from waiting import wait_for
@@ -193,3 +194,13 @@ def test_replicas_keep_their_state_when_a_member_has_the_directory_of_a_former_l
     wait_for(lambda: "this replica keeps its state" in (machines.folder / "log").read_text(), "the replica hears of the other life")
     assert metrics_or_none(one, 0, 30)["epoch"] == 0
     assert machines.call(KeyValueStore.get, b"key") == b"new"
+
+
+def test_a_replica_that_answers_late_is_not_said_to_lack_udp(machines, monkeypatch):
+    """The command's time ends once the replica has answered, before it has been heard for long enough."""
+    machines.configure(n=1)
+    machines.start(0)
+    told = [""]
+    monkeypatch.setattr(beginning, "monotonic", lambda: 1e9 if told[-1].startswith("making sure") else 0)
+    with pytest.raises(stretto.ClusterUnavailable, match="replica 0 has not answered for long enough"):
+        beginning.begin(machines.config, listen_s=3600, tell=told.append)

@@ -39,18 +39,20 @@ def begin(
     if node.objections:
         raise StrettoError(f"nothing begins: {'; '.join(node.objections)}")
     if not node.tickets:
-        silent = "; ".join(_why_silent(config, member) for member in range(config.n) if member not in node.ready)
+        silent = "; ".join(_why_not_ready(config, node, member) for member in range(config.n) if member not in node.ready)
         raise ClusterUnavailable(f"nothing begins until all replicas answer: {silent}")
     if not node.is_obeyed:
         raise ClusterUnavailable("all replicas were told to begin, and not all have answered since; see stretto status")
     return node.backup
 
 
-def _why_silent(config: ClusterConfig, member: int) -> str:
+def _why_not_ready(config: ClusterConfig, node: Beginning, member: int) -> str:
     try:
         metrics = fetch_metrics(config, member)
     except StrettoError as error:
         return str(error)
+    if member in node.answers:
+        return f"replica {member} has not answered for long enough; try again"
     if "began_empty_s" not in metrics:
         return f"replica {member} runs an earlier release, which begins only with --bootstrap"
     return f"replica {member} answers over TCP, and not over UDP"
