@@ -533,6 +533,8 @@ def test_metrics_name_the_next_members_only_when_the_end_of_the_epoch_is_on_the_
     assert leader.metrics()["membership"] is None
     leader.reconfiguration.tell()
     assert leader.metrics()["membership"] is None
+    assert leader.metrics()["is_ending"]
     numbers[0] += 1
     leader.reconfiguration.tell()
     assert leader.metrics()["membership"] is not None
+    assert not leader.metrics()["is_ending"]
