@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
+from unittest.mock import AsyncMock
+
+import msgspec
+import pytest
 
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol_for, service
@@ -17,6 +22,7 @@ from stretto.replication.sessions import session_from_results
 from stretto.replication.state import ReplicatedState
 from stretto.runtime.epochs import LastEpoch, write_epoch
 from stretto.runtime.files import DirectoryFiles
+from stretto.runtime.local_cluster import loopback_config
 from stretto.services.service import ServiceCodec
 from stretto.storage.backup import read_header
 from stretto.storage.format import Identity
@@ -81,6 +87,8 @@ def test_a_directory_that_has_lost_its_epoch_file_is_refused(tmp_path, capsys):
     """Only that file names the life. With another life, a restore would refuse every call of the log."""
     assert rescue(tmp_path, [EpochBegan(1, False), LATER, *after_appends(2).records()]) == 2
     assert "lacks the file epoch" in capsys.readouterr().err
+    assert run(["log", "verify", str(tmp_path / "data")]) == 2
+    assert "lacks the file epoch" in capsys.readouterr().err
 
 
 def test_a_replica_that_waits_with_its_data_is_not_said_to_have_none(tmp_path, monkeypatch, capsys):
@@ -96,3 +104,28 @@ def test_a_rescue_says_that_the_replica_has_distrusted_its_data(tmp_path, capsys
     (tmp_path / "data" / "distrusted").write_text("its results differ")
     assert rescue(tmp_path, [FIRST, *after_appends(3).records()]) == 0
     assert "its results differ" in capsys.readouterr().err
+
+
+def rescue_running(folder, monkeypatch, **metrics):
+    """Rescue a replica that has these metrics, and sends nothing. Returns the exit status and its address."""
+    config = loopback_config(3, "adaptive", CONFIG.service)
+    metrics |= {"status": "normal", "in_service": True, "life": "aa", "view": 2, "rolled_back_operations": 0}
+    monkeypatch.setattr("stretto.cli.backup.load_present", lambda file: config)
+    monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics)
+    address = "{}:{}".format(*config.places[1])
+    return run(["backup", "rescue", address, str(folder / "rescued"), "--config", "unused", "--json"]), address
+
+
+@pytest.mark.parametrize(("position", "epoch"), [(19, None), (20, 1)])
+def test_a_new_member_outranks_former_ones_only_with_the_log_that_began_its_epoch(tmp_path, monkeypatch, capsys, position, epoch):
+    monkeypatch.setattr("stretto.cli.backup._copy", AsyncMock())
+    members = msgspec.to_builtins(msgspec.structs.replace(MEMBERS, position=20))
+    rescue_running(tmp_path, monkeypatch, last_position=position, epoch=1, membership=members)
+    assert json.loads(capsys.readouterr().out)["epoch"] == epoch
+
+
+def test_a_copy_that_stalls_names_its_source(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.05)
+    status, address = rescue_running(tmp_path, monkeypatch, last_position=5)
+    assert (status, list(tmp_path.iterdir())) == (1, [])
+    assert f"no data has come from {address} for" in capsys.readouterr().err

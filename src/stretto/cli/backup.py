@@ -12,7 +12,7 @@ import click
 
 from stretto.cli.asking import load_present
 from stretto.cli.interrupts import ended_by_signals
-from stretto.cli.log import Entered, last_entered, read_directory
+from stretto.cli.log import Entered, check_epoch_file, last_entered, read_directory
 from stretto.cli.options import MemberPlace, config_option, json_option
 from stretto.cli.output import print_json, progress_line
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
@@ -154,7 +154,7 @@ def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Ent
     from stretto.replication.messages import CheckpointChunk, Request
     from stretto.replication.records import Committed, EpochBegan, Known, RolledBack
     from stretto.runtime.disk import check_trust
-    from stretto.runtime.epochs import EPOCH, read_epoch
+    from stretto.runtime.epochs import read_epoch
     from stretto.runtime.files import is_in_use
     from stretto.storage.files import Corrupt
 
@@ -172,16 +172,14 @@ def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Ent
     except Corrupt as mark:
         click.echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
     records = records_of_today(files, contents, config)
+    check_epoch_file(directory, records)
     life, position = b"", 0
     kept: list[Message] = []
     for record in records:
         if isinstance(record, Known) and all(record.first):
             life = life_of(record.first)
-        elif isinstance(record, EpochBegan):
-            if epoch is None:  # records of later epochs do not name the life, and the names of sessions depend on it
-                raise ConfigurationError(f"lacks the file {EPOCH}, without which its log cannot be executed; put it back", file=directory)
-            if not record.has_state:
-                kept, position = [], 0
+        elif isinstance(record, EpochBegan) and not record.has_state:
+            kept, position = [], 0
         elif isinstance(record, Request | RolledBack | Committed | CheckpointChunk):
             kept.append(record)
             if isinstance(record, Request):
@@ -312,7 +310,8 @@ async def _copy(
         size = -1
         while not ended.done():
             if writer.size == size:
-                raise ClusterUnavailable(f"no replica has answered for {_PATIENCE_SECONDS:g} seconds; nothing was written")
+                asked = ", ".join(f"{name}:{port}" for name, port in ([config.places[source]] if rescues else config.places))
+                raise ClusterUnavailable(f"no data has come from {asked} for {_PATIENCE_SECONDS:g} seconds; nothing was written")
             size = writer.size
             await asyncio.wait({ended}, timeout=_PATIENCE_SECONDS)
         ended.result()

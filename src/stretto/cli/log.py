@@ -67,14 +67,13 @@ def verify(directory: Path, as_json: bool) -> int:
     status 1 if anything is corrupt.
     """
     from stretto.runtime.disk import check_trust
-    from stretto.runtime.epochs import read_epoch
     from stretto.storage.files import REPAIR, Corrupt
 
     try:
         files, contents = read_directory(directory)
         check_trust(files)
-        read_epoch(directory)
-        records = len(records_of(files, contents))
+        records = records_of(files, contents)
+        check_epoch_file(directory, records)
     except Corrupt as corrupt:
         found: dict[str, Any] = {"verdict": "corrupt", "file": corrupt.file, "offset": corrupt.offset, "reason": corrupt.reason}
         found["repair"] = REPAIR
@@ -82,9 +81,9 @@ def verify(directory: Path, as_json: bool) -> int:
     else:
         last = contents[-1]
         torn = last.torn_bytes
-        found = {"verdict": "torn" if torn else "ok", "files": len(contents), "records": records, "torn_bytes": torn}
+        found = {"verdict": "torn" if torn else "ok", "files": len(contents), "records": len(records), "torn_bytes": torn}
         where = f"; the last {torn} bytes of {last.name} are torn, and a start cuts them" if torn else ""
-        line = f"ok: {records:,} records in {len(contents)} files{where}"
+        line = f"ok: {len(records):,} records in {len(contents)} files{where}"
     if as_json:
         print_json({"directory": str(directory), **found})
     else:
@@ -121,6 +120,18 @@ def records_of(files: ReadableFiles, contents: list[File]) -> list[Any]:
     from stretto.storage.store import decode_records
 
     return decode_records(codec_for(files, contents), files, contents)
+
+
+def check_epoch_file(directory: Path, records: list[Any]) -> None:
+    """Raise ConfigurationError if the directory's epoch file is damaged, or is missing although these records need it.
+
+    Records of later epochs do not name the life, and the names of sessions depend on it.
+    """
+    from stretto.replication.records import EpochBegan
+    from stretto.runtime.epochs import EPOCH, read_epoch
+
+    if read_epoch(directory) is None and any(isinstance(record, EpochBegan) for record in records):
+        raise ConfigurationError(f"lacks the file {EPOCH}, without which its log cannot be executed; put it back", file=directory)
 
 
 class Entered(NamedTuple):
