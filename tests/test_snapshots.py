@@ -68,6 +68,7 @@ NOT_IN_SNAPSHOT = {
     **dict.fromkeys(("PeerReplica._membership", "PeerReplica._remembered", "PeerReplica._is_copy"), EPOCH),
     "Reconfiguration._is_leaving": EPOCH,
     "Reconfiguration._unsynced": EPOCH,
+    "Versions._entered_ns": "counts only for a machine with versions, and those of a search have none",
     "Resting._began_ns": PATIENCE,
     "Resting.postponed": "an ordered set: the snapshot has its keys, and its values mean nothing",
     "FailureDetector._began_ns": "counts only for a leader whose disk is full, and disks of a search never are",

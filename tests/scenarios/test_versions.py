@@ -229,6 +229,7 @@ def test_a_new_cluster_that_needs_no_other_configuration_stays_in_its_first_view
 def test_what_replicas_say_of_their_code_is_said_again_until_the_leader_has_heard_it() -> None:
     """The others know before it that all are ready, and leave it to the leader."""
     cluster = Cluster("adaptive", durable=True)
+    cluster.call("add", 0)
     for index in (2, 1):
         cluster.restart(index, Second)
     cluster.code = Second
@@ -256,6 +257,50 @@ def test_what_comes_before_the_first_configuration_waits_for_it() -> None:
     result = stage.results[handle]
     assert isinstance(result, bytes)
     assert CODEC.decode("count", result) == 0
+
+
+def just_begun(name, codes):
+    """Replicas with this code, the last also for restarts, in their first view. None has heard of another's code."""
+    left, settle = iter(codes), Stage.settle
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Stage, "settle", lambda stage: settle(stage, lambda flight: not isinstance(flight.message, CodeVersion)))
+        return Stage(protocol(name), len(codes), lambda: ServiceMachine(next(left, codes[-1])), durable=True)
+
+
+def first_count(stage, ms):
+    """The answer to a call of version 2, with which a cluster's log begins."""
+    handle = stage.call(stage.client(), CODEC.encode("count"))
+    stage.run(ms * MS)
+    return CODEC.decode("count", stage.results[handle])
+
+
+@pytest.mark.parametrize("name", REPLICATED)
+@pytest.mark.parametrize("dead", range(3))
+def test_a_new_cluster_has_the_newest_version_although_a_member_dies_at_once(name, dead):
+    stage = just_begun(name, [Second] * 3)
+    stage.crash(dead)
+    assert first_count(stage, 5_000) == 0
+    again = stage.restart(dead)
+    stage.run(1_000 * MS)
+    assert again.state.configuration.version == 2
+
+
+@pytest.mark.parametrize("name", [*REPLICATED, "unreplicated"])
+def test_a_new_cluster_has_the_newest_version_although_all_restart_at_once(name):
+    stage = just_begun(name, [Second] * (1 if name == "unreplicated" else 3))
+    for act in (stage.crash, stage.restart):
+        for index in range(stage.config.n):
+            act(index)
+    assert not any(replica.group.accepting for replica in stage.replicas)
+    assert first_count(stage, 1_000) == 0
+
+
+def test_a_new_cluster_waits_for_a_slow_member_with_old_code():
+    stage = just_begun("adaptive", [Second, Second, First])
+    stage.run(1_500 * MS, lambda flight: flight.source != 2)
+    with pytest.raises(NotActive):
+        first_count(stage, 4_000)
+    assert stage.replicas[2].group.accepting
 
 
 @pytest.mark.parametrize("old", [0, 2])
@@ -455,6 +500,7 @@ def test_a_replica_that_fetches_a_configuration_executes_it_before_what_follows(
 def test_versions_of_a_member_that_lost_its_state_since_do_not_count() -> None:
     """r0 knows that r1 had new code; r1 has old code again and has not said so."""
     cluster = Cluster("adaptive")
+    cluster.call("add", 0)
     for index in (0, 1):
         cluster.restart(index, Second)
     cluster.code = First
@@ -501,6 +547,7 @@ def test_a_configuration_that_only_its_leader_has_is_rolled_back() -> None:
 def test_who_has_executed_the_configuration_does_not_differ_from_who_has_not() -> None:
     """Of five, the leader and r4 have executed it. The leader dies, and the next one starts its view without the vote of r4."""
     cluster = Cluster("adaptive", n=5, durable=True)
+    cluster.call("add", 0)
     for index in (4, 3, 2, 1):
         cluster.restart(index, Second)
     cluster.code = Second

@@ -57,7 +57,7 @@ class PeerReplica(Replica):
         self.following = self.add(Following(shared, self.transfer))
         self.outcomes = self.add(OutcomeComparison(shared, self.transfer, self._suspect_leader))
         self.resumption = self.add(Resumption(shared))
-        hooks = ViewHooks(self.merge, self.matched_in_last_view, self.on_placed, self.on_committed)
+        hooks = ViewHooks(self.merge, self.matched_in_last_view, self.on_placed, self.on_committed, self.versions.awaits_configuration)
         self.view_change = self.add(ViewChange(shared, self.transfer, self.startup, self.outcomes, self.forgetting, hooks))
         self.view_change.has_ended_last_epoch = has_ended_last_epoch
         self.add(HandingOver(shared, self.view_change))
@@ -179,7 +179,7 @@ class PeerReplica(Replica):
         if not group.epoch:
             group.ended.clear()  # all members have just answered
         if not group.epoch or (group.view == group.first_view and self.state.committed == group.begins_after):
-            self.view_change.enter_first(awaits_configuration=self.versions.wants_another)
+            self.view_change.enter_first()
         else:
             self.view_change.enter_late()
 

@@ -6,6 +6,8 @@
 So replicas with newer code can be started one by one, beside those with older code: they behave as the active version until the last
 replica is updated. The same entry carries those settings of the file that decide outcomes. Replicas compare their signatures of the active
 version, and a replica stops if f+1 others contradict it.
+
+A new or restored cluster serves no call before that entry: its views stay sealed. If a member stays silent, a majority decides without it.
 """
 
 from __future__ import annotations
@@ -25,6 +27,9 @@ from stretto.replication.part import Part, Shared
 
 INTERVAL_NS = 1_000_000_000
 """The time between two CodeVersion messages of a replica, in nanoseconds."""
+
+_PATIENCE_NS = 2_000_000_000
+"""The time for which a cluster that has served no call waits for a silent member's CodeVersion, in nanoseconds."""
 
 _SETTINGS = ("max_sessions", "max_result_bytes")
 """The limits in the configuration file that are part of the replicated configuration."""
@@ -50,13 +55,16 @@ class Versions(Part):
         self._machine = machine if isinstance(machine, VersionedMachine) else None
         self._limits = shared.config.limits
         self._has_reported = False
+        self._entered_ns: int | None = None  # when this process first entered a view
         self.handlers = {CodeVersion: self.on_code_version, Upgrade: self.on_upgrade}
         self.timers = {"versions": self.on_timer}
 
-    @property
-    def wants_another(self) -> bool:
-        """Whether our code knows a later version than the active one, or our file has other settings."""
-        return self._machine is not None and self._known(self._machine) != self.state.configuration
+    def awaits_configuration(self) -> bool:
+        """Whether the log has nothing but a backup, if that, and all members that have spoken want another configuration."""
+        log = self.state.log
+        if self._machine is None or self.group.epoch or not log.last == log.start <= 1:
+            return False
+        return self._wanted([self._own(asks=False), *self.told.values()]) != self.state.configuration
 
     def _known(self, machine: VersionedMachine) -> Configuration:
         """The configuration that our code and our file ask for."""
@@ -64,6 +72,8 @@ class Versions(Part):
 
     def enter_view(self) -> None:
         """See `Part`. Send our CodeVersion soon."""
+        if self._entered_ns is None:
+            self._entered_ns = self.port.now_ns
         self._hasten()
 
     def begin_view(self) -> None:
@@ -135,7 +145,7 @@ class Versions(Part):
         if not group.is_leader or group.status not in (Status.NORMAL, Status.SEALED) or state.is_sealed or group.successor is not None:
             return
         ready = self.group.current_voters(self.spoken)
-        if len(ready) < group.n:
+        if len(ready) < (group.quorums.majority if self._has_waited_in_vain() else group.n):
             return
         wanted = self._wanted([self.told[member] for member in ready])
         if wanted.version > state.configuration.version and not self._stamp_upgrade():
@@ -144,6 +154,10 @@ class Versions(Part):
             self.shared.want_view("configuration", configuration=wanted)
         elif group.status is Status.SEALED:
             self.shared.want_view("no other configuration")
+
+    def _has_waited_in_vain(self) -> bool:
+        """Whether the first configuration is overdue."""
+        return self._entered_ns is not None and self.port.now_ns - self._entered_ns >= _PATIENCE_NS and self.awaits_configuration()
 
     def _stamp_upgrade(self) -> bool:
         """Note the time for an upgrade, since the last entry may be days old. False if the time is not known yet."""

@@ -58,12 +58,14 @@ class ViewHooks:
     - `matched()`: returns the position up to which our log is known to be that of the last view's leader.
     - `placed(first, last)`: the view starts with these entries at these positions.
     - `committed(first, last)`: we lead, and a majority has these entries.
+    - `awaits_configuration()`: whether the cluster lacks its first configuration. Then a view stays sealed, and the next one brings it.
     """
 
     merge: Callable[[Mapping[int, DoViewChange]], Sequence[Request]]
     matched: Callable[[], int]
     placed: Callable[[int, int], None]
     committed: Callable[[int, int], None]
+    awaits_configuration: Callable[[], bool]
 
 
 class ViewChange(Part):
@@ -436,7 +438,7 @@ class ViewChange(Part):
 
     def _enter(self, start_view: StartView) -> None:
         """Enter the view with its log. Then answer waiting clients, and append our own other entries and the pending requests."""
-        group, state = self.group, self.state
+        group = self.group
         self.transfer.end()
         self.transfer.adopt(start_view.commit_base, start_view.entries)
         self.pending.forget_superseded()
@@ -451,13 +453,14 @@ class ViewChange(Part):
             part.on_log_adopted()
         if self.port.durable:
             self.port.persist(start_view)
-        self._begin(sealed=state.is_sealed or group.successor is not None)
+        self._begin()
         if group.quorums.majority == 1:
             self.note_entered(group.index, group.incarnation)
 
-    def _begin(self, *, sealed: bool) -> None:
+    def _begin(self) -> None:
         """We are in the view, and our log is the one with which it starts. Begin its normal operation, unless it is sealed."""
         group, log, start_view = self.group, self.state.log, self.start_view
+        sealed = self.state.is_sealed or group.successor is not None or self.hooks.awaits_configuration()
         self.startup.end()
         group.enter_view(sealed=sealed)
         self.start_last = max(self.state.committed, start_view.commit_base + len(start_view.entries))
@@ -497,18 +500,14 @@ class ViewChange(Part):
 
     # Coming into service
 
-    def enter_first(self, *, awaits_configuration: bool) -> None:
-        """All members start for the first time, or an epoch begins: enter the first view. It admits only the first incarnations.
-
-        If the cluster needs a configuration other than the default, the view stays sealed and answers no call. Its leader starts the next
-        view with that configuration as soon as it has every member's CodeVersion.
-        """
+    def enter_first(self) -> None:
+        """All members start for the first time, or an epoch begins: enter the first view. It admits only the first incarnations."""
         group = self.group
         base = self.state.committed  # 0, or the position at which a backup or an epoch begins
         self.start_view = StartView(group.incarnations, group.view, base, self.state.log.hash_at(base), (), group.first)
         if self.port.durable:
             self.port.persist(self.start_view)
-        self._begin(sealed=awaits_configuration)
+        self._begin()
         if self.has_ended_last_epoch and not group.is_leader:
             self.start(group.view + (group.index - group.leader) % group.n, "the leader was silent when the epoch before ended")
 
@@ -547,7 +546,7 @@ class ViewChange(Part):
         if group.view > group.last_normal_view:
             self._start(group.view, "started again")
         else:
-            self._begin(sealed=self.state.is_sealed or group.successor is not None)
+            self._begin()
 
     def _lost_state(self, member: int) -> bool:
         """Whether another member is known in an incarnation that our view does not admit. It has lost its state: it cannot lead or vote.

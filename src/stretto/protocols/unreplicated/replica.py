@@ -80,14 +80,15 @@ class Server(Replica):
         if self.group.last_normal_view < 0:
             return self.startup.begin(start)
         self.state.commit_up_to(self.state.log.last)  # entries on disk may have been answered, even if their commit's record was lost
-        return self._enter(self.group.view, sealed=False)
+        return self._enter(self.group.view)
 
     def on_first_start(self) -> None:
         """See `Replica`. If the default configuration has to change, no call is answered until it has."""
         if self.startup.restore_backup():
-            self._enter(0, sealed=self.versions.wants_another)
+            self._enter(0)
 
-    def _enter(self, view: int, *, sealed: bool) -> None:
+    def _enter(self, view: int) -> None:
+        sealed = self.versions.awaits_configuration()
         self.startup.end()
         self.group.change_view(view)
         self.group.enter_view(sealed=sealed)
@@ -117,7 +118,7 @@ class Server(Replica):
             state.commit_up_to(state.log.last)
         for part in self.parts:
             part.leave_view()
-        self._enter(self.group.view + 1, sealed=False)
+        self._enter(self.group.view + 1)
 
     def records_of_view(self) -> list[Message]:
         """See `Replica`."""
