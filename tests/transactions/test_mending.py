@@ -24,8 +24,8 @@ KEYS = "abmntu"
 class Groups(World):
     """Groups that can be backed up and lost, and clients that take their steps alone."""
 
-    def __init__(self, splits=SPLITS):
-        super().__init__(is_spread=False)
+    def __init__(self, splits=SPLITS, service=TransactionalStore):
+        super().__init__(service, is_spread=False)
         self.splits = splits
         self.seeds = count()
         self.empty = self.backup("first")
@@ -259,8 +259,14 @@ def test_nothing_is_frozen_if_the_groups_are_named_wrongly(groups, names, reason
     assert groups.read("a", "m", "t") == [1, 1, 1]
 
 
-def test_groups_of_the_first_version_work_and_their_backups_are_mended():
-    groups = Groups()
+class OwnUpgrade(TransactionalStore):
+    def upgrade(self, old):
+        """Does not call that of its base."""
+
+
+@pytest.mark.parametrize("service", [TransactionalStore, OwnUpgrade])
+def test_groups_of_the_first_version_work_and_their_backups_are_mended(service):
+    groups = Groups(service=service)
     first_version = ServiceMachine(TransactionalStore).snapshot()
     for group in groups.groups.values():
         group._machine.restore(first_version)

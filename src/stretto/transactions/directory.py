@@ -51,17 +51,11 @@ class Directory(Service):
         self.places_frozen = Cell[bool](False, since=2)
 
     def restored(self) -> None:
-        """The map may be out of date. Version 1 has no cell for that, so a negative count says it until the upgrade."""
+        """The map may be out of date. Version 1 has no cell for that, so a negative count says it."""
         if self.version >= 2:
             self.places_restored.value, self.places_frozen.value = True, False
         elif self.moves_begun.value >= 0:
             self.moves_begun.value = ~self.moves_begun.value
-
-    def upgrade(self, old: int) -> None:
-        """See `restored`."""
-        if self.moves_begun.value < 0:
-            self.moves_begun.value = ~self.moves_begun.value
-            self.places_restored.value = True
 
     @query
     def read_places(self) -> Places:
@@ -99,7 +93,7 @@ class Directory(Service):
     @query(since=2)
     def inspect_places(self) -> tuple[Places, int]:
         """The map, even if it is out of date, and the number of the last move that has begun."""
-        return self.__places(), self.moves_begun.value
+        return self.__places(), max(self.moves_begun.value, ~self.moves_begun.value)
 
     @operation(since=2)
     def freeze_places(self, least: int) -> tuple[int, Places]:
@@ -128,7 +122,7 @@ class Directory(Service):
 
     def __check_open(self) -> None:
         if self.version >= 2:
-            check_open(self.places_restored.value, self.places_frozen.value)
+            check_open(self.places_restored.value or self.moves_begun.value < 0, self.places_frozen.value)
 
     def __check_mending(self, generation: int) -> None:
         check_mending(generation, self.places_generation.value if self.places_frozen.value else -1)

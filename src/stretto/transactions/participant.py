@@ -159,17 +159,11 @@ class Participant(Service):
         self.items_frozen = Cell[bool](False, since=2)
 
     def restored(self) -> None:
-        """What the group has may be out of date. Version 1 has no cell for that, so a negative number says it until the upgrade."""
+        """What the group has may be out of date. Version 1 has no cell for that, so a negative number says it."""
         if self.version >= 2:
             self.items_restored.value, self.items_frozen.value = True, False
         elif self.piece_taken.value >= 0:
             self.piece_taken.value = ~self.piece_taken.value
-
-    def upgrade(self, old: int) -> None:
-        """See `restored`."""
-        if self.piece_taken.value < 0:
-            self.piece_taken.value = ~self.piece_taken.value
-            self.items_restored.value = True
 
     @query
     def read_items(self, keys: list[str]) -> Holder | list[Seen]:
@@ -352,18 +346,21 @@ class Participant(Service):
         stops = [*(bound for bound, _ in bounds[1:]), None]
         return Holdings(
             generation=self.items_generation.value,
-            is_restored=self.items_restored.value,
+            is_restored=self.__is_restored(),
             owned=tuple((start, stop) for (start, whose), stop in zip(bounds, stops, strict=False) if whose == _HERE),
             given=(piece.start, piece.stop),
             last_given=piece.number,
-            last_taken=self.piece_taken.value,
+            last_taken=max(self.piece_taken.value, ~self.piece_taken.value),
             first_key=next((key for key, _ in self.stored_items.range(limit=1)), None),
             prepared=tuple(Holder(name, prepared.decides, prepared.until_ns) for name, prepared in self.prepared.items()),
         )
 
     def __check_open(self, *, or_frozen: bool = False) -> None:
         if self.version >= 2 and not (or_frozen and self.items_frozen.value):
-            check_open(self.items_restored.value, self.items_frozen.value)
+            check_open(self.__is_restored(), self.items_frozen.value)
+
+    def __is_restored(self) -> bool:
+        return self.items_restored.value or self.piece_taken.value < 0
 
     def __check_mending(self, generation: int) -> None:
         check_mending(generation, self.items_generation.value if self.items_frozen.value else -1)
