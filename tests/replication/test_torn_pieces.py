@@ -8,7 +8,7 @@ import pytest
 from stretto import Cell, Service, operation
 from stretto.core.config import Limits
 from stretto.protocols.multipaxos import MULTIPAXOS
-from stretto.replication.checkpoint import Assembly, Checkpoint, Cut, TornPiece
+from stretto.replication.checkpoint import Assembly, Checkpoint, TornPiece, _unmarked, as_record
 from stretto.replication.copying import Copying
 from stretto.replication.messages import CheckpointChunk
 from stretto.replication.observing import Observer
@@ -44,9 +44,10 @@ def stage(request, monkeypatch):
     read = Checkpoint.read
 
     def read_without_marks(self, place, room):
-        if place and self._sessions is earlier:
-            place = msgspec.msgpack.encode(msgspec.msgpack.decode(place, type=Cut))
-        return read(self, place, room)
+        if self._sessions is not earlier:
+            return read(self, place, room)
+        data, following = read(self, _unmarked(place), room)
+        return data, following and _unmarked(following)
 
     monkeypatch.setattr(Checkpoint, "read", read_without_marks)
     codec, writer = ServiceCodec(Page), stage.client()
@@ -119,3 +120,16 @@ def test_a_piece_whose_middle_comes_from_the_other_release_is_refused(stage):
 
     with pytest.raises(TornPiece):
         fetch()
+
+
+def test_a_backup_joins_no_piece_from_two_replicas_of_the_earlier_release(stage):
+    """One may have copied its state from this release, and so lack the texts. Neither checks what the other has given."""
+    state, records = stage.replicas[0].state, []
+    copying = Copying(port := RecordingPort(0), stage.config, 0, state.committed, records.clear, records.append, lambda: None)
+    place = b""
+    for source in (0, 0, 1):
+        while (chunk := state.checkpoints.read(BACKUP, state.checkpoint, place, 5)) is None:
+            pass
+        copying.on_message(source, as_record(chunk))
+        place = chunk.following
+    assert [(to, bool(question.place)) for to, question in port.sent[1:]] == [(0, True), (0, True), (1, False)]

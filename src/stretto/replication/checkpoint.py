@@ -17,6 +17,7 @@ from typing import Annotated
 import msgspec
 
 from stretto.core.membership import Membership
+from stretto.core.node import Address
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, Past, StateMachine, Undo, comparable, encode, refill_of
 from stretto.replication.messages import CheckpointChunk, Configuration
 from stretto.replication.sessions import SessionRecord, SessionTable, SessionUndo
@@ -71,9 +72,9 @@ class Cut(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class MarkedCut(Cut, frozen=True, array_like=True, gc=False):
-    """`lacks_texts`: the bytes so far are of a piece without the texts of its failures. An earlier release drops this mark."""
+    """`lacks_texts`: whether the bytes so far are of a piece without the texts of its failures; None if an earlier release gave them."""
 
-    lacks_texts: bool = False
+    lacks_texts: bool | None = None
 
 
 _decode_cut = msgspec.msgpack.Decoder(MarkedCut).decode
@@ -153,13 +154,12 @@ class Checkpoint:
             if content is None:
                 return b"", place
             piece, lacks_texts = _encode(content), self.lacks_texts and any(_FAILED in record.results for _, record in content.sessions)
-        if cut.offset and lacks_texts != cut.lacks_texts:
+        if cut.offset and lacks_texts != bool(cut.lacks_texts):
             return _TORN, _TORN
         end = cut.offset + 2 * room
         if end < len(piece):
             self._last = (key, piece, following, lacks_texts)
-            within = cut.piece, end, key.room
-            return piece[cut.offset : end], _encode(MarkedCut(*within, True) if lacks_texts else Cut(*within))
+            return piece[cut.offset : end], _encode(MarkedCut(cut.piece, end, key.room, lacks_texts))
         self._last = None
         rest = piece[cut.offset :] or piece  # a reader that is beyond the end must notice that; see `TornPiece`
         return rest, None if following is None else _encode(Cut(following))
@@ -211,18 +211,26 @@ class TornPiece(msgspec.DecodeError):
 
 
 class Assembly:
-    """Joins the chunks into which a large piece was cut."""
+    """Joins the chunks into which a large piece was cut.
+
+    An earlier release does not check whether its piece is the one that another replica has begun. It may still give the last chunk, since
+    a piece of another length fails to decode.
+    """
 
     def __init__(self) -> None:
         self._begun = bytearray()
+        self._source: Address | None = None
 
-    def add(self, data: bytes, following: bytes | None) -> Piece | None:
+    def add(self, data: bytes, following: bytes | None, source: Address | None = None) -> Piece | None:
         """Take the next bytes; `following`: the place after them. Returns the piece if it is whole. Raises msgspec.DecodeError."""
         if following == _TORN:
             raise TornPiece("another release has begun this piece")
         was_cut = bool(self._begun)
         self._begun += data
-        if following is not None and _decode_cut(following).offset:
+        if following is not None and (cut := _decode_cut(following)).offset:
+            if was_cut and source != self._source and cut.lacks_texts is None:
+                raise TornPiece("an earlier release continues the piece of another replica")
+            self._source = source
             return None
         whole, self._begun = self._begun, bytearray()
         try:
@@ -241,10 +249,10 @@ class Arrival:
         self.size = 0
         self._assembly = Assembly()
 
-    def add(self, data: bytes, following: bytes | None) -> None:
+    def add(self, data: bytes, following: bytes | None, source: Address | None = None) -> None:
         """Take the next bytes; `following`: the place after them. Raises msgspec.DecodeError if they do not fit this service."""
         self.size += len(data)
-        piece = self._assembly.add(data, following)
+        piece = self._assembly.add(data, following, source)
         if piece is None:
             return
         self.head = piece.head or self.head

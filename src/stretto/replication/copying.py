@@ -74,6 +74,7 @@ class Copying:
         elif type(message) is CheckpointChunk:
             for chunk in self._early.in_order(source, message, lambda: self._next):
                 if self._is_next(chunk):
+                    self._source = source  # stay with this sender: it has further chunks on the way
                     self._take(chunk)
 
     def _take(self, chunk: CheckpointChunk) -> None:
@@ -84,7 +85,7 @@ class Copying:
         self._add(as_record(chunk))
         following = chunk.following
         try:
-            self._assembly.add(chunk.data, following)
+            self._assembly.add(chunk.data, following, self._source)
         except msgspec.DecodeError:
             following = b""  # the place of the first chunk
         if following is None:

@@ -233,7 +233,7 @@ class Observer:
 
     def _take(self, source: Address, chunk: CheckpointChunk) -> None:
         try:
-            self.state.receive(chunk)
+            self.state.receive(chunk, source)
             if chunk.following is None:
                 self.state.install(chunk)
         except TornPiece:

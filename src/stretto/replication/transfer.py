@@ -365,7 +365,7 @@ class StateTransfer(Part):
             self.state.commit_up_to(message.position, in_view=False)
             return self._go_on_after(message.position, source, transfer)
         try:
-            self.state.receive(message)
+            self.state.receive(message, source)
             if message.following is not None:
                 return self._ask_for_next(transfer, source)
             removed = self.state.install(message)
