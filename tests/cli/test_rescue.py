@@ -14,6 +14,7 @@ from stretto.catalog import protocol_for, service
 from stretto.cli.backup import backup_for
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member
+from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.replication.group import life_of
 from stretto.replication.messages import OPEN_SESSION, CheckpointChunk, Request
@@ -129,3 +130,17 @@ def test_a_copy_that_stalls_names_its_source(tmp_path, monkeypatch, capsys):
     status, address = rescue_running(tmp_path, monkeypatch, last_position=5)
     assert (status, list(tmp_path.iterdir())) == (1, [])
     assert f"no data has come from {address} for" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("change", ["cut", "zeros", "another backup"])
+def test_a_backup_that_changes_after_its_check_is_not_restored(tmp_path, change):
+    """A download may write the file again while a replica loads it. Neither zeros nor the file's end are the end of the records."""
+    rescue(tmp_path, [FIRST, *after_appends(3).records()])
+    file = tmp_path / "rescued"
+    backup, content = backup_for(CONFIG, file), file.read_bytes()
+    header = content[: content.index(b"}\n") + 2]
+    (other := tmp_path / "other").mkdir()
+    rescue(other, [FIRST, *after_appends(2).records()])
+    file.write_bytes({"cut": header, "zeros": header.ljust(len(content), b"\0")}.get(change) or (other / "rescued").read_bytes())
+    with pytest.raises(ConfigurationError, match="has changed"):
+        new_state(b"another life").begin_with(backup.life, backup.records)

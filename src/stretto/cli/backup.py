@@ -361,7 +361,7 @@ def backup_for(config: ClusterConfig, file: Path) -> Backup:
         description += (
             f", but without its calls of {', '.join(lacking)}, which this code cannot execute: restore with the code that made it"
         )
-    return Backup(name, bytes.fromhex(header.life), read_records(file, types), description)
+    return Backup(name, bytes.fromhex(header.life), read_records(file, types, header), description)
 
 
 def _lacking_methods(service: str, records: Iterable[Message]) -> list[str]:

@@ -129,13 +129,29 @@ def check(file: Path) -> Header:
     return header
 
 
-def read_records(file: Path, types: Any) -> Iterator[Message]:
-    """The records of a backup that was checked, of these types."""
+def read_records(file: Path, types: Any, checked: Header | None = None) -> Iterator[Message]:
+    """The records of a backup, of these types. `checked`: what `check` has returned.
+
+    Raises ConfigurationError, at the latest after the last record, if the file has changed since it was checked.
+    """
     decode = msgspec.msgpack.Decoder(types).decode
+    changed = ConfigurationError("has changed since it was checked; leave it alone until the cluster has begun", file=file)
     with _opened(file) as stream:
-        _header_of(stream, file)
-        while length := int.from_bytes(stream.read(_LENGTH_BYTES), "big"):
-            yield decode(stream.read(length))
+        if checked not in (None, _header_of(stream, file)):
+            raise changed
+        stream.seek(0)
+        digest = hashlib.blake2b(stream.readline() + stream.readline(), digest_size=_DIGEST_BYTES)
+
+        def read(size: int) -> bytes:
+            digest.update(data := stream.read(size))
+            if len(data) < size:
+                raise changed
+            return data
+
+        while length := int.from_bytes(read(_LENGTH_BYTES), "big"):
+            yield decode(read(length))
+        if stream.read(_DIGEST_BYTES) != digest.digest():
+            raise changed
 
 
 def write(file: Path, header: Header, records: Iterable[Message]) -> int:
