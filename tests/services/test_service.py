@@ -625,6 +625,8 @@ def test_a_restored_that_hides_that_of_a_base_gets_a_warning():
         type("Calling", (base,), {"restored": lambda self: base.restored(self)})
     with pytest.warns(UserWarning, match="Hiding.restored hides that of Base"):
         type("Hiding", (base,), {"restored": lambda self: None})
+    with pytest.warns(UserWarning, match="Mixed.restored hides that of Base"):
+        type("Mixed", (type("Mixin", (), {"restored": lambda self: None}), base), {})
 
 
 class Balance(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -30,9 +30,9 @@ def warn_of_replaced_methods(service: Any) -> None:
 
 
 def _hidden_restored(service: Any) -> Iterator[str]:
-    """A base may depend on its `restored`."""
-    own = restored_of(service) if "restored" in vars(service) else None
-    hidden = [base.__name__ for base in service.__bases__ if restored_of(base) is not None]
+    """A base may depend on its `restored`, which a subclass or an earlier base can hide."""
+    own = restored_of(service)
+    hidden = [base.__name__ for base in service.__bases__ if restored_of(base) not in (None, own)]
     if own is not None and hidden and "restored" not in inspect.unwrap(own).__code__.co_names:
         yield f"restored hides that of {hidden[0]}; call super().restored() in it"
 
