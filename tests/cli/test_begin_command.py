@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 import stretto
 from stretto.apps.kv import KeyValueStore
-from stretto.cli import begin
 from stretto.cli.main import run
 from stretto.runtime import beginning
 from stretto.runtime.local_cluster import in_service, loopback_config
@@ -79,7 +78,7 @@ class Machines:
 
 @pytest.fixture
 def machines(tmp_path, start_stretto, capsys, monkeypatch):
-    monkeypatch.setattr(begin, "_LISTEN_S", 0.1)
+    monkeypatch.setattr(beginning, "LISTEN_S", 0.1)
     return Machines(tmp_path, start_stretto, capsys)
 
 
@@ -169,7 +168,7 @@ def test_the_first_machine_of_a_grown_cluster_recovers_with_its_old_file(machine
         monkeypatch.setenv("STRETTO_KEYS", str(machines.folder / "ring"))
     machines.file.write_text(grow(machines))
     machines.start(0, options=("--at", "--data", *flag))
-    monkeypatch.setattr(begin, "_LISTEN_S", 60)  # it ends when the others have spoken, however busy the machine is
+    monkeypatch.setattr(beginning, "LISTEN_S", 60)  # it ends when the others have spoken, however busy the machine is
     assert machines.run("begin") == (0, "the cluster runs already; nothing was changed")
     wait_for(lambda: (metrics_or_none(machines.config, 0) or {}).get("epoch") == 1, "it learns of the members")
     machines.await_service()
@@ -204,3 +203,28 @@ def test_a_replica_that_answers_late_is_not_said_to_lack_udp(machines, monkeypat
     monkeypatch.setattr(beginning, "monotonic", lambda: 1e9 if told[-1].startswith("making sure") else 0)
     with pytest.raises(stretto.ClusterUnavailable, match="replica 0 has not answered for long enough"):
         beginning.begin(machines.config, listen_s=3600, tell=told.append)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("durability", "n"), [("disk", 1), ("memory", 3)])
+def test_cluster_up_rejoins_a_cluster_that_has_grown_by_another_copy_of_its_file(machines, monkeypatch, durability, n):
+    """Its own file names only itself, and it has lost its state."""
+    monkeypatch.setattr(beginning, "LISTEN_S", 60)  # it ends when the others have spoken
+    machines.configure(n + 2, durability)
+    (home := machines.folder / "home").mkdir()
+    (file := home / "cluster.toml").write_text(replace(machines.config, replicas=machines.config.replicas[:n]).to_toml())
+    try:
+        assert run(["cluster", "up", str(home)]) == 0
+        assert run(["kv", "put", "key", "value", "--config", str(file)]) == 0
+        assert n == 1 or run(["member", "remove", machines.place(1), machines.place(2), "--config", str(file)]) == 0
+        shutil.copy(file, machines.file)
+        machines.start(n, n + 1, waits=False)
+        wait_for(lambda: machines.run("member", "add", machines.place(n), machines.place(n + 1))[0] == 0, "it grows")
+        assert run(["cluster", "down", str(home)]) == 0
+        if durability == "disk":
+            shutil.rmtree(home / "replica-0.data")
+        assert run(["cluster", "up", str(home)]) == 0
+        with stretto.connect(file, request_timeout_ms=60_000) as cluster:
+            assert cluster.call(KeyValueStore.get, b"key") == b"value"
+    finally:
+        run(["cluster", "down", str(home)])

@@ -16,9 +16,6 @@ from stretto.core.errors import ClusterUnavailable, StrettoError
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
 
-_LISTEN_S = 3.0
-"""The time for which all replicas must have been without state, in seconds. A running cluster speaks to each member twice a second."""
-
 _PAUSE_S = 0.05
 """The time between two looks at whether the replicas serve, in seconds."""
 
@@ -43,14 +40,14 @@ def command(config_file: Path, lost: bool, timeout: float, as_json: bool) -> Non
     Never put this command into a unit or a start script: after a total loss, it would begin an empty cluster that looks healthy.
     """
     from stretto.core.config import load_config
-    from stretto.runtime.beginning import begin
+    from stretto.runtime.beginning import LISTEN_S, begin
 
     config, backup = load_config(config_file), None
     if not _runs(config):
         try:
             with progress_line(start="asking all replicas") as progress:
                 tell = lru_cache(1)(lambda what: progress(what, None))  # redraws only when the text changes
-                backup = begin(config, lost=lost, listen_s=_LISTEN_S, timeout_s=timeout, tell=tell)
+                backup = begin(config, lost=lost, listen_s=LISTEN_S, timeout_s=timeout, tell=tell)
         except StrettoError:
             if not _runs(config):  # it may have come into service meanwhile
                 raise

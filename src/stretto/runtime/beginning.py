@@ -15,6 +15,8 @@ from stretto.runtime.host import NodeHost
 from stretto.runtime.metrics import fetch_metrics, require_admin
 from stretto.runtime.sockets import open_client_sockets
 
+LISTEN_S = 3.0
+"""The time for which all replicas must have been without state, in seconds. A running cluster speaks to each member twice a second."""
 _PAUSE_S = 0.005
 """The time between two looks at the answers, in seconds."""
 

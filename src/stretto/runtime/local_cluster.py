@@ -415,8 +415,12 @@ class LocalCluster:
 
         If fewer than `needed` replicas are left, returns early, with the processes started in vain in `waiting`.
         """
+        from stretto.runtime.beginning import LISTEN_S
+
         ended: list[int] = []
         next_line = time.monotonic() + TELL_SECONDS
+        may_have_grown = self.config.n == 1 and any(start.log_start for start in starts.values())  # by another copy of the file
+        begins_at = None
         while waiting:
             awaited, without_state = [], False
             for address in tuple(waiting):
@@ -436,7 +440,9 @@ class LocalCluster:
                 waiting[:] = starts.keys() - ended
                 break
             if without_state:
-                self._begin_if_new(tell)
+                begins_at = begins_at or time.monotonic() + (LISTEN_S if may_have_grown else 0)
+                if time.monotonic() >= begins_at:
+                    self._begin_if_new(tell)
             if waiting and time.monotonic() > next_line:
                 next_line += TELL_SECONDS
                 tell(f"waiting for {'; '.join(awaited)}")
@@ -447,7 +453,8 @@ class LocalCluster:
         """Begin a cluster if all replicas run and a majority has no state. Raises ClusterFailure if that would lose anything."""
         from stretto.runtime.beginning import begin  # commands that start nothing do without a host
 
-        statuses = [(self._metrics(index) or {}).get("status") for index in range(self.config.n)]
+        answers = [self._metrics(index) or {} for index in range(self.config.n)]
+        statuses = [None if metrics.get("epoch") else metrics.get("status") for metrics in answers]  # only the first epoch can be begun
         if all(statuses) and statuses.count(_LOST_STATE) > self.config.n // 2 and self.config.epoch is None:
             try:
                 backup = begin(self.config)
@@ -502,7 +509,7 @@ class LocalCluster:
 
     def _refuse_if_lost(self, dead: list[int]) -> None:
         """Raise ClusterFailure if no majority is left that a replica with lost state could recover from."""
-        if self._on_disk or self._is_first_start or len(dead) <= self.config.n // 2:
+        if self._on_disk or self._is_first_start or len(dead) <= self.config.n // 2 or (self.config.n == 1 and self._runs_elsewhere()):
             return
         who = f"replica {dead[0]} has" if len(dead) == 1 else f"replicas {', '.join(map(str, dead))} have"
         down = f"stretto cluster down {self.directory}, then up"
@@ -540,9 +547,17 @@ class LocalCluster:
         for identity in self.directory.glob(f"replica-*.data/{IDENTITY}"):
             identity.unlink()  # its replica's state is gone, as is that of all others: the next start is a first one
         has_state = self._on_disk or any(map(_holds_state, self.data))
-        if not has_state and self.config.epoch and all(self._metrics_of_joined(index) is None for index in range(self.config.n)):
+        if not has_state and self.config.epoch and not self._runs_elsewhere():
             self._forget_epochs()
         return sum(pid_file.path.name.startswith("replica") for pid_file in ended)
+
+    def _runs_elsewhere(self) -> bool:
+        """Whether a member answers, of this file or of a later change that a replica has recorded."""
+        present = self.config
+        with suppress(ConfigurationError):  # the next start names the damage
+            later = later_members(present, [epoch.membership for epoch in map(read_epoch, self.data) if epoch is not None])
+            present = present if later is None else present.with_members(later)
+        return any(metrics_or_none(present, index, PROBE_SECONDS) for index in range(present.n))
 
     def _forget_epochs(self) -> None:
         """Reset the cluster to its first epoch with the present members, since no replica has state any more."""
