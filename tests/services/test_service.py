@@ -626,7 +626,11 @@ def test_a_restored_that_hides_that_of_a_base_gets_a_warning():
     with pytest.warns(UserWarning, match="Hiding.restored hides that of Base"):
         type("Hiding", (base,), {"restored": lambda self: None})
     with pytest.warns(UserWarning, match="Mixed.restored hides that of Base"):
-        type("Mixed", (type("Mixin", (), {"restored": lambda self: None}), base), {})
+        type("Mixed", (mixin := type("Mixin", (), {"restored": lambda self: None}), base), {})
+    with pytest.warns(UserWarning, match=r"call super\(\).restored\(\) in Mixin.restored"):
+        type("Advised", (mixin, base), {"restored": lambda self: super(type(self), self).restored()})
+    with pytest.warns(UserWarning, match="rename Helping.restored"):
+        type("Helping", (base,), {"restored": lambda self, key: None})
 
 
 class Balance(msgspec.Struct, frozen=True, omit_defaults=True):

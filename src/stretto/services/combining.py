@@ -64,11 +64,9 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
     names = " and ".join(service.__name__ for service in services)
     attributes = {"__doc__": f"{names}, together.", "__init__": init, "upgrade": upgrade, "errors": errors, "version": version}
     bases = [base for service in services for base in (service, _end_of(service))]
-    placeholder = {"restored": None} if restoring else {}  # any method would seem to hide those of the parts
-    combined = type("".join(service.__name__ for service in services), tuple(bases), attributes | placeholder)
     if restoring:
-        combined.restored = restored  # type: ignore[attr-defined]
-    return combined
+        attributes["restored"] = restored
+    return type("".join(service.__name__ for service in services), tuple(bases), attributes)
 
 
 def _latest_version(services: tuple[type[Service], ...]) -> int:

@@ -8,10 +8,14 @@ from __future__ import annotations
 import inspect
 import warnings
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any
 
 from stretto.services.signatures import restored_of
 from stretto.services.versions import code_version
+
+_COMBINING = "stretto.services.combining"
+"""The module whose `restored` calls that of every part."""
 
 
 def warn_of_definition(service: Any) -> None:
@@ -31,10 +35,16 @@ def warn_of_replaced_methods(service: Any) -> None:
 
 def _hidden_restored(service: Any) -> Iterator[str]:
     """A base may depend on its `restored`, which a subclass or an earlier base can hide."""
-    own = restored_of(service)
-    hidden = [base.__name__ for base in service.__bases__ if restored_of(base) not in (None, own)]
-    if own is not None and hidden and "restored" not in inspect.unwrap(own).__code__.co_names:
-        yield f"restored hides that of {hidden[0]}; call super().restored() in it"
+    for owner, base in pairwise(each for each in service.__mro__ if "restored" in vars(each)):
+        own = restored_of(owner)
+        if restored_of(base) is None or getattr(own, "__module__", "") == _COMBINING:
+            return
+        names = () if own is None else inspect.unwrap(own).__code__.co_names
+        if "restored" not in names:
+            advice = "rename" if own is None else "call super().restored() in"
+            yield f"restored hides that of {base.__name__}; {advice} {owner.__name__}.restored"
+        if "super" not in names:  # it names its bases itself, if any
+            return
 
 
 def _hidden_errors(service: Any) -> Iterator[str]:
