@@ -33,8 +33,8 @@ def test_requests_follow_their_sessions_to_the_new_names():
     opening, call = of(Request, records)
     assert opening == Request(7, 0, 99, 0, 0, ())
     [view] = of(StartView, records)
-    assert call == Request(7, session_name(view.commit_base_hash, chain(view.commit_base_hash, opening)), 2, 0, 0, (b"x",))
-    assert of(Committed, records) == [Committed(2)]
+    assert call == Request(7, session_name(life_of(records[0].first), chain(view.commit_base_hash, opening)), 2, 0, 0, (b"x",))
+    assert of(Committed, records) == [Committed(3)]  # after the empty checkpoint
     assert view.view == 4
     assert of(StartViewChange, records)[0].view == 5
 
@@ -84,7 +84,7 @@ def test_a_first_start_goes_on_with_the_random_bits_that_it_had():
 )
 def test_the_log_is_matched_as_far_as_it_was_known_to_be_the_leaders(records, matched):
     log = [request(0, 99, b""), request(1, 1), request(1, 2)]
-    assert of(Matched, converted([FirstKnown((1, 2, 3)), ENTERED, *log, *records], CLUSTER, 1)) == [Matched(matched)]
+    assert of(Matched, converted([FirstKnown((1, 2, 3)), ENTERED, *log, *records], CLUSTER, 1)) == [Matched(matched + 1)]
 
 
 def test_a_replica_does_not_return_to_a_view_that_it_has_left():
@@ -125,6 +125,13 @@ def test_a_write_with_a_large_result_is_kept(start):
         state.replay(record)
     assert (state.machine.service.made.value, state.committed) == (8, state.log.last)
     assert of(Matched, records) == [Matched(state.log.last)]
+
+
+def test_a_plain_state_machine_replays_its_log_with_the_limits_that_it_had():
+    [chunk] = of(CheckpointChunk, converted([FirstKnown((1, 2, 3)), ENTERED], CLUSTER._replace(initial=b"at first"), 1))
+    piece = decode(chunk.data, type=Piece)
+    assert (piece.machine, piece.head.configuration.max_sessions) == (b"at first", 100)
+    assert piece.head.configuration.max_result_bytes > 1 << 32
 
 
 def test_an_empty_directory_of_a_single_server_begins_no_cluster():

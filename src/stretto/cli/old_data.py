@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from stretto.catalog import protocol_of_data, service_class
+from stretto.catalog import protocol_of_data, service, service_class
 from stretto.core.config import ClusterConfig
 from stretto.moved import names_of
 from stretto.replication.first_format import FIRST_RECORDS, FirstCluster, converted
@@ -71,7 +71,8 @@ def records_of_today(files: ReadableFiles, contents: Sequence[File], config: Clu
         return decode_records(codec_for(files, contents), files, contents)
     owner, is_service = contents[0].header.identity, issubclass(service_class(config.service), Service)
     records = decode_records(Codec(FIRST_RECORDS), files, contents)
-    return converted(records, FirstCluster(owner.cluster, config.n, config.limits.max_sessions, is_service), owner.index)
+    initial = b"" if is_service else service(config.service)().snapshot()
+    return converted(records, FirstCluster(owner.cluster, config.n, config.limits.max_sessions, is_service, initial), owner.index)
 
 
 def is_of_first_format(files: ReadableFiles, contents: Sequence[File], config: ClusterConfig) -> bool:

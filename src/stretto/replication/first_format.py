@@ -8,7 +8,7 @@ Each replica converts alone, so equal logs must convert to equal logs:
 
 - The cluster gets a life whose name follows from what the replicas have in common: the cluster's digest, and where the log begins, which is
   at the last checkpoint. Its entries, also those that are not committed, stay entries. The next view merges the logs, as after any restart.
-- That release had no limit on results, and only a checkpoint can say so. A service's log without one moves up by a position, behind an
+- That release had no limit on results, and only a checkpoint can say so. A log without one moves up by a position, behind an
   empty checkpoint. The leader then sets the limit of the configuration.
 - Sessions that were opened after the checkpoint get the names that they would have now. Clients of that release cannot connect any more,
   but requests in the log belong to these sessions.
@@ -108,13 +108,14 @@ class FirstCluster(NamedTuple):
     """What the replicas of a cluster had in common.
 
     `digest`: the cluster's digest in their files; `n`: how many there were; `max_sessions`: the limit of their configuration; `is_service`:
-    whether they ran a `Service`, and not a plain state machine.
+    whether they ran a `Service`, and not a plain state machine; `initial`: a plain state machine's snapshot before any operation.
     """
 
     digest: bytes
     n: int
     max_sessions: int
     is_service: bool
+    initial: bytes = b""
 
 
 class _Replica:
@@ -170,18 +171,17 @@ def converted(records: Sequence[Message], cluster: FirstCluster, index: int) -> 
     if replica.view < 0:
         return _converted_first_start(replica, index)
     checkpoint, shift = replica.checkpoint, 0
-    if checkpoint is None and cluster.is_service:
-        checkpoint, shift = FirstCheckpoint(1, bytes(16), _encode(_Image([], _encode({})))), 1
-    common = cluster.digest if checkpoint is None else cluster.digest + _encode((checkpoint.position, checkpoint.hash))
+    if checkpoint is None:
+        machine = _encode({}) if cluster.is_service else cluster.initial
+        checkpoint, shift = FirstCheckpoint(1, bytes(16), _encode(_Image([], machine))), 1
+    common = cluster.digest + _encode((checkpoint.position, checkpoint.hash))
     first = tuple(new_incarnation(FIRST, b"", _random_bits(common, member)) for member in range(cluster.n))
-    life = life_of(first)
-    start_hash = life if checkpoint is None else checkpoint.hash
     return [
         Known(first, first),
-        *([] if checkpoint is None else [_converted_checkpoint(checkpoint, cluster)]),
-        *_converted_entries(replica, life, start_hash),
+        _converted_checkpoint(checkpoint, cluster),
+        *_converted_entries(replica, life_of(first), checkpoint.hash),
         Committed(replica.committed + shift),
-        StartView(first, replica.view, replica.start + shift, start_hash, (), first),
+        StartView(first, replica.view, replica.start + shift, checkpoint.hash, (), first),
         StartViewChange(first, max(replica.view, replica.left) + 1),
         Matched(max(replica.matched, replica.committed) + shift),
     ]
@@ -207,9 +207,7 @@ def _converted_checkpoint(checkpoint: FirstCheckpoint, cluster: FirstCluster) ->
         for name, last in image.sessions
     ]
     machine = _encode((1, list(_decode_containers(image.machine).items()))) if cluster.is_service else image.machine
-    configuration = Configuration(1, cluster.max_sessions)
-    if cluster.is_service:  # no leader would set the limit of a plain state machine again
-        configuration = msgspec.structs.replace(configuration, max_result_bytes=_ANY_RESULT_BYTES)
+    configuration = Configuration(1, cluster.max_sessions, max_result_bytes=_ANY_RESULT_BYTES)
     head = Head(0, position, 0, configuration, 1)
     data = _encode(Piece(head, sessions, machine))
     return CheckpointChunk(position, checkpoint.hash, 0, b"", None, crc32(data), data)
