@@ -622,3 +622,23 @@ def test_a_client_keeps_its_map_while_no_newer_one_can_be_read():
     with pytest.raises(GroupUnavailable, match="third"):
         program.append("t").end()
     assert len(program.append("m").end()["m"]) == 1
+
+
+@pytest.mark.parametrize("key", ["m", "n"])
+def test_a_read_of_a_lost_value_fails_although_its_key_has_moved_with_the_same_version(key):
+    """A mending finishes prepared transactions with versions that lost writes have had. The client never meets the group's new life."""
+    world = Losses()
+    for each in "mn":
+        late = Program(world)
+        late.begin(late.coordinator.commit({}, {each: b"\x01", f"a{each}": b"\x01", f"b{each}": b"\x01"})).until("finish_transaction")
+    backup, program = world.backup("second"), Program(world)
+    program.run(program.coordinator.commit({}, {key: b"\x02", "t": b"\x02"}))
+    draft = Draft(program.coordinator)
+    program.run(draft._read([key]))
+    world.lose("second", backup)
+    world.mend()
+    Program(world).move("m", "t", "third").end()
+    program.run(program.coordinator.read_places())
+    draft[key] = 3
+    with pytest.raises(Conflict):
+        program.run(draft._end())

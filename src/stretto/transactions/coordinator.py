@@ -90,6 +90,9 @@ class Coordinator:
         self._map: tuple[Places, dict[str, int]] | None = None  # with the lives of the groups before it was read
         self._store_life: int | None = None  # of the first group, when this client last accepted its map
         self._lateness = dict.fromkeys(self._groups, 0)  # higher for a group whose time seemed far behind that of another
+        self._ranges: tuple[tuple[str, str], ...] = ()  # of the last map that was read
+        self.maps = 0
+        """The number of times that this client has found keys in other places."""
         self.attempts = 0
         """The number of attempts to end a transaction."""
         self.aborts = 0
@@ -136,16 +139,21 @@ class Coordinator:
             self.aborts += 1
             raise Conflict("others have changed what the transaction has read")
 
-    def commit(self, reads: Mapping[str, Seen], writes: Mapping[str, bytes | None], lives: Mapping[str, int] | None = None) -> Steps[None]:
+    def commit(
+        self, reads: Mapping[str, Seen], writes: Mapping[str, bytes | None], lives: Mapping[str, int] | None = None, maps: int | None = None
+    ) -> Steps[None]:
         """Let writes take effect, at an instant at which all of the reads are right. `writes`: at least one; None deletes.
 
-        `lives`: those of the groups before the first read; by default, the present ones.
+        `lives`, `maps`: as they were before the first read; by default, the present ones.
         Raises Conflict if a read is out of date, GroupUnavailable, and OutcomeUnknown if the transaction may have happened.
         """
         waiting, read_in = Waiting(self._random), dict(lives or self.lives())
+        maps = self.maps if maps is None else maps
         while True:
             parts: dict[str, Part] = {}
             keys, placed_in = yield from self._by_group({**reads, **writes})
+            if maps != self.maps:  # a key may have come from a group that began again unnoticed
+                maps, read_in = self.maps, dict.fromkeys(read_in, 0)
             for group, part in keys.items():
                 mine = {place: reads[key].version for place, key in part.items() if key in reads}
                 if mine and (not read_in[group] or read_in[group] != placed_in[group]):
@@ -207,6 +215,9 @@ class Coordinator:
             places = yield from call(first, Directory.read_places, life=lives[first])
         if self._map is None:
             yield from self._check_none_left_out(places)
+        if places.ranges != self._ranges:
+            self.maps += 1
+            self._ranges = places.ranges
         self._map, self._store_life = (places, lives), lives[first] or former or 0
         return places, lives
 

@@ -30,7 +30,7 @@ class Draft:
         self._coordinator = coordinator
         self._reads: dict[str, Seen] = {}
         self._writes: dict[str, bytes | None] = {}
-        self._lives = coordinator.lives()
+        self._lives, self._maps = coordinator.lives(), coordinator.maps
         self._at_once = True
         self._is_over = False
 
@@ -90,6 +90,6 @@ class Draft:
         """Commit the transaction, or only check its reads if it has no writes."""
         self._is_over = True
         if self._writes:
-            yield from self._coordinator.commit(self._reads, self._writes, self._lives)
+            yield from self._coordinator.commit(self._reads, self._writes, self._lives, self._maps)
         else:
             yield from self._check_reads()
