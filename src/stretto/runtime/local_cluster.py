@@ -415,8 +415,6 @@ class LocalCluster:
 
         If fewer than `needed` replicas are left, returns early, with the processes started in vain in `waiting`.
         """
-        from stretto.runtime.beginning import LISTEN_S
-
         ended: list[int] = []
         next_line = time.monotonic() + TELL_SECONDS
         may_have_grown = self.config.n == 1 and any(start.log_start for start in starts.values())  # by another copy of the file
@@ -440,6 +438,8 @@ class LocalCluster:
                 waiting[:] = starts.keys() - ended
                 break
             if without_state:
+                from stretto.runtime.beginning import LISTEN_S  # other starts do without a host
+
                 begins_at = begins_at or time.monotonic() + (LISTEN_S if may_have_grown else 0)
                 if time.monotonic() >= begins_at:
                     self._begin_if_new(tell)
