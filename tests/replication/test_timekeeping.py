@@ -378,3 +378,26 @@ def test_calls_wait_for_their_stamps_only_while_a_majority_answers_slowly(slow, 
     assert clock.wait_ns == wait_ms * MS
     clock.take(0, reply(port, FRESH))
     assert clock.is_exact
+
+
+@pytest.mark.parametrize(("round_trip_ms", "age_ms", "wait_ms"), [(1, 2_900, 0), (140, 0, 0), (140, 2_900, 135)])
+def test_calls_wait_for_the_steering_that_slow_replicas_may_have_missed(round_trip_ms, age_ms, wait_ms):
+    port = ClockPort(CLIENT, replicas=3)
+    clock = ClientClock(port, 3, None)
+    for _ in range(2):
+        answer = TimeReply(port.now_ns, port.wall_ns, port.wall_ns, FRESH, age_ns=age_ms * MS)
+        port.advance(round_trip_ms * MS)
+        for follower in (1, 2):
+            clock.take(follower, answer)
+    assert (clock.is_known, clock.wait_ns) == (True, wait_ms * MS)
+
+
+def test_a_leader_saves_no_steering_for_after_its_answer():
+    port, clock = clock_of(0)
+    hear(clock, port, 0, 0)
+    hear(clock, port, HOUR, HOUR)
+    port.advance(2_900 * MS)
+    clock.on_get_time(CLIENT, GetTime(0))
+    _, answer = port.take_sent()[-1]
+    clock.on_timer()
+    assert answer.cluster_ns == clock.stamp() == port.wall_ns + 145 * MS

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
+from stretto.core.leases import MARGIN_S, STEERING
 from stretto.core.node import Address, Port
 from stretto.replication.clock import INTERVAL_NS, ClockSamples
 from stretto.replication.deadlines import Bound
 from stretto.replication.messages import GetTime, TimeQuality, TimeReply
 from stretto.replication.sent_requests import Progress
-from stretto.replication.timekeeping import Reading, origin_of
+from stretto.replication.timekeeping import FRESH_NS, Reading, origin_of
 
 _USABLE_NS = 2_000_000_000
 """The age up to which a client stamps with an answer, in nanoseconds since it sent the question."""
 
-_BEHIND_NS = 150_000_000
-"""The most that a stamp may lie before its call began, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
+_BEHIND_NS = round(MARGIN_S * 1e9) - _USABLE_NS // STEERING
+"""The most that a new offset may be too low, in nanoseconds: a lease's margin, less what the leader steers while the offset is in use."""
 
 _LONGEST_PATIENCE_NS = 250_000_000
 """The longest wait before a client that does not know the time asks again, in nanoseconds."""
@@ -33,7 +34,7 @@ class ClientClock:
       of the latest era's origin, since a replica whose machine was paused is behind.
       `until_ns`: when these answers are too old, by the boot clock;
     - `wait_ns`: for how long a call waits for its stamp; 0 unless the answers were slow. Then the offset may be too low by their round
-      trip, and a lease that was stamped at once would end before its holder expects it;
+      trip and by the steering that the replicas have missed. A lease that was stamped at once would end before its holder expects it;
     - `samples`: the median of the wall clocks, for deadlines;
     - `progress`: the highest committed position that a replica has reported;
     - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the client would count wrong quorums.
@@ -119,7 +120,9 @@ class ClientClock:
             self.progress = max(told, self.progress) if told.life == self.progress.life else told
         if message.quality is TimeQuality.STALE or not self._has_clock:
             return
-        if self._readings.setdefault(source, Reading()).take(message.sent_ns, message.cluster_ns or message.wall_ns, now_ns, message.era):
+        reading = self._readings.setdefault(source, Reading())
+        if reading.take(message.sent_ns, message.cluster_ns or message.wall_ns, now_ns, message.era):
+            reading.most_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
             self._wall_only = self._wall_only & ~bit if message.cluster_ns else self._wall_only | bit
             self._choose(self._usable(now_ns))
 

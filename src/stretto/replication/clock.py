@@ -214,7 +214,9 @@ class ClusterClock(Part):
             self.on_timer()
 
     def _tell(self, asker: Address, sent_ns: int) -> None:
-        now_ns, offset_ns = self.port.boot_ns, self.keeper.offset_ns
+        now_ns = self.port.boot_ns
+        self.keeper.steer(now_ns, self.samples.offset_ns)
+        offset_ns = self.keeper.offset_ns
         cluster_ns, age_ns = (0, 0) if offset_ns is None else (now_ns + offset_ns, self.keeper.age_ns(now_ns))
         median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0
         times = min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, self.keeper.quality(now_ns), median_ns

@@ -197,6 +197,11 @@ class Timekeeper:
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
 
+    def steer(self, now_ns: int, median_ns: int) -> None:
+        """Apply the steering that is due, if we keep the time. Whoever hears it next can then bound its error by the answer's age."""
+        if self.offset_ns is not None and self.quality(now_ns) is TimeQuality.KEPT:
+            self._keep(now_ns, self.offset_ns, median_ns, 0)
+
     def _latest_times(self, heard: dict[Address, Reading], now_ns: int) -> tuple[Era, list[tuple[int, int]]]:
         """The latest era that we or these replicas have; and the age and offset of each of their times that has its origin."""
         answers = [(reading, self._answers[peer]) for peer, reading in heard.items()]
