@@ -11,6 +11,7 @@ from typing import Any, cast
 import pytest
 from acting import MS
 
+from kinds import all_if_thorough
 from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.errors import StrettoError
@@ -169,7 +170,7 @@ def test_a_result_that_a_client_has_stays_though_the_leader_lacks_the_operation(
     assert cluster.operations() == (b"a", b"slow")
 
 
-@pytest.mark.parametrize("name", EVERY)
+@pytest.mark.parametrize("name", all_if_thorough(EVERY, "adaptive", "unreplicated"))
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("checkpoint_operations", [3, 20_000])
 def test_a_late_copy_gets_the_same_answer_also_after_restarts(name: str, durable: bool, checkpoint_operations: int) -> None:
@@ -218,7 +219,7 @@ def test_the_next_leader_skips_it_if_the_first_one_dies(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", REPLICATED)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", all_if_thorough(range(3), 0))
 def test_random_schedules(name: str, seed: int) -> None:
     random_schedule(name, seed)
 
