@@ -20,6 +20,7 @@ import stretto
 from hosting import Processes, local_config
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore, NotANumber
+from stretto.client.calls import Calls
 from stretto.core.config import ClusterConfig, Limits, Member, Timeouts
 from stretto.core.errors import (
     ApplicationError,
@@ -248,6 +249,23 @@ def test_wrong_use_is_named() -> None:
         stretto.connect(msgspec.structs.replace(single(), protocol="pasox"))
     with pytest.raises(ConfigurationError, match=r"/no/such/file: cannot be read"):
         stretto.connect("/no/such/file")
+
+
+def test_a_method_stands_for_its_override_but_not_for_that_of_an_unrelated_base():
+    class Audited(KeyValueStore):
+        @stretto.operation
+        def put(self, key: bytes, value: bytes) -> None: ...
+
+    class Other(stretto.Service):
+        @stretto.operation
+        def put(self, key: bytes, value: bytes) -> None: ...
+
+    class Both(Audited, Other): ...
+
+    calls = Calls(lambda: Both)
+    assert calls._method(KeyValueStore.put).code is Audited.put.__code__
+    with pytest.raises(TypeError, match="is not a method of"):
+        calls._method(Other.put)
 
 
 def test_after_close_calls_are_refused_and_outstanding_ones_end() -> None:

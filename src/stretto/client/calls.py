@@ -22,6 +22,12 @@ def other_life() -> ClusterReset:
     return ClusterReset("the cluster was started anew since the calls that this one depends on; it was not sent")
 
 
+def _qualified_names(service: type, name: str) -> list[str]:
+    """The qualified names of the service's method `name`, and of those that it overrides. That of an unrelated base is none of them."""
+    owner = next((base for base in service.__mro__ if name in vars(base)), object)
+    return [getattr(getattr(base, name, None), "__qualname__", "") for base in owner.__mro__]
+
+
 class Calls:
     """The calls of one service from one process. `load_service` is called at the first call."""
 
@@ -70,7 +76,7 @@ class Calls:
         names = [name for name in self._codec.methods if getattr(self._service, name) is method]  # a factory's functions have one name
         name = names[0] if names and method.__name__ not in names else method.__name__
         own = getattr(self._service, name, None)
-        if getattr(own, "__qualname__", None) != method.__qualname__:
+        if method.__qualname__ not in _qualified_names(self._service, name):
             raise TypeError(f"{method.__qualname__} is not a method of {self._service.__qualname__}, which is the service of this cluster")
         known = self._codec.method(name)
         if method is own:
