@@ -5,7 +5,7 @@ process may have been paused), so the lock alone does not protect the resource. 
 sends it with each request to the resource that the lock guards, and the resource refuses a token that is less than the greatest it has
 seen.
 
-`self.now_ns` is the time by the clock of the client that calls. Leases should be much longer than these clocks differ.
+`self.now_ns` is the cluster's time. A holder counts on less than its lease, as `stretto.core.leases.reliable_s` says.
 
 Run it, in this folder:
 
