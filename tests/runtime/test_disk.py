@@ -574,6 +574,17 @@ def test_no_write_is_confirmed_once_a_copy_has_the_place_of_a_renamed_directory(
             files.sync("1.seg")
 
 
+def test_a_segment_that_a_copy_has_replaced_has_all_writes_after_the_next_sync(tmp_path):
+    segment = tmp_path / "log-0000000001.seg"
+    with closing(DirectoryFiles(tmp_path)) as files:
+        files.replace(segment.name, [b"a"])
+        shutil.copy(segment, tmp_path / "copy").replace(segment)
+        for expected in (b"ab", b"abc"):
+            files.append(segment.name, expected[-1:])
+            files.sync(segment.name)
+            assert (segment.read_bytes(), files.lost()) == (expected, [])
+
+
 def test_a_segment_that_is_deleted_before_its_first_write_is_only_lost(tmp_path):
     with closing(DirectoryFiles(tmp_path)) as files:
         files.replace(name := "log-0000000002.seg", [b"header"])

@@ -207,6 +207,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         began_ns = monotonic_ns()
         with self._failing("cannot be synced", name):
             os.fdatasync(self._open(name))
+            self._reclaim(name)
         self.last_sync_ns, self._synced_ns = monotonic_ns() - began_ns, began_ns
         self._sync_ns.append(self.last_sync_ns)
         self._sync_times.add(self.last_sync_ns)
@@ -216,6 +217,17 @@ class DirectoryFiles(ReadOnlyDirectory):
                 f"{self.place} was moved while the replica ran, and another directory has its place. The moved one has the newest data:"
                 " move it back, or name it in --data"
             )
+
+    def _reclaim(self, name: str) -> None:
+        """Write an open file again if another one has its name: a copy, perhaps, which a start would take without the latest writes."""
+        try:
+            named = os.stat(name, dir_fd=self._descriptor)
+        except OSError:  # see `lost`
+            return
+        if not os.path.samestat(named, os.fstat(self._appended[name])):
+            with FileIO(self._appended.pop(name)) as own:
+                own.seek(0)
+                self.replace(name, [own.read()])
 
     def _is_displaced(self) -> bool:
         """Whether the directory still exists, but a start would take another one: a copy, perhaps, which gets no further writes."""
@@ -326,7 +338,7 @@ class DirectoryFiles(ReadOnlyDirectory):
     def _open(self, name: str) -> int:
         descriptor = self._appended.get(name)
         if descriptor is None:
-            opening = partial(self._opener, name, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+            opening = partial(self._opener, name, os.O_RDWR | os.O_APPEND | os.O_CLOEXEC)
             descriptor = self._appended[name] = self._with_file(opening)
         return descriptor
 
