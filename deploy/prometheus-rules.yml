@@ -122,7 +122,7 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: the data of a running replica was moved or deleted; move it back, or else see stretto status."
+          summary: "{{ $labels.job }}: the data of a running replica was moved or deleted; keep it running, and see stretto status."
       - alert: StrettoDifferentState
         expr: max by (job) (stretto_warning{kind="different_state"}) > 0
         for: 1m

@@ -310,13 +310,14 @@ def mixed_durability(seen: Seen) -> Iterator[str]:
         yield f'the durability is "memory" at {seen.names(in_memory)} and "disk" at others: a power cut can lose answered calls'
 
 
-@_kind("warning", "15s", "the data of a running replica was moved or deleted; move it back, or else see stretto status.")
+@_kind("warning", "15s", "the data of a running replica was moved or deleted; keep it running, and see stretto status.")
 def data_deleted(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
         if metrics.get("data_deleted"):
             yield (
-                f"the data of {seen.name(address)} was moved or deleted while it runs: move it back, or name its new place in --data"
-                " before the next start; if it is gone and this stays, make a backup at once: the next checkpoint ends the replica"
+                f"the data of {seen.name(address)} was moved or deleted while it runs. If the directory was renamed within its file"
+                " system, rename it back. Else use no copy, and keep the replica running until it has written the data again; if this"
+                " warning stays, make a backup at once: the next checkpoint ends the replica"
             )
 
 
