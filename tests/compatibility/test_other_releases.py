@@ -10,10 +10,12 @@ import msgspec
 import pytest
 from former import ROOT, running, source_of
 
-from stretto import catalog
+from stretto import OutcomeUnknown, catalog, connect
+from stretto.apps.kv import KeyValueStore
+from stretto.cli.main import run
 from stretto.core.config import Timeouts
 from stretto.runtime.local_cluster import in_service, loopback_config
-from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.metrics import fetch_metrics, metrics_or_none
 from waiting import wait_for
 
 FORMER = "a670420"
@@ -112,3 +114,25 @@ def test_members_of_two_releases_replace_each_other_under_load(cluster, tmp_path
         calls, errors = client.communicate()
         assert client.returncode == 0, errors
         assert int(calls) > 1
+
+
+@pytest.mark.thorough
+@pytest.mark.own_python
+@pytest.mark.parametrize("cluster", ["speculative"], indirect=True)
+def test_the_last_replica_of_the_former_release_is_rescued_without_its_uncommitted_entries(cluster, tmp_path, capsys):
+    former, rescued = source_of(FORMER, tmp_path), tmp_path / "rescued"
+    for address in range(3):
+        cluster.start(address, former, "--bootstrap")
+    with connect(cluster.config) as client:
+        client.call(KeyValueStore.put, b"key", b"answered")
+        wait_for(lambda: (metrics_or_none(cluster.config, 0) or {}).get("committed", 0) >= 2, "the call is not committed")
+        for address in (1, 2):
+            cluster.members[address].kill()
+            cluster.members[address].wait()
+        with pytest.raises(OutcomeUnknown):
+            client.within(1_000).call(KeyValueStore.put, b"key", b"in vain")
+    host, port = cluster.config.places[0]
+    assert run(["backup", "rescue", f"{host}:{port}", str(rescued), "--config", str(cluster.file)]) == 0
+    assert b"answered" in rescued.read_bytes()
+    metrics = fetch_metrics(cluster.config, 0)  # on a busy machine, a view change may have kept the call out of its log
+    assert ("sends only committed entries" in capsys.readouterr().err) == (metrics["last_position"] > metrics["committed"])

@@ -126,7 +126,7 @@ def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[in
     require_admin(config, "copy the state")
     index = config.places.index(place)
     before = fetch_metrics(config, index)
-    position = before["last_position"]
+    position = before["last_position" if "last_normal_view" in before else "committed"]  # an earlier release sends nothing else
     if before["status"] == "resuming":
         raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
     if not before["in_service"] or not position:
@@ -138,6 +138,10 @@ def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[in
         if any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
+    if missing := before["last_position"] - position:
+        reason = f"replica {index} is of an earlier release, which sends only committed entries"
+        advice = "if it has a data directory, end it and rescue that instead"
+        click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
     if (began := members_in(before)) is not None and position < began.position:  # it lacks the log with which its epoch began
         return writer.size, position, Entered()
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
