@@ -122,7 +122,8 @@ class Resumption(Part):
         if not group.is_of_this_life([message.incarnation if member == group.index else 0 for member in range(group.n)]):
             self.strangers.add(source)
             if len(self.strangers) >= group.quorums.majority and not group.epoch:  # a stop may start a repair; later epochs just wait
-                return self.port.stop(f"replicas {sorted(self.strangers)} go on without this data: {OTHER_LIFE}", distrust=True)
+                advice = "if theirs is the right state, --repair sets this data aside and recovers from them"
+                return self.port.stop(f"replicas {sorted(self.strangers)} go on without this data: {OTHER_LIFE}; {advice}", distrust=True)
             return group.ignore("answer from another life")
         if message.incarnation > group.incarnation:
             return self._refuse(f"replica {source} knows a later start of this replica with new state")
