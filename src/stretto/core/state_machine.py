@@ -81,6 +81,8 @@ class StateMachine(Protocol):
         so they are the same on every replica. The machine must use no other time and no other randomness. It must not raise, whatever the
         bytes are: an operation that makes no sense has a result that says so. A result that begins with `FAILURE` is compared as
         `comparable` says; none begins with two of them (see `stretto.core.results`).
+
+        **The empty operation must change nothing.** Observers, the dashboard and changes of members send it, to see a call complete.
         """
 
     def undo(self, undo: Undo) -> None:

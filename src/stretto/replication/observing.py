@@ -265,7 +265,7 @@ class Observer:
         """Make a mark to find out how old the state is, unless one is outstanding."""
         if self._mark is None:
             self._mark = _Mark(self._port.boot_ns)
-            self._client.call(b"", self._on_mark_ended)  # no service has an operation without a name, so this changes nothing
+            self._client.call(b"", self._on_mark_ended)  # changes nothing; see `StateMachine.execute`
 
     def _on_mark_sent(self, request: Any, dones: Sequence[object]) -> None:
         if self._mark is not None:

@@ -408,7 +408,7 @@ class _Succession:
             self._call(membership)
 
     def _call(self, membership: Membership) -> None:
-        """Make an empty call in the next epoch. No service has an operation without a name, so the call changes nothing."""
+        """Make an empty call in the next epoch. It changes nothing; see `StateMachine.execute`."""
         assert self._client is not None
         self._client.call(b"", partial(self._on_end, membership))
 
