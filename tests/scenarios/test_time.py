@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
 import pytest
 
+from kinds import all_if_thorough
 from stretto import Cell, Service, query
 from stretto.catalog import protocol
 from stretto.core.errors import RequestTimeout
@@ -465,3 +468,32 @@ def test_an_upgrade_has_the_present_time_in_a_new_and_in_an_idle_cluster(name):
             step(machine)
     cluster.run(2)
     assert set(upgraded_s()) == {21}
+
+
+@pytest.mark.parametrize("name", all_if_thorough(PROTOCOLS[:-1], "adaptive"))
+@pytest.mark.parametrize(("paused", "down"), list(permutations(range(3), 2)))
+@pytest.mark.parametrize("together_s", [0, 2])
+def test_a_call_that_one_replica_has_kept_from_a_former_time_does_not_bring_that_time_back(name, paused, down, together_s):
+    cluster = Cluster(name, durability="disk")
+    keeper, bystander = cluster.replicas[paused], cluster.clients[0]
+    others = [machine for machine in cluster.replicas if machine is not keeper]
+    cluster.set_clocks(-HOUR_S)
+    cluster.call()
+    cluster.run(30)
+    bystander.submit(lambda *_: bystander.node._clock.ask(0))
+    cluster.run(0.1)
+    for machine in others:
+        cluster.lifecycle.crash(machine)
+    bystander.submit(bystander.node.call, b"", lambda outcome: None)
+    cluster.run(0.01)
+    life = keeper.hold()
+    for machine in others:
+        cluster.lifecycle.restart(machine)
+    cluster.run(6)
+    behind_s = cluster.ahead_s(2)
+    assert behind_s < -25
+    keeper.release(life)
+    cluster.run(together_s)
+    cluster.lifecycle.crash(cluster.replicas[down])
+    cluster.run(1)
+    assert cluster.ahead_s(1) <= behind_s + 0.2

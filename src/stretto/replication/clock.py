@@ -186,6 +186,7 @@ class ClusterClock(Part):
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
         lowest_ns = min(self.samples.offsets_ns().values())
         self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, self.state.time_ns, waits_for_all=self._questions <= _PATIENCE)
+        self.limit_ns = -_NEVER  # the time may have gone back
         if self._waiting and not self._is_stale():
             for client, sent_ns in self._waiting.items():
                 self._tell(client, sent_ns)
@@ -254,12 +255,12 @@ class ClusterClock(Part):
         """Whether a request's stamp is not too far ahead of the cluster's time.
 
         Even a follower's entry can enter the log of the next view. So a replica that lacks that time estimates it, unless it has
-        committed nothing, as in a new cluster. A stamp that is too far ahead makes us ask the others for the time.
+        executed nothing, as in a new cluster. A stamp that is too far ahead makes us ask the others for the time.
         """
-        if self.keeper.offset_ns is None:
-            return self.port.wall_ns is None or not self.state.committed or self._is_likely(time_ns)
+        if self.keeper.offset_ns is None or (offset_ns := self.keeper.latest_offset_ns(self.port.boot_ns)) is None:
+            return self.port.wall_ns is None or not (self.state.committed or self.state.time_ns) or self._is_likely(time_ns)
         lead_ns = 2 * self._skew_ns if self.keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
-        self.limit_ns = self.port.boot_ns + self.keeper.offset_ns + lead_ns
+        self.limit_ns = self.port.boot_ns + offset_ns + lead_ns
         if time_ns > self.limit_ns and self.port.boot_ns - self._asked_ns >= _SOON_NS:
             self.port.set_timer("clock", 0)  # our time may be behind, after a pause
         return time_ns <= self.limit_ns

@@ -91,7 +91,7 @@ def with_others(merged: Iterable[Request], votes: Mapping[int, DoViewChange], nu
     reached = dict(numbers)
     result = list(merged)
     for request in result:
-        reached[slot(request)] = request.number
+        reached[slot(request)] = max(request.number, reached.get(slot(request), 0))
     for vote in votes.values():
         for request in vote.entries:
             if reached.get(slot(request), -1) < request.number:

@@ -30,6 +30,7 @@ from stretto.replication.records import EpochBegan
 from stretto.replication.replica import STATE_RECORDS, Replica
 from stretto.replication.resting import Resting
 from stretto.replication.resumption import Resumption
+from stretto.replication.sessions import slot
 from stretto.replication.transfer import StateTransfer
 from stretto.replication.view_change import ViewChange, ViewHooks
 
@@ -215,13 +216,19 @@ class PeerReplica(Replica):
                 self.answer(request, position, state.results_at(position))
 
     def session_numbers(self, votes: Mapping[int, DoViewChange]) -> dict[tuple[int, int], int]:
-        """The last request number of each session slot in the latest votes, by the session table at the commit base of the merge."""
+        """The last request number of each session slot in the latest votes, by the session table at the commit base of the merge.
+
+        A request that is skipped, or stamped far ahead, counts as executed. So the merge keeps it only if a client may have got its result.
+        """
         _, base, _ = commit_base(votes)
         newest = latest(votes).values()
         candidates = [request for vote in newest for request in vote.entries]
         numbers = self.state.numbers_at(base, candidates, since=min(vote.committed for vote in newest))
+        for request in candidates:
+            if request.time_ns > self.clock.limit_ns and not self.clock.allows(request.time_ns):
+                numbers[slot(request)] = max(request.number, numbers.get(slot(request), 0))
         skipped = self.shared.skipped
-        if skipped is not None:  # the merge keeps a skipped request only if a client may have got its result
+        if skipped is not None:
             session, number = skipped
             numbers[session, 0] = max(number, numbers.get((session, 0), 0))
         return numbers

@@ -141,6 +141,15 @@ class Timekeeper:
         _, times = self._latest_times({peer: self._readings[peer] for peer in self._answers}, now_ns)
         return max((offset_ns for _, offset_ns in times), default=None)
 
+    def latest_offset_ns(self, now_ns: int) -> int | None:
+        """Our time; or that of the others, if we have heard that they have gone on with another origin."""
+        latest = max((reading.era for reading in self._readings.values()), default=())
+        return self.told_offset_ns(now_ns) if self._is_another(latest) else self.offset_ns
+
+    def _is_another(self, era: Era) -> bool:
+        """Whether this era is later than ours, and does not continue our time."""
+        return era > self.era and origin_of(era) != origin_of(self.era)
+
     def doubt(self, now_ns: int) -> None:
         """This machine may have been paused: our time and what we have heard so far may be behind."""
         self._since_ns, self._confirmed_ns = now_ns, min(self._confirmed_ns, now_ns - FRESH_NS - 1)
@@ -152,7 +161,7 @@ class Timekeeper:
             return
         self._answers[source] = message
         if message.quality is TimeQuality.KEPT and source == self._group.leader:
-            is_another = reading.era > self.era and origin_of(reading.era) != origin_of(self.era)
+            is_another = self._is_another(reading.era)
             if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self._confirmed_ns, self._steered_ns = reading.offset_ns, message.sent_ns, None
                 self.era = reading.era
