@@ -497,3 +497,20 @@ def test_a_call_that_one_replica_has_kept_from_a_former_time_does_not_bring_that
     cluster.lifecycle.crash(cluster.replicas[down])
     cluster.run(1)
     assert cluster.ahead_s(1) <= behind_s + 0.2
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_call_goes_on_at_once_after_a_power_cut_although_the_clocks_are_behind_the_log(seed):
+    """The client repeats it when the leader announces itself, and then not for seconds."""
+    cluster = Cluster("adaptive", durability="disk", seed=seed)
+    cluster.set_clocks(-HOUR_S)
+    cluster.call()
+    for machine in cluster.replicas:
+        cluster.lifecycle.crash(machine)
+    client, outcomes = cluster.clients[0], []
+    client.submit(client.node.call, b"", outcomes.append)
+    cluster.run(2)
+    for machine in cluster.replicas:
+        cluster.lifecycle.restart(machine)
+        cluster.run(0.05)
+    assert [type(outcome) for outcome in outcomes] == [bytes]

@@ -266,10 +266,11 @@ class ClusterClock(Part):
         return time_ns <= self.limit_ns
 
     def _is_likely(self, time_ns: int) -> bool:
-        """Whether a stamp fits the time that a leader would take now: that of the others, or else the median of the clocks."""
-        told_ns = self.keeper.told_offset_ns(self.port.boot_ns)
-        offset_ns = self.samples.offset_ns if told_ns is None else told_ns
-        return self.samples.known and time_ns <= self.port.boot_ns + offset_ns + _LEAD_NS
+        """Whether a stamp fits the time that a leader would take now: that of the others, or else of the clocks or the log."""
+        now_ns = self.port.boot_ns
+        told_ns = self.keeper.told_offset_ns(now_ns)
+        likely_ns = max(now_ns + self.samples.offset_ns, self.state.time_ns) if told_ns is None else now_ns + told_ns
+        return self.samples.known and time_ns <= likely_ns + _LEAD_NS
 
     # Watching
 
