@@ -28,7 +28,7 @@ from stretto.cli import member as member_command
 from stretto.cli.asking import load_present
 from stretto.cli.member import with_members
 from stretto.core.config import Epoch, Member, load_config, parse
-from stretto.core.errors import ConfigurationError
+from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.membership import Membership
 from stretto.replication.administration import IN_DOUBT
 from stretto.replication.messages import ReconfigureReply
@@ -113,6 +113,14 @@ def test_wrong_changes_are_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
     monkeypatch.setattr(member_command, "_present", lambda _: (load_config(file), ["d:4"]))
     with pytest.raises(click.UsageError, match=said):
         member_command.command.main([*words.split(), "--config", str(file)], standalone_mode=False)
+
+
+def test_no_change_begins_while_a_replica_runs_with_addresses_from_before_an_edit(monkeypatch):
+    config = parse(tomllib.loads(TABLES))
+    said = [{"epoch": 0, "places": ["a:1", "b:2", last]} for last in ("c:3", "c:3", "former:3")]
+    monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: [{"metrics": metrics} for metrics in said])
+    with pytest.raises(StrettoError, match="first restart c:3 with"):
+        member_command._begin_change(config, config.places[2:], member_command._Patience(0))
 
 
 SILENCE = "no member (that .* )?answers|no process waits at|nothing is heard of|no follower is ready"

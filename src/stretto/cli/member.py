@@ -242,7 +242,9 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
     question = partial(Reconfigure, epoch=config.epoch_number, replicas=places)
     reason, shows_at = "see stretto status", time.monotonic()
     new = [place for place in places if place not in config.places]
-    lives = {(member["metrics"] or {}).get("life", "") for member in ask_members(config)} - {""} if new else set()
+    said = [member["metrics"] or {} for member in ask_members(config)]
+    _refuse_edited_addresses(config, said)
+    lives = {metrics.get("life", "") for metrics in said} - {""} if new else set()
     failure = StrettoError
     while patience.left_s > 0:
         if lives and (others := _of_other_lives(config, new, lives)):
@@ -261,6 +263,15 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
             shows_at = time.monotonic() + _SHOWN_SECONDS
         time.sleep(_FETCHING_PAUSE_SECONDS)
     raise failure(f"the change has made no progress for {patience.timeout_s:g} seconds; {reason}")
+
+
+def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[dict[str, Any]]) -> None:
+    """Raise StrettoError if the replicas know the members by different addresses. One that stays could believe that it was removed."""
+    known = {index: each["places"] for index, each in enumerate(said) if "places" in each and each["epoch"] == config.epoch_number}
+    if len(set(map(tuple, known.values()))) > 1:
+        present = list(map(_text, config.places))
+        outdated = ", ".join(present[index] for index, places in known.items() if places != present)
+        raise StrettoError(f"the replicas were started with different addresses: first restart {outdated} with this file, one at a time")
 
 
 def _of_other_lives(config: ClusterConfig, new: Sequence[Place], lives: set[str]) -> list[str]:

@@ -232,12 +232,14 @@ class Reconfiguration(Part):
         """See `Part`. Processes follow `membership`, and another thread tells it during a sync. So it shows only a durable change.
 
         `is_ending`: whether a change is committed here that it does not show yet. The next members may be serving already.
+        `places`: the members' addresses as this replica would recognise them in a change.
         """
         has_ended = self._is_leaving and (self._unsynced is None or self._unsynced != self.port.written)
         return {
             "epoch": self.group.epoch,
             "membership": msgspec.to_builtins(self.group.successor if has_ended else self.group.membership),
             "is_ending": self.group.successor is not None and not has_ended,
+            "places": list(map(_text, self._config.places)),
             "joining": [_text(place) for place in self.joining if self._is_joining(place)],
         }
 

@@ -25,7 +25,7 @@ from stretto.replication.transfer import StateTransfer
 
 _OF_PEERS: dict[str, Any] = {
     **dict.fromkeys(("epoch", "followers", "reconciliations", "view_changes"), 0),
-    **dict.fromkeys(("differing", "joining", "unequal", "unresponsive"), ()),
+    **dict.fromkeys(("differing", "joining", "places", "unequal", "unresponsive"), ()),
     **dict.fromkeys(("membership", "undecided")),
     "cut_off_s": 0.0,
 }
