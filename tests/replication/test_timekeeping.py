@@ -8,7 +8,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.replication.client_clock import ClientClock
 from stretto.replication.clock import INTERVAL_NS, ClusterClock
 from stretto.replication.group import Group, Status
-from stretto.replication.messages import GetTime, TimeQuality, TimeReply
+from stretto.replication.messages import GetTime, Request, TimeQuality, TimeReply
 from stretto.replication.part import Shared, ignore_event
 from stretto.replication.pending import PendingRequests
 from stretto.replication.state import ReplicatedState
@@ -21,6 +21,11 @@ STALE, FRESH, KEPT = TimeQuality.STALE, TimeQuality.FRESH, TimeQuality.KEPT
 def reply(port, quality, ahead_ns=0, stale_ns=FRESH_NS + 1):
     """An answer that has taken no time, of a replica whose cluster's time is ahead of its correct wall clock by `ahead_ns`."""
     return TimeReply(port.now_ns, T + port.now_ns, T + port.now_ns + ahead_ns, quality, age_ns=stale_ns if quality is STALE else 0)
+
+
+def commit(clock, time_ns):
+    clock.state.append(Request(CLIENT, 1, 1, time_ns, 0, ()))
+    clock.state.commit_up_to(1)
 
 
 def asked(port):
@@ -91,7 +96,7 @@ def test_a_follower_follows_the_leaders_time_unless_that_has_stood_still():
 
 def test_a_new_leader_does_not_go_back_behind_the_time_of_its_log():
     port, clock = clock_of()
-    clock.state.time_ns = T + HOUR
+    commit(clock, T + HOUR)
     clock.on_time_reply(1, reply(port, FRESH))
     assert clock.keeper.offset_ns == T + HOUR
 
@@ -358,7 +363,7 @@ def test_the_only_member_that_stays_does_not_undo_the_steering_that_it_has_misse
 @pytest.mark.parametrize(("told_ns", "judged_by_ns"), [(T - HOUR, T - HOUR), (0, T)], ids=["the others' time", "the clocks"])
 def test_a_replica_that_waits_for_the_leaders_time_judges_stamps_by_what_it_has_heard(told_ns, judged_by_ns):
     port, clock = clock_of(1)
-    clock.state.committed = 1
+    commit(clock, 0)
     clock.on_time_reply(2, TimeReply(0, T, told_ns, STALE))
     assert clock.keeper.offset_ns is None
     assert clock.allows(judged_by_ns + port.now_ns)
@@ -401,3 +406,19 @@ def test_a_leader_saves_no_steering_for_after_its_answer():
     _, answer = port.take_sent()[-1]
     clock.on_timer()
     assert answer.cluster_ns == clock.stamp() == port.wall_ns + 145 * MS
+
+
+def test_even_a_slow_answer_goes_before_the_clocks_in_judging_stamps():
+    port, clock = clock_of(1)
+    commit(clock, T - HOUR)
+    answer = reply(port, FRESH, -HOUR)
+    port.advance(3_000 * MS)
+    clock.on_time_reply(2, answer)
+    assert (clock.allows(T - HOUR), clock.allows(T - HOUR // 2)) == (True, False)
+
+
+def test_a_former_leader_does_not_raise_the_time_of_the_others_to_an_uncommitted_stamp():
+    _, clock = clock_of(0)
+    clock.state.append(Request(CLIENT, 1, 1, T, 0, ()))
+    clock.on_time_reply(1, TimeReply(0, T, T - HOUR, KEPT, era=(0, 1, 0, 7)))
+    assert clock.stamp() == T - HOUR

@@ -185,7 +185,8 @@ class ClusterClock(Part):
         assert wall_ns is not None
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
         lowest_ns = min(self.samples.offsets_ns().values())
-        self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, self.state.time_ns, waits_for_all=self._questions <= _PATIENCE)
+        log_times_ns = self.state.time_at(self.state.committed), self.state.time_ns
+        self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
         self.limit_ns = -_NEVER  # the time may have gone back
         if self._waiting and not self._is_stale():
             for client, sent_ns in self._waiting.items():

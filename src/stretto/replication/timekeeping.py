@@ -116,6 +116,7 @@ class Timekeeper:
         self._since_ns = -_NEVER  # answers to earlier questions do not count
         self._readings = {peer: Reading() for peer in group.peers}
         self._answers: dict[Address, TimeReply] = {}  # the last that counted
+        self._rough_ns: int | None = None  # the last time that any answer has told, however slowly
 
     def take_over(self, former: Timekeeper) -> None:
         """Go on with the time that this process had in the epoch before."""
@@ -139,7 +140,7 @@ class Timekeeper:
     def told_offset_ns(self, now_ns: int) -> int | None:
         """The highest time of the latest origin that we have heard of; None if no replica has told one."""
         _, times = self._latest_times({peer: self._readings[peer] for peer in self._answers}, now_ns)
-        return max((offset_ns for _, offset_ns in times), default=None)
+        return max((offset_ns for _, offset_ns in times), default=self._rough_ns)
 
     def latest_offset_ns(self, now_ns: int) -> int | None:
         """Our time; or that of the others, if we have heard that they have gone on with another origin."""
@@ -157,6 +158,8 @@ class Timekeeper:
     def hear(self, source: Address, message: TimeReply, now_ns: int) -> None:
         """Take another replica's answer. Follow it if it is the leader's, unless the leader's machine has stood still."""
         reading = self._readings[source]
+        if message.cluster_ns:
+            self._rough_ns = message.cluster_ns - now_ns
         if message.sent_ns < self._since_ns or not reading.take(message.sent_ns, message.cluster_ns, now_ns, message.era):
             return
         self._answers[source] = message
@@ -166,11 +169,12 @@ class Timekeeper:
                 self.offset_ns, self._confirmed_ns, self._steered_ns = reading.offset_ns, message.sent_ns, None
                 self.era = reading.era
 
-    def update(self, now_ns: int, median_ns: int, lowest_ns: int, log_time_ns: int, *, waits_for_all: bool) -> None:
+    def update(self, now_ns: int, median_ns: int, lowest_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> None:
         """Keep the time, if we lead and f others have answered lately.
 
         `median_ns`, `lowest_ns`: the offsets of the wall clocks' median, and of the lowest one. Any majority has a clock that is no higher
         than the true median, whatever has happened to the clocks of the others since we heard them.
+        `log_times_ns`: the times of the last committed entry, and of the last one. That may be of a time which the others have left.
         `waits_for_all`: whether more answers may come soon. One of them may have a fresh time, or outvote a wrong clock.
         """
         group = self._group
@@ -202,7 +206,8 @@ class Timekeeper:
         if known and may_be_behind:
             origin = (sum(origin) + group.port.random.randrange(1, _ORIGINS),)  # higher, since the rest of the era may stay
         self._enter_era(latest, origin)
-        self._keep(now_ns, max(known, default=median_ns), median_ns, log_time_ns)
+        committed_ns, last_ns = log_times_ns
+        self._keep(now_ns, max(known, default=median_ns), median_ns, committed_ns if known else last_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
 
@@ -243,5 +248,5 @@ class Timekeeper:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
         answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
-        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns]
+        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns]
         return [*own, self._kept_view, self._led_view, self._since_ns, readings, answers]
