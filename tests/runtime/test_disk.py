@@ -574,6 +574,17 @@ def test_no_write_is_confirmed_once_a_copy_has_the_place_of_a_renamed_directory(
             files.sync("1.seg")
 
 
+def test_a_copy_in_the_place_of_the_working_directory_is_noticed_too(tmp_path, monkeypatch):
+    (app := tmp_path / "app").mkdir()
+    monkeypatch.chdir(app)
+    with closing(DirectoryFiles(Path("data"))) as files:
+        files.replace("1.seg", [b"a"])
+        shutil.copytree(app.rename(tmp_path / "moved"), app)
+        assert files.is_deleted()
+        with pytest.raises(StorageFailure, match="another directory has its place"):
+            files.sync("1.seg")
+
+
 def test_a_segment_that_a_copy_has_replaced_has_all_writes_after_the_next_sync(tmp_path):
     segment = tmp_path / "log-0000000001.seg"
     with closing(DirectoryFiles(tmp_path)) as files:

@@ -134,6 +134,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         self._sizes: dict[str, int] = {}  # the files that this process has written and that a start needs
         self._spares: list[int] = []
         try:
+            self._absolute = directory.absolute()  # the working directory may be moved too
             _make(directory)
             self._descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
@@ -234,7 +235,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         try:
             with self._making:
                 own = os.fstat(self._descriptor)
-                return own.st_nlink > 0 and not os.path.samestat(os.stat(self.place), own)
+                return own.st_nlink > 0 and not os.path.samestat(os.stat(self._absolute), own)
         except OSError:
             return False
 
@@ -305,7 +306,7 @@ class DirectoryFiles(ReadOnlyDirectory):
     def is_deleted(self) -> bool:
         """Whether the directory or one of its files has been moved, deleted or cut. Writes still succeed, but a start would fail."""
         try:
-            return not os.path.samestat(os.stat(self._directory), os.fstat(self._descriptor)) or bool(self.lost())
+            return not os.path.samestat(os.stat(self._absolute), os.fstat(self._descriptor)) or bool(self.lost())
         except OSError:
             return True
 
