@@ -168,7 +168,7 @@ def test_a_calibration_and_its_check(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(loads, "_QUICK_SHAPES", ((1, 1, False), (16, 2, True)))
     monkeypatch.setattr(validation, "_SHAPES", ((4, 1, False),))
     file = tmp_path / "costs.json"
-    short = ["--protocol", "unreplicated", "--quick", "--seconds", "0.1", "--json"]
+    short = ["--protocol", "unreplicated", "--quick", "--seconds", "0.5", "--json"]
     assert run(["calibrate", "--out", str(file), *short]) == 0
     printed = json.loads(capsys.readouterr().out)
     assert printed["replica"]["burst_ns"] + printed["replica"]["send_datagram_ns"] > 0
