@@ -134,8 +134,9 @@ class DirectoryFiles(ReadOnlyDirectory):
         self._sizes: dict[str, int] = {}  # the files that this process has written and that a start needs
         self._spares: list[int] = []
         try:
-            self._absolute = directory.absolute()  # the working directory may be moved too
             _make(directory)
+            absolute = directory.absolute()  # the working directory may be moved too; its parents may be closed to this user
+            self._absolute = absolute if os.path.exists(absolute) else directory
             self._descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
             raise ConfigurationError(f"cannot be used for the replica's data: {error.strerror}", file=directory) from None
