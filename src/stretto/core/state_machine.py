@@ -82,7 +82,7 @@ class StateMachine(Protocol):
         bytes are: an operation that makes no sense has a result that says so. A result that begins with `FAILURE` is compared as
         `comparable` says; none begins with two of them (see `stretto.core.results`).
 
-        **The empty operation must change nothing.** Observers, the dashboard and changes of members send it, to see a call complete.
+        **The empty operation must change nothing.** Observers and changes of members send it, to see a call complete.
         """
 
     def undo(self, undo: Undo) -> None:
