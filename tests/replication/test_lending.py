@@ -197,7 +197,7 @@ def test_a_request_that_is_handed_over_is_sent_again_later_and_brings_its_sessio
     lender = Lender()
     request = lender.hand_over(timeout_ms=1_000)
     assert lender.take_sent() == []
-    assert request in lender.wait(500)
+    assert request in lender.wait(200)
     lender.answer(request)
     assert lender.ended == [b"done"]
     assert (lender.call().session, lender.last.number) == (request.session, request.number + 1)

@@ -514,3 +514,29 @@ def test_a_call_goes_on_at_once_after_a_power_cut_although_the_clocks_are_behind
         cluster.lifecycle.restart(machine)
         cluster.run(0.05)
     assert [type(outcome) for outcome in outcomes] == [bytes]
+
+
+@pytest.mark.parametrize("name", all_if_thorough(PROTOCOLS, "adaptive"))
+@pytest.mark.parametrize("down_s", [0.6, 1.2])
+def test_the_next_call_after_a_short_power_cut_is_not_stamped_with_the_time_before_it(name, down_s):
+    cluster = Cluster(name, durability="disk")
+    cluster.set_clocks(-HOUR_S)
+    cluster.call()
+    for machine in cluster.replicas:
+        cluster.lifecycle.crash(machine)
+    client, answered_ns = cluster.clients[0], []
+
+    def call_again(outcome):
+        assert type(outcome) is bytes
+        answered_ns.append(cluster.world.now_ns)
+        if len(answered_ns) == 1:
+            client.node.call(b"", call_again)
+
+    client.submit(client.node.call, b"", call_again)
+    cluster.run(down_s)
+    for machine in cluster.replicas:
+        cluster.lifecycle.restart(machine)
+    cluster.run(0.1)
+    client.submit(lambda *_: client.node.send_again())
+    cluster.run(4)
+    assert answered_ns[1] - answered_ns[0] < 0.3 * SECOND

@@ -456,7 +456,7 @@ class SessionClient(ABC):
         pacing = self._pacing
         pacing.on_tick()
         if not self._is_lent:
-            self._clock.ask(self._pacing.timeout_ns)
+            self._clock.ask(pacing.timeout_ns, repeats=any(sent.transmissions > 1 for sent in self._sent.values()))
         if self.port.now_ns >= self._next_deadline_ns:
             self._end_late_calls()
         self._send_soon()  # a session may have been given up, or its request

@@ -19,7 +19,7 @@ _BEHIND_NS = round(MARGIN_S * 1e9) - _USABLE_NS // STEERING
 """The most that a new offset may be too low, in nanoseconds: a lease's margin, less what the leader steers while the offset is in use."""
 
 _LONGEST_PATIENCE_NS = 250_000_000
-"""The longest wait before a client that does not know the time asks again, in nanoseconds."""
+"""The longest wait before a client that lacks the time, or repeats a request, asks again, in nanoseconds."""
 
 _VAIN_QUESTIONS = 5
 """The number of questions after which a client accepts the answers of a minority: the other replicas may be deaf to clients."""
@@ -91,11 +91,17 @@ class ClientClock:
             return ""
         return f". The cluster has {self.told_n} members, and the configuration names {self.n}: use the members' file"
 
-    def ask(self, patience_ns: int) -> None:
-        """Ask the replicas, if it is time. `patience_ns`: when to ask again as long as the time is not exact."""
-        now_ns = self._port.boot_ns
-        interval_ns = INTERVAL_NS if self.is_exact else min(patience_ns, _LONGEST_PATIENCE_NS)
+    def ask(self, patience_ns: int, *, repeats: bool = False) -> None:
+        """Ask the replicas, if it is time. `patience_ns`: when to ask again as long as the time is not exact.
+
+        A client that `repeats` a request asks more often, and stamps nothing while no replica answers. All may have stopped, and the time
+        with them. They would then drop its next request for as long as they were down.
+        """
+        now_ns, usual_ns = self._port.boot_ns, _LONGEST_PATIENCE_NS if repeats else INTERVAL_NS
+        interval_ns = usual_ns if self.is_exact else min(patience_ns, _LONGEST_PATIENCE_NS)
         if self._has_clock and now_ns - self._asked_ns >= interval_ns:
+            if repeats and not self._heard and self.is_exact:
+                self.until_ns = -_NEVER
             if self._vain_questions < _VAIN_QUESTIONS and 0 < len(self._usable(now_ns)) <= self.n // 2:
                 self._vain_questions += 1
             self._asked_ns = now_ns
