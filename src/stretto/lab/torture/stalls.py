@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from stretto.lab.torture.schedule import POWER_CUT
+
 NO_FAULT = "no fault"
 STARVED = "torture did not run"
 """The cause of a stall for most of which the load's own process stood still, as on a busy machine. It goes before any fault."""
@@ -21,6 +23,14 @@ class Span(NamedTuple):
     def shared_ns(self, other: Span) -> int:
         """For how long both last. Negative if they do not overlap."""
         return min(self.ended_ns, other.ended_ns) - max(self.began_ns, other.began_ns)
+
+    def covered_ns(self, others: Iterable[Span]) -> int:
+        """For how much of this span any of the others lasts."""
+        covered_ns, rest = 0, self
+        for other in sorted(others):
+            covered_ns += max(0, rest.shared_ns(other))
+            rest = Span(max(rest.began_ns, other.ended_ns), self.ended_ns)
+        return covered_ns
 
 
 class Cause(NamedTuple):
@@ -38,11 +48,12 @@ class Stalls(msgspec.Struct):
 
 
 def by_cause(stalls: Iterable[Span], causes: Sequence[Cause]) -> dict[str, Stalls]:
-    """Attribute each stall to the one cause that overlaps most of it. Faults that follow one another do not add up."""
+    """Attribute each stall to the one cause that overlaps most of it. Only power cuts add up: the others leave a majority."""
+    cuts = [cause.span for cause in causes if cause.name == POWER_CUT]
     found: dict[str, Stalls] = {}
     for stall in stalls:
         lasted_ns = stall.ended_ns - stall.began_ns
-        overlaps = [(0, NO_FAULT), *((stall.shared_ns(cause.span), cause.name) for cause in causes)]
+        overlaps = [(0, NO_FAULT), (stall.covered_ns(cuts), POWER_CUT), *((stall.shared_ns(cause.span), cause.name) for cause in causes)]
         shared_ns, name = max(overlaps, key=lambda overlap: (overlap[1] == STARVED and 2 * overlap[0] > lasted_ns, overlap[0]))
         worst = found.setdefault(name, Stalls())
         worst.longest_ms = max(worst.longest_ms, round(lasted_ns / 1e6, 1))
