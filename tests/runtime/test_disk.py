@@ -328,10 +328,13 @@ def test_intact_data_is_not_repaired(tmp_path: Path) -> None:
     for _ in range(2):
         disk, aside = open_disk(data, DEFINITION, config, 0, repair=True)
         assert aside is None
+        disk.persist(Note(1))
+        with closing(asyncio.new_event_loop()) as loop:
+            disk.sync(loop)
         disk.close()
     checkpoint = data / "checkpoint-0000000002"
     checkpoint.write_bytes(checkpoint.read_bytes()[:-1])
-    with pytest.raises(Corrupt, match=f"{checkpoint}: byte 52: there is no intact frame"):
+    with pytest.raises(Corrupt, match=f"{checkpoint}: byte [0-9]+: there is no intact frame"):
         open_disk(data, DEFINITION, config, 0, repair=False)
     disk, aside = open_disk(data, DEFINITION, config, 0, repair=True)
     assert aside is not None
@@ -508,10 +511,24 @@ def test_files_are_written_though_the_process_has_too_many_open(tmp_path):
     files.close()
 
 
+def observers_disk(directory):
+    config = ClusterConfig((Member("127.0.0.1", 1),))
+    return open_disk(directory, DEFINITION, config, 0, repair=True, owner=(config.cluster_digest(), 0))[0]
+
+
+def test_an_observer_starts_again_in_a_directory_that_it_has_repaired(tmp_path):
+    data = tmp_path / "data"
+    data.mkdir()
+    (data / "distrusted").touch()
+    for was_marked in (False, True):
+        with closing(observers_disk(data)) as disk:
+            assert disk.begin_observing()[1] == was_marked
+
+
 @pytest.mark.parametrize("became", ["nothing", "a member", "a member that died at once"])
 def test_what_an_observer_wrote_counts_only_if_it_became_a_member(became: str, tmp_path: Path) -> None:
-    config, loop = ClusterConfig((Member("127.0.0.1", 1),)), asyncio.new_event_loop()
-    disk = Disk(tmp_path, DEFINITION, config, 0)
+    loop = asyncio.new_event_loop()
+    disk = observers_disk(tmp_path)
     disk.begin_observing()
     disk.persist(Note(1))
     disk.sync(loop)
@@ -521,7 +538,7 @@ def test_what_an_observer_wrote_counts_only_if_it_became_a_member(became: str, t
         (tmp_path / "epoch").touch()
     disk.close()
     loop.close()
-    disk = Disk(tmp_path, DEFINITION, config, 0)
+    disk = observers_disk(tmp_path)
     assert (len(disk.take_records()), (tmp_path / "observed").exists()) == (became != "nothing", became == "nothing")
     disk.close()
 
@@ -631,7 +648,7 @@ def test_a_deleted_directory_is_made_again_unless_others_have_taken_its_place(tm
 
 def test_an_observer_keeps_its_name_only_in_its_own_directory_and_until_it_is_a_member(tmp_path: Path) -> None:
     def observe(directory: str, becomes_member: bool = False) -> tuple[int, bool]:
-        disk = Disk(tmp_path / directory, DEFINITION, ClusterConfig((Member("127.0.0.1", 1),)), 0)
+        disk = observers_disk(tmp_path / directory)
         named = disk.begin_observing()
         if becomes_member:
             disk.end_observing()
@@ -657,7 +674,7 @@ def test_an_observer_has_no_name_on_a_file_system_that_counts_whole_seconds(tmp_
 def test_a_restarted_observer_writes_its_deleted_mark_again(tmp_path: Path) -> None:
     """Without the mark, its next start would take the records for a member's."""
     for _ in range(2):
-        with closing(Disk(tmp_path, DEFINITION, ClusterConfig((Member("127.0.0.1", 1),)), 0)) as disk:
+        with closing(observers_disk(tmp_path)) as disk:
             disk.begin_observing()
             (tmp_path / "observed").rename(tmp_path / "away")
             assert disk.files.lost() == ["observed"]
@@ -677,3 +694,35 @@ def test_a_replica_that_sends_nothing_writes_its_hints_too(play, synced, monkeyp
     monkeypatch.setattr(disk_module, "_HINTS_NS", 0)
     monkeypatch.setattr(disk_module, "_FILES_S", 0.01)
     play(config, scenario)
+
+
+def put_back(config, directory, starts):
+    """Write a record elsewhere, start that often with it, and move its files into `directory`."""
+    elsewhere = directory / "elsewhere"
+    with closing(asyncio.new_event_loop()) as loop, closing(Disk(elsewhere, DEFINITION, config, 0)) as disk:
+        disk.persist(Note(1))
+        disk.sync(loop)
+    for _ in range(starts):
+        Disk(elsewhere, DEFINITION, config, 0).close()
+    for file in elsewhere.iterdir():
+        file.replace(directory / file.name)
+
+
+@pytest.mark.parametrize("starts", [0, 1])
+def test_files_that_are_put_back_after_starts_without_data_are_used(starts, tmp_path):
+    config = ClusterConfig((Member("127.0.0.1", 1),))
+    for _ in range(4):
+        Disk(tmp_path, DEFINITION, config, 0).close()
+    put_back(config, tmp_path, starts)
+    with closing(Disk(tmp_path, DEFINITION, config, 0)) as disk:
+        assert disk.take_records() == [Note(1)]
+
+
+def test_files_that_are_put_back_where_an_observer_ran_are_not_discarded(tmp_path):
+    config = ClusterConfig((Member("127.0.0.1", 1),))
+    with closing(observers_disk(tmp_path)) as disk:
+        disk.begin_observing()
+    put_back(config, tmp_path, 1)
+    with pytest.raises(ConfigurationError, match="has a member's files"):
+        Disk(tmp_path, DEFINITION, config, 0)
+    assert disk_module.has_records(tmp_path)

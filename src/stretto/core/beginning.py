@@ -86,8 +86,8 @@ def advice(n: int, without: Collection[Address], having: Collection[Address]) ->
             " stretto begin"
         )
     return (
-        "no member has any state. If this cluster is new: stretto begin. If not, put back data that is elsewhere, as on a disk that is not"
-        " mounted; else what it had is lost: begin with a backup (--restore FILE)"
+        "no member has any state. If this cluster is new: stretto begin. If not, restart each with its data directory, which may be on"
+        " a disk that is not mounted; else what it had is lost: begin with a backup (--restore FILE)"
     )
 
 

@@ -22,7 +22,7 @@ from stretto.runtime.epochs import EPOCH
 from stretto.runtime.files import DirectoryFiles, ReadOnlyDirectory
 from stretto.storage.contents import is_data_file, read_contents
 from stretto.storage.files import Corrupt, NoRoom, ReadableFiles, StorageFailure
-from stretto.storage.format import Identity
+from stretto.storage.format import BadHeader, Identity, OtherVersion, decode_header
 from stretto.storage.store import Compaction, Store
 
 _MARK = "distrusted"
@@ -81,7 +81,7 @@ class Disk:
         self._is_given_up = False
         try:
             check_trust(self.files)
-            self._discard_observed()
+            self._discard_observed(config)
             identity = Identity(*(owner or (config.data_digest(), index)), definition.data_name)
             self.owner = identity.cluster, identity.index
             self._store = self._open(partial(Store, self.files, identity, definition.record_types, config.former_data_digest()))
@@ -140,15 +140,18 @@ class Disk:
             self.files.remove(_OBSERVED)
             self.files.sync_removals()
 
-    def _discard_observed(self) -> None:
+    def _discard_observed(self, config: ClusterConfig) -> None:
         """Remove an observer's data, unless the observer had become a member, which the epoch file shows."""
         names = self.files.names()
         if EPOCH in names:
             self.end_observing()
         elif _OBSERVED in names:
-            for name in names:
-                if is_data_file(name):
-                    self.files.remove(name)
+            data = [name for name in names if is_data_file(name)]
+            if any(_is_of_first_members(self.files.read(name), config) for name in data):
+                reason = f"has a member's files, but `{_OBSERVED}` marks it as an observer's copy. Give those files their own directory"
+                raise ConfigurationError(reason, file=self.place)
+            for name in data:
+                self.files.remove(name)
             self.files.sync_removals()
 
     def _open(self, open_store: Callable[[], Store]) -> Store:
@@ -301,6 +304,13 @@ class Disk:
         self.files.close()
 
 
+def _is_of_first_members(content: bytes, config: ClusterConfig) -> bool:
+    """Whether a member of the first epoch has written this file. Observers and later members name the `cluster_digest` instead."""
+    with suppress(BadHeader, OtherVersion):
+        return config.epoch is None and decode_header(content).identity.cluster in (config.data_digest(), config.former_data_digest())
+    return False
+
+
 def _raise(error: BaseException) -> None:
     raise error
 
@@ -351,7 +361,8 @@ def open_disk(
         if not repair:
             raise
     aside = _set_aside(data)
-    return Disk(data, definition, config, index), aside
+    is_known = owner == (config.cluster_digest(), index)  # without the epoch file, which has gone with the data
+    return Disk(data, definition, config, index, owner if is_known else None), aside
 
 
 def _set_aside(data: Path) -> Path:

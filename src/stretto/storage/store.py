@@ -178,8 +178,11 @@ class Store:
         raise ConfigurationError(reason, file=f"{self._files.place}/{file.name}")
 
     def _begin(self, contents: list[File]) -> None:
-        """Write the content that was read into new files."""
-        if not contents:
+        """Write the content that was read into new files.
+
+        Starts without any record use no new generation, which would supersede data that is put back later.
+        """
+        if not self.records and len(contents) <= 1:
             return self._open_segment(FIRST_GENERATION, 0)
         last = contents[-1]
         self.found = last.header.generation << _END_BITS | last.end
