@@ -87,6 +87,20 @@ def test_two_tasks_that_read_one_key_at_once_lose_no_update(world):
     assert read(connect(world), "a") == [10]
 
 
+def test_two_threads_whose_first_reads_end_together_see_no_mixed_state(world):
+    with pytest.raises(Conflict), Store(connect(world)) as store, store.transaction() as items:  # noqa: PT012, the block's end raises
+        checks, check = count(), items._check
+
+        def switch_threads(key):
+            if next(checks) == 1:  # "a" has been read, and is not recorded yet
+                write(connect(world), a=2, m=2)
+                items.get("m")
+            check(key)
+
+        items._check = switch_threads
+        items.get("a")
+
+
 def test_a_read_that_ends_after_its_transaction_gives_no_value(world):
     async def leave():
         async with AsyncStore(connect(world)) as store:

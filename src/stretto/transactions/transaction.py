@@ -31,7 +31,7 @@ class Draft:
         self._reads: dict[str, Seen] = {}
         self._writes: dict[str, bytes | None] = {}
         self._lives, self._maps = coordinator.lives(), coordinator.maps
-        self._at_once = True
+        self._at_once: list[bool] = []  # for each read, of whichever thread: whether it saw one instant
         self._is_over = False
 
     def __setitem__(self, key: str, value: Any) -> None:
@@ -65,7 +65,7 @@ class Draft:
                 missing.append(key)
         if missing:
             seen, at_once = yield from self._coordinator.read(missing)
-            self._at_once = at_once and not self._reads
+            self._at_once.append(at_once)
             for key, first in seen.items():
                 self._check(key)
                 self._reads.setdefault(key, first)  # another task may have read it meanwhile, and used that value
@@ -77,7 +77,7 @@ class Draft:
 
     def _check_reads(self) -> Steps[None]:
         """Raise Conflict unless there was an instant at which everything was as it was read."""
-        if not self._at_once:
+        if len(self._at_once) > 1 or not all(self._at_once):
             yield from self._coordinator.check(self._reads)
 
     def _abandon(self, error: Exception) -> Steps[None]:
