@@ -9,6 +9,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
@@ -296,6 +297,18 @@ def test_an_observer_that_has_an_old_state_or_should_be_a_member_is_not_ready(ag
     pages = _NodePages(Mock(address=0, awaits_membership=is_named), own)
     page = pages._ready(metrics, warned(own, [{"state": "running", "metrics": metrics}]))
     assert (page.status, b"may be 40 s old" in page.content) == (status, age_s == 40)
+
+
+def test_a_member_that_observes_because_its_address_is_spelled_differently_is_not_ready(tmp_path):
+    """Otherwise restarts that wait for this page would turn all members into observers."""
+    config = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", http=True)
+    LocalCluster.create(tmp_path, config)
+    command = [sys.executable, "-m", "stretto", "replica", "--config", "cluster.toml", "--at", f"localhost:{config.replicas[0].port}"]
+    with subprocess.Popen(command, cwd=tmp_path) as process:
+        try:
+            await_page(config, "/readyz", 503, "--at spells")
+        finally:
+            process.kill()
 
 
 def test_counters_never_fall() -> None:

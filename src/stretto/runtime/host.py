@@ -109,7 +109,7 @@ class NodeHost:
         self.disk_metrics: Callable[[], dict[str, Any]] = dict if disk is None else disk.metrics
         """What the metrics say of the process's disk. The host that answers for an observer has no disk of its own."""
         self.awaits_membership = False
-        """Whether this host answers for an observer that its own file names as a member."""
+        """Whether this host answers for an observer that its own file names as a member, perhaps under another name of its address."""
         self._identify = identify
         self._on_stopped = stopped
         self._on_succeeded = succeeded or self.follow

@@ -86,7 +86,6 @@ class Observer:
         with ExitStack() as opened, ended_by_signals(end) as signals:
             node, answering = self._start_nodes(self._to_ask(config), disk, name, ended, opened)
             if self.place in config.places:
-                answering.awaits_membership = True
                 opened.callback(loop.create_task(recover_if_moved(text_of(answering.sockets.endpoint))).cancel)
             opened.enter_context(self.show(answering, answering.config))
             if disk is not None:
@@ -117,6 +116,7 @@ class Observer:
         )
         answering = opened.enter_context(closing(new_host(own, observer.message_types, open_member_sockets(own, 0), member=0)))
         answering.disk_metrics = host.disk_metrics
+        answering.awaits_membership = self.place in config.places or answering.sockets.endpoint in host.sockets.names.known().values()
         # Members that the file does not name may count this place as theirs. Their probes arrive there.
         answering.upkeep.inquiry = Inquiry(loop, config, host.succeed, lambda life: None, self.place)
         client = opened.enter_context(closing(ClientHost(definition, config, loop, failed=failed)))

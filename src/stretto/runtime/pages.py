@@ -197,7 +197,8 @@ class _NodePages:
         if role == "observer" and metrics.get("busy"):
             first, is_ready = f"{self._name} is not ready: it is {metrics['busy']['with']}", False
         elif role == "observer" and self._host.awaits_membership:
-            first, is_ready = f"{self._name} is not ready: its file names it as a member, and the members do not yet", False
+            reason = "its file names it as a member, but the members do not yet, or --at spells its address differently"
+            first, is_ready = f"{self._name} is not ready: {reason}", False
         elif role not in ("leader", "follower", "sequencer") and not (role == "observer" and metrics["in_service"]):
             first, is_ready = f"{self._name} is not ready: {DOING.get(metrics['status'], metrics['status'])}", False
         else:
