@@ -422,3 +422,12 @@ def test_a_former_leader_does_not_raise_the_time_of_the_others_to_an_uncommitted
     clock.state.append(Request(CLIENT, 1, 1, T, 0, ()))
     clock.on_time_reply(1, TimeReply(0, T, T - HOUR, KEPT, era=(0, 1, 0, 7)))
     assert clock.stamp() == T - HOUR
+
+
+def test_a_former_leader_draws_no_origin_in_the_era_of_its_successor():
+    """It could be higher than the successor's, and bring back a time that nobody has used."""
+    port, clock = clock_of(0)
+    for _ in range(8):
+        clock.on_timer()
+    clock.on_time_reply(1, TimeReply(port.now_ns, T, T, STALE, era=(0, 1, 0, 7), age_ns=2 * FRESH_NS))
+    assert clock.keeper.era == (0, 1, 0, 7)

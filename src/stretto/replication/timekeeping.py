@@ -206,7 +206,8 @@ class Timekeeper:
         if not known:
             group.port.report("cluster's time taken from the clocks")
         origin = origin_of(latest) if known else (now_ns + median_ns,)
-        if known and may_be_behind:
+        is_deposed = latest[:2] > (group.epoch, group.view)  # then an origin of ours could outrank that of the real leader
+        if known and may_be_behind and not is_deposed:
             origin = (sum(origin) + group.port.random.randrange(1, _ORIGINS),)  # higher, since the rest of the era may stay
         self._enter_era(latest, origin)
         committed_ns, last_ns = log_times_ns
