@@ -145,9 +145,8 @@ def test_a_replica_that_is_alone_steers_towards_its_clock_when_that_is_set() -> 
     port.advance(INTERVAL_NS)
     clock.on_timer()
     clock.on_get_time(CLIENT, GetTime(0))
-    assert port.take_sent() == [
-        (CLIENT, TimeReply(0, port.wall_ns, T + HOUR + 950 * MS, TimeQuality.KEPT, port.wall_ns, era=(0, 0, 0, T + HOUR), replicas=1))
-    ]
+    times = port.wall_ns, T + HOUR + 950 * MS, TimeQuality.KEPT, port.wall_ns
+    assert port.take_sent() == [(CLIENT, TimeReply(0, *times, era=(0, 0, 0, T + HOUR), replicas=1, offset_ns=T + HOUR - 50 * MS))]
     assert clock.metrics()["time_ahead_s"] == 3_599.95
 
 
@@ -188,12 +187,12 @@ def test_beside_a_member_of_an_earlier_release_the_time_is_the_median() -> None:
 
 def test_a_slow_answer_counts_only_if_the_next_one_is_slow_too() -> None:
     reading = Reading()
-    assert not reading.take(0, T, 900 * MS), "it may have waited while the process stood still"
-    assert not reading.take(20 * MS, T + 20 * MS, 900 * MS), "and so may this one"
-    assert reading.take(900 * MS, T + 1_000 * MS, 1_100 * MS)
+    assert not reading.take(TimeReply(0, T), 900 * MS), "it may have waited while the process stood still"
+    assert not reading.take(TimeReply(20 * MS, T + 20 * MS), 900 * MS), "and so may this one"
+    assert reading.take(TimeReply(900 * MS, T + 1_000 * MS), 1_100 * MS)
     assert reading.offset_ns == T - 100 * MS, "never ahead"
-    assert reading.take(1_100 * MS, T + 1_100 * MS, 1_100 * MS)
-    assert not reading.take(900 * MS, T + HOUR, 1_100 * MS), "an answer to an earlier question"
+    assert reading.take(TimeReply(1_100 * MS, T + 1_100 * MS), 1_100 * MS)
+    assert not reading.take(TimeReply(900 * MS, T + HOUR), 1_100 * MS), "an answer to an earlier question"
     assert reading.offset_ns == T
 
 
@@ -273,7 +272,7 @@ def test_a_server_drops_a_request_of_another_century() -> None:
     assert len(port.take_sent()) == 1
     assert server.clock.limit_ns == limit_ns, "clocks are compared only for a stamp that was not allowed yet"
     server.on_message(CLIENT, GetTime(5))
-    told = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1)
+    told = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1, T)
     assert port.take_sent() == [(CLIENT, told)]
     assert server.metrics()["clock_offsets_ms"] == {"0": 0.0}
 

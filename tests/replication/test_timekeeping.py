@@ -40,33 +40,42 @@ def told(port):
 
 def test_a_reading_changes_only_as_far_as_a_later_answer_contradicts_it():
     reading = Reading()
-    reading.take(0, T, 0)
+    reading.take(TimeReply(0, T), 0)
     offsets_ns = []
     for sent_ms, told_ms in ((100, 110), (200, 230), (300, 305)):
-        reading.take(sent_ms * MS, T + told_ms * MS, (sent_ms + 20) * MS)
+        reading.take(TimeReply(sent_ms * MS, T + told_ms * MS), (sent_ms + 20) * MS)
         offsets_ns.append(reading.offset_ns - T)
     assert offsets_ns == [0, 10 * MS, 5 * MS]
+
+
+@pytest.mark.parametrize(("moved_ns", "expected_ms"), [(-7 * MS, -7), (7 * MS, 7), (HOUR, -20)], ids=["slowed", "hastened", "rebooted"])
+def test_a_reading_moves_with_the_replicas_own_offset_unless_that_is_of_another_boot_clock(moved_ns, expected_ms):
+    reading = Reading()
+    reading.take(TimeReply(0, T, T, offset_ns=HOUR), 0)
+    reading.take(TimeReply(100 * MS, T, T + 120 * MS, offset_ns=HOUR + moved_ns), 140 * MS)
+    assert reading.offset_ns == T + expected_ms * MS
 
 
 @pytest.mark.parametrize("sent_ms", [5, 30])
 def test_an_answer_to_an_earlier_question_or_to_none_does_not_count(sent_ms):
     reading = Reading()
-    reading.take(10 * MS, T + 10 * MS, 10 * MS)
-    assert not reading.take(sent_ms * MS, T + HOUR, 20 * MS)
+    reading.take(TimeReply(10 * MS, T + 10 * MS), 10 * MS)
+    assert not reading.take(TimeReply(sent_ms * MS, T + HOUR), 20 * MS)
     assert reading.offset_ns == T
 
 
 def test_after_a_prompt_answer_a_slow_one_does_not_count_again():
     reading = Reading()
-    counts = [reading.take(sent_ms * MS, T, now_ms * MS) for sent_ms, now_ms in ((0, 100), (100, 200), (200, 201), (300, 400))]
+    round_trips = (0, 100), (100, 200), (200, 201), (300, 400)
+    counts = [reading.take(TimeReply(sent_ms * MS, T), now_ms * MS) for sent_ms, now_ms in round_trips]
     assert counts == [False, True, True, False]
 
 
 @pytest.mark.parametrize(("first_ms", "idle_ms"), [(70, 0), (900, 4_000)])
 def test_a_slow_answer_vouches_for_none_that_is_much_slower_or_much_later(first_ms, idle_ms):
     reading, sent_ns = Reading(), (first_ms + idle_ms) * MS
-    assert not reading.take(0, T, first_ms * MS)
-    counts = [reading.take(sent_ns + step * 900 * MS, T, sent_ns + (step + 1) * 900 * MS) for step in range(9)]
+    assert not reading.take(TimeReply(0, T), first_ms * MS)
+    counts = [reading.take(TimeReply(sent_ns + step * 900 * MS, T), sent_ns + (step + 1) * 900 * MS) for step in range(9)]
     assert counts == [False, *[True] * 8]
 
 

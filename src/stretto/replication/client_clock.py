@@ -127,7 +127,7 @@ class ClientClock:
         if message.quality is TimeQuality.STALE or not self._has_clock:
             return
         reading = self._readings.setdefault(source, Reading())
-        if reading.take(message.sent_ns, message.cluster_ns or message.wall_ns, now_ns, message.era, message.wall_ns):
+        if reading.take(message, now_ns):
             reading.most_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
             self._wall_only = self._wall_only & ~bit if message.cluster_ns else self._wall_only | bit
             self._choose(self._usable(now_ns))

@@ -65,9 +65,8 @@ def _least_ns(offset_ns: int, age_ns: int) -> int:
 class Reading:
     """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
 
-    The offset is a lower bound at first. It changes only as far as a later answer contradicts it, so a slow answer does not spoil it.
-    It also falls by what the replica's time has lost against its wall clock: slow questions would hide that steering.
-    `most_ns` is the upper bound by the last answer.
+    The offset is a lower bound at first. It then moves as the replica's own offset does, and further only as far as an answer contradicts
+    it. So slow messages neither spoil it nor hide any steering. `most_ns` is the upper bound by the last answer.
     """
 
     def __init__(self) -> None:
@@ -76,14 +75,15 @@ class Reading:
         self.asked_ns = -_NEVER
         self._slow_since_ns = -_NEVER  # when the last answer came that was slower than expected
         self._slow_ns = 0  # the round trip of that answer; 0 after a prompt one
-        self._ahead_ns = 0  # how far the last time that counted was ahead of the replica's wall clock
+        self._own_ns = 0  # the replica's own offset, by the last answer that counted
 
-    def take(self, sent_ns: int, told_ns: int, now_ns: int, era: Era = (), wall_ns: int = 0) -> bool:
-        """Take an answer to the question of `sent_ns`. Returns whether it counts.
+    def take(self, answer: TimeReply, now_ns: int) -> bool:
+        """Take an answer's time, or its wall clock if it has none. Returns whether it counts.
 
         A slow answer may have waited while this process stood still. It counts only if its question soon followed another answer that was
         about as slow.
         """
+        sent_ns, told_ns = answer.sent_ns, answer.cluster_ns or answer.wall_ns
         if not self.asked_ns <= sent_ns <= now_ns:
             return False
         round_trip_ns = now_ns - sent_ns
@@ -95,14 +95,15 @@ class Reading:
             self._slow_since_ns, self._slow_ns = now_ns, round_trip_ns
             return False
         least_ns, most_ns = told_ns - now_ns, told_ns - sent_ns
-        lost_ns, self._ahead_ns = max(0, self._ahead_ns - (told_ns - wall_ns)), told_ns - wall_ns
-        self.offset_ns = min(max(self.offset_ns - lost_ns, least_ns), most_ns) if sent_ns - self.asked_ns <= FRESH_NS else least_ns
-        self.most_ns, self.asked_ns, self.era = most_ns, sent_ns, era
+        expected_ns = self.offset_ns + answer.offset_ns - self._own_ns
+        is_continued = sent_ns - self.asked_ns <= FRESH_NS and expected_ns <= most_ns + _LAG_NS  # else its boot clock may be another
+        self.offset_ns = min(max(expected_ns, least_ns), most_ns) if is_continued else least_ns
+        self.most_ns, self.asked_ns, self.era, self._own_ns = most_ns, sent_ns, answer.era, answer.offset_ns
         return True
 
     def snapshot(self) -> list[Any]:
         """The fields as plain data."""
-        return [self.offset_ns, self.most_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns, self._ahead_ns]
+        return [self.offset_ns, self.most_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns, self._own_ns]
 
 
 class Timekeeper:
@@ -163,7 +164,7 @@ class Timekeeper:
         reading = self._readings[source]
         if message.cluster_ns:
             self._rough_ns = message.cluster_ns - now_ns
-        if message.sent_ns < self._since_ns or not reading.take(message.sent_ns, message.cluster_ns, now_ns, message.era, message.wall_ns):
+        if message.sent_ns < self._since_ns or not reading.take(message, now_ns):
             return
         self._answers[source] = message
         if message.quality is TimeQuality.KEPT and source == self._group.leader:

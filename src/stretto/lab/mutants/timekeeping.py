@@ -62,6 +62,14 @@ MUTANTS = (
         scenario("test_time.py::test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it_ahead"),
     ),
     Mutant(
+        "time-steering-hidden-by-slow-questions",
+        "A time that a replica has told moves as that replica's own offset does",
+        _TIMEKEEPING,
+        "self.offset_ns + answer.offset_ns - self._own_ns",
+        "self.offset_ns",
+        scenario("test_time_under_long_faults.py::test_the_time_does_not_jump_when_a_slow_link_heals"),
+    ),
+    Mutant(
         "time-told-after-a-pause",
         "A replica whose wall clock was set tells no time until others confirm it",
         "stretto.replication.clock",

@@ -1,0 +1,140 @@
+"""The cluster's time under faults that last half a minute or more. Only then does the steering that a machine misses add up to seconds."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import product
+from random import Random
+
+import pytest
+from test_time import HOUR_S, SECOND, Cluster
+
+from kinds import all_if_thorough
+from stretto.core.config import Timeouts
+from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
+
+RARE_HEARTBEATS = Timeouts(
+    sync_interval_ms=100,
+    sync_timeout_ms=200,
+    leader_timeout_ms=600,
+    view_change_timeout_ms=300,
+    retransmit_ms=100,
+    client_retransmit_ms=100,
+)
+CUT = float("inf")
+
+
+class Links:
+    """A network in which links are slow or cut. It takes the place of the world's network."""
+
+    def __init__(self, world):
+        self.network, world._network = world._network, self
+        self.at_once, self.faults = self.network.at_once, []
+
+    @contextmanager
+    def delayed(self, machine, others, way, delay_s):
+        out, back = {(machine.address, other.address) for other in others}, {(other.address, machine.address) for other in others}
+        fault = {"out": out, "in": back, "both": out | back}[way], delay_s
+        self.faults.append(fault)
+        yield
+        self.faults.remove(fault)
+
+    def carry(self, leaves_ns, source, destination, size, deliver):
+        def delay(receiver, arrives_ns):
+            delay_s = sum(delay_s for links, delay_s in self.faults if (source, receiver) in links)
+            if delay_s != CUT:
+                deliver(receiver, arrives_ns + round(delay_s * SECOND))
+
+        self.network.carry(leaves_ns, source, destination, size, delay)
+
+
+class BusyCluster(Cluster):
+    """Clients call all the time. `slew`: the seconds by which the wall clocks are set in each second, in small steps."""
+
+    def __init__(self, *arguments, **settings):
+        super().__init__(*arguments, **settings)
+        self.call()
+        self.links, self.machines = Links(self.world), [*self.replicas, *self.clients]
+        self.slew, self.calls, self.idle, self.away = 0, [], list(self.clients), set()
+
+    def work(self, seconds):
+        while seconds > 0:
+            if self.idle:
+                client = self.idle.pop(0)
+                client.submit(client.node.call, b"", partial(self.record, client, self.world.now_ns))
+            step_s = min(seconds, 0.25)
+            self.run(step_s)
+            seconds -= step_s
+            for replica in self.replicas:
+                replica.wall_offset_ns += round(self.slew * step_s * SECOND)
+
+    def record(self, client, called_ns, outcome):
+        self.idle.append(client)
+        if isinstance(outcome, bytes):
+            self.calls.append((called_ns / SECOND, float(outcome), self.world.now_ns / SECOND))
+
+    @contextmanager
+    def without(self, replica, *, crashes):
+        self.away.add(replica)
+        if crashes:
+            self.lifecycle.crash(replica)
+            yield
+            self.lifecycle.restart(replica)
+        else:
+            life = replica.hold()
+            yield
+            replica.release(life)
+        self.away.remove(replica)
+
+    def check_leases(self):
+        """Calls are answered again, and no call could have ended a lease while an earlier caller counted on it."""
+        answered = len(self.calls)
+        self.work(10)
+        assert len(self.calls) > answered
+        for (called_s, granted_s, _), (_, ended_s, returned_s) in product(self.calls, repeat=2):
+            if ended_s - granted_s >= SHORTEST_SAFE_S:
+                assert called_s + reliable_s(ended_s - granted_s) <= returned_s
+
+
+CASES = product(["leader", "follower", "client"], ["out", "in", "both"], [0.9, 4], ["back", "ahead", "back in steps"])
+
+
+@pytest.mark.parametrize(("who", "way", "delay_s", "clocks"), all_if_thorough(CASES, ("follower", "out", 4, "back in steps")))
+def test_the_time_does_not_jump_when_a_slow_link_heals(who, way, delay_s, clocks):
+    cluster = BusyCluster()
+    step_s, cluster.slew = {"back": (-HOUR_S, 0), "ahead": (HOUR_S, 0), "back in steps": (0, -0.08)}[clocks]
+    cluster.set_clocks(step_s)
+    slow = {"leader": cluster.replicas[0], "follower": cluster.replicas[2], "client": cluster.clients[0]}[who]
+    with cluster.links.delayed(slow, cluster.machines, way, delay_s):
+        cluster.work(30)
+    cluster.check_leases()
+
+
+def some_fault(cluster, random):
+    """A pause, a crash or a cut. Only one replica ever crashes: leases do not cover the restart of a majority."""
+    replica = random.choice(cluster.replicas)
+    if replica not in cluster.away and random.random() < 0.5:
+        return cluster.without(replica, crashes=replica is cluster.replicas[0] and random.random() < 0.5)
+    others = random.sample(cluster.machines, len(cluster.machines) - random.randrange(4))
+    return cluster.links.delayed(replica, others, random.choice(["out", "in", "both", "both"]), CUT)
+
+
+@pytest.mark.parametrize("seed", all_if_thorough(range(30), 0))
+def test_the_time_does_not_jump_under_random_faults_that_overlap(seed):
+    random, faults = Random(seed), []
+    name, n = random.choice(["adaptive", "multipaxos"]), random.choice([3, 3, 5])
+    cluster = BusyCluster(name, n=n, seed=seed, durability="disk", timeouts=RARE_HEARTBEATS)
+    for step in range(30):
+        if step % 6 == 0:
+            cluster.set_clocks(random.choice([-HOUR_S, -HOUR_S, 0, HOUR_S]))
+            cluster.slew = random.choice([0, 0, -0.08])
+        elif random.randrange(4) < len(faults):
+            faults.pop(random.randrange(len(faults))).close()
+        else:
+            faults.append(ExitStack())
+            faults[-1].enter_context(some_fault(cluster, random))
+        cluster.work(random.choice([0, 0.02, 0.3, 1.5, 4, 4, 25]))
+    for fault in faults:
+        fault.close()
+    cluster.check_leases()
