@@ -132,6 +132,7 @@ NOT_IN_SNAPSHOT = {
     "ViewChange.reconciliations": STATISTIC,
     "ViewChange.view_changes": STATISTIC,
     "ClusterClock._round_trips_ns": STATISTIC,
+    "ClusterClock._answered_ns": STATISTIC,
     "SessionClient._completed": STATISTIC,
     "Pacing._departures": "only for the text of an error",
     "Pacing._last_departure": "only for the text of an error",

@@ -138,3 +138,12 @@ def test_the_time_does_not_jump_under_random_faults_that_overlap(seed):
     for fault in faults:
         fault.close()
     cluster.check_leases()
+
+
+def test_a_clock_that_is_corrected_behind_a_cut_link_is_not_reported_as_wrong():
+    cluster = BusyCluster(ahead_s=60)
+    with cluster.links.delayed(cluster.replicas[2], cluster.replicas[:2], "both", CUT):
+        cluster.set_clocks(0)
+        cluster.work(12)
+        reports = [replica.node.metrics()["clock_offsets_ms"] for replica in cluster.replicas]
+    assert reports == [pytest.approx({"0": 0, "1": 0}, abs=1)] * 2 + [{}]

@@ -134,6 +134,7 @@ class ClusterClock(Part):
         self._questions = self._asked_ns = 0
         self._waiting: dict[Address, int] = {}  # the clients whom we could not tell the time, and when they asked
         self._round_trips_ns = {peer: deque[int](maxlen=_REMEMBERED) for peer in group.peers}
+        self._answered_ns: dict[Address, int] = {}  # by replica: when its last answer came
         self.handlers = {GetTime: self.on_get_time, TimeReply: self.on_time_reply}
         self.timers = {"clock": self.on_timer}
 
@@ -231,6 +232,7 @@ class ClusterClock(Part):
         now_ns = self.port.boot_ns
         self.samples.add(source, message.sent_ns, message.wall_ns, now_ns)
         self._round_trips_ns[source].append(now_ns - message.sent_ns)
+        self._answered_ns[source] = now_ns
         was_stale = self._is_stale()
         self.keeper.hear(source, message, now_ns)
         self._update()
@@ -279,11 +281,13 @@ class ClusterClock(Part):
     def metrics(self) -> dict[str, Any]:
         """See `Part`.
 
-        - `clock_offsets_ms`: how far the clock of each replica is ahead of the median;
+        - `clock_offsets_ms`: how far the clock of each replica is ahead of the median, unless it has stopped answering;
         - `time_ahead_s`: how far the cluster's time is ahead of the median; None if we have no fresh time;
         - `round_trips_ms`: the median and p99 of the time until each other replica answered.
         """
-        offsets_ns, median_ns = self.samples.offsets_ns() if self.samples.known else {}, self.samples.offset_ns
+        silent = {peer for peer, answered_ns in self._answered_ns.items() if self._asked_ns - answered_ns > _LONGEST_ROUND_TRIP_NS}
+        heard = {member: offset_ns for member, offset_ns in self.samples.offsets_ns().items() if member not in silent}
+        offsets_ns, median_ns = heard if len(heard) >= self.group.quorums.majority else {}, self.samples.offset_ns
         own_ns = None if not self.samples.known or self._is_stale() else self.keeper.offset_ns
         return {
             "time_ahead_s": None if own_ns is None else round((own_ns - median_ns) / 1e9, 3),
