@@ -205,6 +205,18 @@ def test_what_changed_something_is_never_executed_again() -> None:
     assert cluster.call("count") == 1
 
 
+@pytest.mark.parametrize(("silent", "outcomes"), [((), [RequestTimeout]), ((2,), [RequestTimeout]), ((1, 2), [])])
+def test_a_patient_call_ends_soon_if_most_replicas_have_dropped_its_result(silent, outcomes):
+    """A Redis gateway waits for a day, and may hold all other commands meanwhile."""
+    cluster, ended = Cluster(), []
+    cluster.client.call(CODEC.encode("take", (2_000,)), ended.append, timeout_ns=3_600_000 * MS)
+    cluster.stage.ports[CLIENT_BASE].end_burst(cluster.client)
+    cluster.stage.settle(lambda flight: not isinstance(flight.message, GetResult))
+    cluster.forget()
+    cluster.stage.run(10_000 * MS, lambda flight: not (isinstance(flight.message, GetResult) and flight.destination in silent))
+    assert [type(end) for end in ended] == outcomes
+
+
 def test_results_are_kept_within_a_number_of_bytes() -> None:
     cluster = Cluster(max_result_bytes=20_000_000)
     cluster.stage.run(2_000 * MS)

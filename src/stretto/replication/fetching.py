@@ -16,22 +16,25 @@ from stretto.replication.patience import BYTES_A_TICK, Patience
 _WINDOW_BYTES = 4_194_304
 """The bytes of results that a client asks for at a time. A larger result is fetched alone."""
 
+_LOST_NS = 5_000_000_000
+"""The longest wait for a result that most replicas lack, in nanoseconds. They have dropped it, unless they are behind."""
+
 
 class Fetch:
     """A large result that is being fetched, for one or more calls.
 
     `source`: the replica that was asked last; `attempts`: how many were asked; `missing`: how many have said that they do not have it;
-    `next_tick`: when the next one is asked.
+    `lacking`: which have said so, as bits; `next_tick`: when the next one is asked.
     """
 
-    __slots__ = ("attempts", "calls", "missing", "next_tick", "reference", "size", "source")
+    __slots__ = ("attempts", "calls", "lacking", "missing", "next_tick", "reference", "size", "source")
 
     def __init__(self, reference: bytes, call: Call) -> None:
         self.reference = reference
         self.size = size_of(reference)
         self.calls = [call]
         self.source: Address = -1
-        self.attempts = self.missing = self.next_tick = 0
+        self.attempts = self.missing = self.lacking = self.next_tick = 0
 
 
 class ResultFetcher:
@@ -62,7 +65,7 @@ class ResultFetcher:
         self._n = n
         self._giver %= n
         for fetch in self.fetches.values():
-            fetch.missing = 0
+            fetch.missing = fetch.lacking = 0
             if fetch.attempts:
                 self._ask(fetch, self._giver)
 
@@ -106,12 +109,16 @@ class ResultFetcher:
                 call.done(message.result)
         elif source == fetch.source:
             fetch.missing += 1
+            fetch.lacking |= 1 << source
             if fetch.missing < self._n:
                 self._ask(fetch, (source + 1) % self._n)
             elif not has_changed(fetch.reference):
                 self._end(fetch)
                 for call in fetch.calls:
                     self._again(call)
+            elif fetch.lacking.bit_count() > self._n // 2:
+                for call in fetch.calls:
+                    call.deadline_ns = min(call.deadline_ns, self._port.now_ns + _LOST_NS)
 
     def _end(self, fetch: Fetch) -> None:
         del self.fetches[fetch.reference]
@@ -139,5 +146,5 @@ class ResultFetcher:
     def snapshot(self) -> Any:
         """The fetches as plain data."""
         fetches = self.fetches.values()
-        states = [[fetch.source, fetch.attempts, fetch.missing, fetch.next_tick - self._tick] for fetch in fetches]
+        states = [[fetch.source, fetch.attempts, fetch.missing, fetch.lacking, fetch.next_tick - self._tick] for fetch in fetches]
         return [self._giver, list(self.fetches), [len(fetch.calls) for fetch in fetches], states]

@@ -5,7 +5,7 @@
 
 So a large result travels once, after a quorum has agreed on it, and as fast as the client takes it. Replicas keep it for a while, outside
 the replicated state: any replica may send a result that fits its reference. If no replica has the result any more, an operation that
-changed nothing is executed again.
+changed nothing is executed again; any other call ends with `RequestTimeout`, even before its deadline.
 """
 
 from __future__ import annotations
