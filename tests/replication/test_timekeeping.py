@@ -103,6 +103,15 @@ def test_a_follower_follows_the_leaders_time_unless_that_has_stood_still():
     assert offsets_ns == [0, 50 * MS, -200 * MS, -200 * MS]
 
 
+def test_a_leader_whose_wall_clock_is_set_still_counts_the_steering_that_a_follower_has_missed():
+    port, clock = clock_of()
+    clock.on_time_reply(1, reply(port, FRESH))
+    port.error_ns = HOUR
+    for follower in (1, 2):
+        clock.on_time_reply(follower, reply(port, STALE, 300 * MS, stale_ns=6_000 * MS))
+    assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, KEPT)
+
+
 def test_a_new_leader_does_not_go_back_behind_the_time_of_its_log():
     port, clock = clock_of()
     commit(clock, T + HOUR)

@@ -194,11 +194,11 @@ class Timekeeper:
         if len(heard) < group.quorums.f:
             return
         latest, times = self._latest_times(heard, now_ns)
-        unsteered_ns = min((age_ns for age_ns, _ in times), default=_NEVER)  # none of us has kept the time for this long
-        may_be_behind = unsteered_ns > FRESH_NS and len(heard) < len(group.peers)
+        stale_ns = max(0, min((age_ns for age_ns, _ in times), default=_NEVER) - FRESH_NS)  # none of us has steered for this long
+        may_be_behind = stale_ns > 0 and len(heard) < len(group.peers)
         if may_be_behind and waits_for_all:
             return
-        known = [_least_ns(offset_ns, age_ns - unsteered_ns) for age_ns, offset_ns in times]
+        known = [_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in times]
         is_of_former_members = bool(latest) and latest[0] < group.epoch
         if known and (len(times) < group.quorums.majority or is_of_former_members):
             # Others may have steered it towards the clocks, and have forgotten that or left the cluster.
