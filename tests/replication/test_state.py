@@ -368,6 +368,19 @@ def test_an_upgrade_takes_the_place_of_the_log_before_it(version: int, start: in
     assert [read for _, read in seen] == is_read
 
 
+@pytest.mark.parametrize(("had_entries", "written"), [(True, None), (False, 0)])
+def test_an_upgrade_that_comes_with_a_checkpoint_is_not_stored_while_older_records_precede_it(had_entries, written):
+    source, state = (ReplicatedState(Upgradable(b"done", version=1), 9, NEVER) for _ in range(2))
+    for one in (source, state) if had_entries else (source,):
+        opened(one, 1)
+        one.commit_up_to(1)
+    source.append(configuration(8, 8, 2))
+    source.commit_up_to(2)
+    for piece in source.pieces():
+        state.replay(piece)
+    assert state.checkpoints.upgrade_written == written
+
+
 def test_the_state_before_a_configuration_cannot_be_read_after_it() -> None:
     """What a configuration changes is not undone: whoever reads on would get parts of two states."""
     state = ReplicatedState(Tape(), 9, 2)

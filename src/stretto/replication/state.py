@@ -491,12 +491,12 @@ class ReplicatedState:
 
     def _begin_after(self, position: int, summary: bytes, outcome: int, head: Head, size: int) -> None:
         """Start an empty log after this position. The sessions and the machine already have the state there."""
-        is_upgrade = (self.committed > 0 and head.attempted > self.attempted) or self.checkpoints.upgrade_written is None
-        is_read = self.persist is not None and is_upgrade  # as after an upgrade here
+        if self.committed > 0 and head.attempted > self.attempted:
+            self.checkpoints.note_upgrade(position)
+        is_read = self.persist is not None and self.checkpoints.upgrade_written is None
         self.configuration, self.attempted, self.membership = head.configuration, head.attempted, head.membership
         self.sessions.limit(head.configuration.max_sessions)
-        self.time_ns = head.time_ns
-        self.operations = head.operations
+        self.time_ns, self.operations = head.time_ns, head.operations
         self.log = Log(position, summary, head.log_bytes)
         self.committed = position
         self.effects = Effects(self.log, head.time_ns, outcome)
