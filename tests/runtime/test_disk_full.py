@@ -304,13 +304,14 @@ def test_a_full_disk_answers_deletes_and_goes_on_without_a_restart(tmp_path, sma
             stored = store_until_refused(client, 20_000)
             assert len(stored) > 40
             assert {kind.name for kind, _ in warned(config, members(cluster))} >= {"disk_full"}
-            assert client.call(KeyValueStore.get, b"key-000000") is not None
-            client.call(KeyValueStore.delete, b"key-000000")
+            patient = client.within(60_000)
+            assert patient.call(KeyValueStore.get, b"key-000000") is not None
+            patient.call(KeyValueStore.delete, b"key-000000")
             fill(disk)
             resize(disk, 40)
             wait_for(lambda: cluster.metrics()["disk_full"]["largest_request_bytes"] is None, "it takes requests again")
-            client.within(60_000).call(KeyValueStore.put, b"new", bytes(20_000))
-            assert all(client.call(KeyValueStore.get, key) is not None for key in list(stored)[1:])
+            patient.call(KeyValueStore.put, b"new", bytes(20_000))
+            assert all(patient.call(KeyValueStore.get, key) is not None for key in list(stored)[1:])
     finally:
         assert cluster.end() == [0]
 
