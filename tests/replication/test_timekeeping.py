@@ -48,12 +48,19 @@ def test_a_reading_changes_only_as_far_as_a_later_answer_contradicts_it():
     assert offsets_ns == [0, 10 * MS, 5 * MS]
 
 
-@pytest.mark.parametrize(("moved_ns", "expected_ms"), [(-7 * MS, -7), (7 * MS, 7), (HOUR, -20)], ids=["slowed", "hastened", "rebooted"])
-def test_a_reading_moves_with_the_replicas_own_offset_unless_that_is_of_another_boot_clock(moved_ns, expected_ms):
+@pytest.mark.parametrize(("moved_ns", "expected_ms"), [(-7 * MS, -7), (7 * MS, 0)], ids=["slowed", "made up for a pause"])
+def test_a_reading_falls_with_the_replicas_own_offset_and_does_not_rise_with_it(moved_ns, expected_ms):
     reading = Reading()
     reading.take(TimeReply(0, T, T, offset_ns=HOUR), 0)
     reading.take(TimeReply(100 * MS, T, T + 120 * MS, offset_ns=HOUR + moved_ns), 140 * MS)
     assert reading.offset_ns == T + expected_ms * MS
+
+
+def test_a_wall_clock_that_was_told_for_lack_of_a_time_does_not_raise_the_first_time():
+    reading = Reading()
+    reading.take(TimeReply(0, T + HOUR), 0)
+    reading.take(TimeReply(100 * MS, T + HOUR, T + 140 * MS, offset_ns=T), 140 * MS)
+    assert reading.offset_ns == T
 
 
 @pytest.mark.parametrize("sent_ms", [5, 30])

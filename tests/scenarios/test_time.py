@@ -68,7 +68,7 @@ class Cluster:
 
     def suspend(self, machine, seconds, *, notices):
         """Let a machine stand still. `notices`: whether its boot clock goes on."""
-        life, lost_ns = machine.hold(), seconds * SECOND
+        life, lost_ns = machine.hold(), round(seconds * SECOND)
         self.run(seconds)
         machine.take_back_time(lost_ns)
         if notices:

@@ -111,6 +111,15 @@ def test_the_time_does_not_jump_when_a_slow_link_heals(who, way, delay_s, clocks
     cluster.check_leases()
 
 
+def test_a_follower_with_slow_questions_does_not_count_a_pause_of_the_leaders_machine_twice():
+    cluster = BusyCluster(timeouts=Timeouts(sync_interval_ms=100, leader_timeout_ms=2_000))
+    with cluster.links.delayed(cluster.replicas[2], cluster.machines, "out", 1):
+        cluster.work(10)
+        cluster.suspend(cluster.replicas[0], 0.6, notices=False)
+        cluster.work(3)
+    cluster.check_leases()
+
+
 def some_fault(cluster, random):
     """A pause, a crash or a cut. Only one replica ever crashes: leases do not cover the restart of a majority."""
     replica = random.choice(cluster.replicas)

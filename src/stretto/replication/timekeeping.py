@@ -65,8 +65,9 @@ def _least_ns(offset_ns: int, age_ns: int) -> int:
 class Reading:
     """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
 
-    The offset is a lower bound at first. It then moves as the replica's own offset does, and further only as far as an answer contradicts
-    it. So slow messages neither spoil it nor hide any steering. `most_ns` is the upper bound by the last answer.
+    The offset is a lower bound at first. It changes only as far as a later answer contradicts it, so a slow answer does not spoil it.
+    It also falls with the replica's own offset, since slow questions would hide that steering. It does not rise with that offset: the
+    replica may only have made up for a pause. `most_ns` is the upper bound by the last answer.
     """
 
     def __init__(self) -> None:
@@ -95,9 +96,9 @@ class Reading:
             self._slow_since_ns, self._slow_ns = now_ns, round_trip_ns
             return False
         least_ns, most_ns = told_ns - now_ns, told_ns - sent_ns
-        expected_ns = self.offset_ns + answer.offset_ns - self._own_ns
-        is_continued = sent_ns - self.asked_ns <= FRESH_NS and expected_ns <= most_ns + _LAG_NS  # else its boot clock may be another
-        self.offset_ns = min(max(expected_ns, least_ns), most_ns) if is_continued else least_ns
+        is_same = bool(answer.offset_ns) == bool(self._own_ns)  # else one of the two answers has told only a wall clock
+        expected_ns = self.offset_ns - max(0, self._own_ns - answer.offset_ns)
+        self.offset_ns = min(max(expected_ns, least_ns), most_ns) if sent_ns - self.asked_ns <= FRESH_NS and is_same else least_ns
         self.most_ns, self.asked_ns, self.era, self._own_ns = most_ns, sent_ns, answer.era, answer.offset_ns
         return True
 

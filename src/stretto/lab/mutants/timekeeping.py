@@ -63,9 +63,9 @@ MUTANTS = (
     ),
     Mutant(
         "time-steering-hidden-by-slow-questions",
-        "A time that a replica has told moves as that replica's own offset does",
+        "A time that a replica has told falls with that replica's own offset",
         _TIMEKEEPING,
-        "self.offset_ns + answer.offset_ns - self._own_ns",
+        "self.offset_ns - max(0, self._own_ns - answer.offset_ns)",
         "self.offset_ns",
         scenario("test_time_under_long_faults.py::test_the_time_does_not_jump_when_a_slow_link_heals"),
     ),
