@@ -48,19 +48,28 @@ def test_a_reading_changes_only_as_far_as_a_later_answer_contradicts_it():
     assert offsets_ns == [0, 10 * MS, 5 * MS]
 
 
-@pytest.mark.parametrize(("moved_ns", "expected_ms"), [(-7 * MS, -7), (7 * MS, 0)], ids=["slowed", "made up for a pause"])
-def test_a_reading_falls_with_the_replicas_own_offset_and_does_not_rise_with_it(moved_ns, expected_ms):
-    reading = Reading()
-    reading.take(TimeReply(0, T, T, offset_ns=HOUR), 0)
-    reading.take(TimeReply(100 * MS, T, T + 120 * MS, offset_ns=HOUR + moved_ns), 140 * MS)
-    assert reading.offset_ns == T + expected_ms * MS
+def errors_ms(trips_ms):
+    """How far a reading is ahead after each answer that counts. A trip: the delays of question and answer, and what the time has lost."""
+    reading, errors = Reading(), []
+    for second, (out_ms, back_ms, lost_ms) in enumerate([(0, 0, 0), *trips_ms]):
+        sent_ns = second * INTERVAL_NS
+        if reading.take(TimeReply(sent_ns, T + sent_ns + (out_ms - lost_ms) * MS), sent_ns + (out_ms + back_ms) * MS):
+            errors.append((reading.offset_ns - T) // MS + lost_ms)
+    assert len(errors) > 10
+    return set(errors)
 
 
-def test_a_wall_clock_that_was_told_for_lack_of_a_time_does_not_raise_the_first_time():
-    reading = Reading()
-    reading.take(TimeReply(0, T + HOUR), 0)
-    reading.take(TimeReply(100 * MS, T + HOUR, T + 140 * MS, offset_ns=T), 140 * MS)
-    assert reading.offset_ns == T
+@pytest.mark.parametrize("ms_a_second", [-90, 1, 20, 90])
+def test_slow_questions_hide_no_steering_or_drift_however_their_delay_varies(ms_a_second):
+    assert errors_ms([(900 - second % 3 * 300, 0, second * ms_a_second) for second in range(30)]) == {0}
+
+
+def test_slow_questions_hide_no_step_of_the_time():
+    assert errors_ms([(900, 0, 0)] * 5 + [(900, 0, 600)] * 5 + [(900, 0, 0)] * 5) == {0}
+
+
+def test_answers_that_turn_slow_do_not_move_a_reading():
+    assert errors_ms([(0, 900, 0)] * 30) == {0}
 
 
 @pytest.mark.parametrize("sent_ms", [5, 30])

@@ -223,8 +223,7 @@ class ClusterClock(Part):
         cluster_ns, age_ns = (0, 0) if offset_ns is None else (now_ns + offset_ns, self.keeper.age_ns(now_ns))
         median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0
         times = min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, self.keeper.quality(now_ns), median_ns
-        progress = self.group.life, self.state.committed
-        self.port.send(asker, TimeReply(sent_ns, *times, *progress, self.keeper.era, age_ns, self.group.n, offset_ns or 0))
+        self.port.send(asker, TimeReply(sent_ns, *times, self.group.life, self.state.committed, self.keeper.era, age_ns, self.group.n))
 
     def on_time_reply(self, source: Address, message: TimeReply) -> None:
         """Take another replica's clocks. Report when our wall clock is far from the median, and when it is not any more."""

@@ -466,8 +466,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     - `cluster_ns`, `quality`, `era`: the cluster's time, how reliable it is, and when a leader took it over (see `timekeeping`);
     - `life`, `committed`: in this life of the cluster, the log is committed up to this position;
     - `age_ns`: how long ago the cluster's time was last confirmed to the sender;
-    - `replicas`: the number of members, which the digest of a later epoch does not cover;
-    - `offset_ns`: how far the cluster's time is ahead of the sender's boot clock.
+    - `replicas`: the number of members, which the digest of a later epoch does not cover.
     """
 
     sent_ns: Nanoseconds
@@ -480,7 +479,6 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     era: Annotated[tuple[int, ...], Meta(max_length=4)] = ()
     age_ns: Nanoseconds = 0
     replicas: int = 0
-    offset_ns: int = 0
 
 
 class GetResult(Message, frozen=True, array_like=True, tag=81, gc=False):

@@ -63,10 +63,10 @@ MUTANTS = (
     ),
     Mutant(
         "time-steering-hidden-by-slow-questions",
-        "A time that a replica has told falls with that replica's own offset",
+        "While questions are slow, a time that was told falls with the answers' lower bound",
         _TIMEKEEPING,
-        "self.offset_ns - max(0, self._own_ns - answer.offset_ns)",
-        "self.offset_ns",
+        "min(max(expected_ns, least_ns), most_ns)",
+        "min(max(self.offset_ns, least_ns), most_ns)",
         scenario("test_time_under_long_faults.py::test_the_time_does_not_jump_when_a_slow_link_heals"),
     ),
     Mutant(
