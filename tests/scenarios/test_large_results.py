@@ -225,6 +225,19 @@ def test_results_are_kept_within_a_number_of_bytes() -> None:
     assert all(replica.metrics()["large_result_bytes"] <= 40_000_000 for replica in cluster.replicas)
 
 
+@pytest.mark.parametrize("name", PROTOCOLS)
+@pytest.mark.parametrize(("calls", "answered"), [(10, 10), (20, 16)])
+def test_a_burst_of_changes_may_exceed_the_budget_eight_times_for_a_while(monkeypatch, name, calls, answered):
+    monkeypatch.setattr("stretto.replication.results._KEPT_BYTES", 0)
+    monkeypatch.setattr("stretto.replication.results._BURST_NS", 300 * MS)
+    cluster = Cluster(name, max_result_bytes=10_100)
+    handles = [cluster.begin("take", 10_000) for _ in range(calls)]
+    cluster.stage.run(100 * MS, lambda flight: not isinstance(flight.message, GetResult))
+    cluster.stage.run(1_000 * MS)
+    assert sum(handle in cluster.stage.results for handle in handles) == answered
+    assert all(replica.metrics()["large_result_bytes"] <= 20_200 for replica in cluster.replicas)
+
+
 def test_equal_results_are_kept_once() -> None:
     cluster = Cluster()
     for _ in range(3):

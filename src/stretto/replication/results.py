@@ -20,11 +20,15 @@ from stretto.replication.part import Part, Shared
 _KEPT_BYTES = 33_554_432
 """The bytes of results that a replica keeps; at least two of the largest. Operations that changed something have a separate budget."""
 
+_BURST, _BURST_NS = 8, 10_000_000_000
+"""The factor by which results that cannot be computed again may exceed their budget, and the least time for that, in nanoseconds."""
+
 
 class LargeResults(Part):
     """The part of a replica that keeps recent large results for clients to fetch.
 
     `_kept`: by reference, the oldest first. Results of operations that changed something are kept apart: those cannot run again.
+    `_aging`: those of them that the running timer may drop; None without a timer.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -32,12 +36,18 @@ class LargeResults(Part):
         self._kept: dict[bool, dict[bytes, bytes]] = {False: {}, True: {}}
         self._bytes = {False: 0, True: 0}
         self._limit = max(_KEPT_BYTES, 2 * shared.config.limits.max_result_bytes)
+        self._aging: set[bytes] | None = None
         self.handlers = {GetResult: self.on_get_result}
+        self.timers = {"results": self.on_timer}
         shared.state.on_large_result = self.keep
 
     def take_over(self, former: LargeResults) -> None:
         """See `Part`. Clients may not have fetched the results yet."""
         self._kept, self._bytes = former._kept, former._bytes
+
+    def enter_view(self) -> None:
+        """See `Part`. A replay, or the epoch before, may have left a burst."""
+        self._watch_burst()
 
     def keep(self, reference: bytes, result: bytes) -> None:
         """Keep a result. Others are dropped for it, the oldest first."""
@@ -45,12 +55,29 @@ class LargeResults(Part):
         self._drop(reference)
         self._kept[changed][reference] = result
         self._bytes[changed] += len(result)
-        while self._bytes[changed] > self._limit:
+        while self._bytes[changed] > self._limit * (_BURST if changed else 1):
             self._drop(next(iter(self._kept[changed])))
+        self._watch_burst()
+
+    def _watch_burst(self) -> None:
+        if self._aging is None and self._bytes[True] > self._limit and self.group.in_service:
+            self._aging = set(self._kept[True])
+            self.port.set_timer("results", _BURST_NS)
+
+    def on_timer(self) -> None:
+        """Drop the results beyond the budget that clients have had time to fetch."""
+        for reference in list(self._kept[True]):
+            if not self._aging or self._bytes[True] <= self._limit:
+                break
+            self._drop(reference)
+        self._aging = None
+        self._watch_burst()
 
     def _drop(self, reference: bytes) -> None:
         changed = has_changed(reference)
         self._bytes[changed] -= len(self._kept[changed].pop(reference, b""))
+        if self._aging:
+            self._aging.discard(reference)
 
     def on_get_result(self, source: Address, message: GetResult) -> None:
         """Send a client the result that it asks for."""
@@ -64,4 +91,4 @@ class LargeResults(Part):
 
     def snapshot(self) -> Any:
         """See `Part`."""
-        return [list(kept) for kept in self._kept.values()]
+        return [*map(list, self._kept.values()), None if self._aging is None else sorted(self._aging)]
