@@ -238,6 +238,16 @@ def test_a_burst_of_changes_may_exceed_the_budget_eight_times_for_a_while(monkey
     assert all(replica.metrics()["large_result_bytes"] <= 20_200 for replica in cluster.replicas)
 
 
+def test_reads_beyond_the_budget_do_not_drop_each_others_results_for_ever(monkeypatch):
+    monkeypatch.setattr("stretto.replication.results._KEPT_BYTES", 160_000)
+    monkeypatch.setattr("stretto.replication.fetching._WINDOW_BYTES", 20_000)
+    cluster = Cluster("multipaxos", together=True, max_result_bytes=20_000)
+    sizes = range(3_000, 3_250)
+    handles = cluster.begin_together("read", sizes)
+    cluster.stage.run(100 * MS)
+    assert [len(cluster.end("read", handle)) for handle in handles] == list(sizes)
+
+
 def test_equal_results_are_kept_once() -> None:
     cluster = Cluster()
     for _ in range(3):

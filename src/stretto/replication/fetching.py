@@ -41,6 +41,7 @@ class ResultFetcher:
     """Fetches large results: a few at a time, and first from the replica that gave the last one.
 
     `fetches`: by reference, in the order in which they began. `waiting`: those of them that no replica was asked for yet.
+    `_repeated`: how many repeated reads are under way. As many go first: at the end of the queue, their results would be dropped again.
 
     Parameters: `patience`, the client's; `again(call)` repeats a call that changed nothing and whose result no replica has any more;
     `fail(call, error)` ends a call.
@@ -58,7 +59,7 @@ class ResultFetcher:
         self._fail = fail
         self._giver = port.address % n
         self._asked_bytes = 0
-        self._tick = 0
+        self._tick = self._repeated = 0
 
     def follow(self, n: int) -> None:
         """Repeat the outstanding questions to the `n` members of a new epoch."""
@@ -80,7 +81,11 @@ class ResultFetcher:
         fetch = self.fetches.get(reference)
         if fetch is None:
             self.fetches[reference] = fetch = Fetch(reference, call)
-            self.waiting.append(fetch)
+            if self._repeated and not has_changed(reference):
+                self._repeated -= 1
+                self.waiting.appendleft(fetch)
+            else:
+                self.waiting.append(fetch)
             self._ask_for_next()
         else:
             fetch.calls.append(call)
@@ -114,6 +119,7 @@ class ResultFetcher:
                 self._ask(fetch, (source + 1) % self._n)
             elif not has_changed(fetch.reference):
                 self._end(fetch)
+                self._repeated += 1
                 for call in fetch.calls:
                     self._again(call)
             elif fetch.lacking.bit_count() > self._n // 2:
@@ -147,4 +153,4 @@ class ResultFetcher:
         """The fetches as plain data."""
         fetches = self.fetches.values()
         states = [[fetch.source, fetch.attempts, fetch.missing, fetch.lacking, fetch.next_tick - self._tick] for fetch in fetches]
-        return [self._giver, list(self.fetches), [len(fetch.calls) for fetch in fetches], states]
+        return [self._giver, self._repeated, list(self.fetches), [len(fetch.calls) for fetch in fetches], states]
