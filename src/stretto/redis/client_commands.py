@@ -131,6 +131,8 @@ def _pause(client: Client, timeout: bytes, mode: bytes = b"ALL") -> Reply:
         fail("ERR CLIENT PAUSE mode must be WRITE or ALL")
     milliseconds = natural(timeout, "ERR timeout is not an integer or out of range")
     client.gateway.pause.begin(milliseconds / 1_000, only_writes=mode.upper() == b"WRITE")
+    for other in client.gateway.clients.values():
+        other.fence()
     return OK
 
 

@@ -52,7 +52,7 @@ _REFUSED = (ApplicationError, RequestTooLarge)
 """Errors of calls that have changed nothing."""
 _ELSEWHERE = OWN.keys() | BLOCKING | _OF_HTTP
 """Commands that do not go to the cluster as they are."""
-_AFTER_MESSAGES = {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE", b"RESET", b"QUIT", b"PING"}
+_AFTER_MESSAGES = {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE", b"RESET", b"QUIT", b"PING", b"EXEC"}
 """Commands of a subscriber that wait for the messages that were published before them."""
 _FAILED_WATCH = (0, b"", -1)
 """Is watched after a WATCH that has failed. No key has this version, so EXEC fails too."""
@@ -97,7 +97,7 @@ class Client(Outlet):
     """
 
     __slots__ = (
-        *("_ahead", "_alone", "_asked", "_has_caught_up", "_has_ended", "_has_left", "_is_busy", "_is_changing", "_is_paused", "_parser"),
+        *("_ahead", "_alone", "_asked", "_has_caught_up", "_has_ended", "_is_fenced", "_is_busy", "_is_changing", "_is_paused", "_parser"),
         *("_queue", "_unparsed", "began", "database", "gateway", "last_name", "library", "name", "number", "subscriptions", "tracking"),
         *("transaction", "user", "waiter", "watched"),
     )
@@ -112,7 +112,7 @@ class Client(Outlet):
         self._is_busy = self._is_paused = self._has_ended = False
         self._is_changing = False  # whether the cluster has a call that may change something
         self._has_caught_up = False  # whether it has the messages that were published before its next command
-        self._has_left = False  # whether it is among the gateway's unanswered
+        self._is_fenced = False  # whether it is among the gateway's unanswered
         self._ahead = 0
         self._alone = 0  # how many commands travel one by one, since they were refused together
         self.waiter: Waiter | None = None
@@ -149,7 +149,7 @@ class Client(Outlet):
     def connection_lost(self, error: Exception | None) -> None:
         """See asyncio.Protocol."""
         super().connection_lost(error)
-        self._leave()
+        self.fence()
         self._queue.clear()
         self._unparsed.clear()
         if self.waiter is not None:
@@ -196,8 +196,7 @@ class Client(Outlet):
 
     def _pause_reading(self) -> None:
         """Read no more, unless the client may be waiting to get rid of its pipeline before it reads, or its end must be noticed."""
-        is_blocked = self.waiter is not None and bool(self.waiter.places)
-        if not self._is_paused and not is_blocked and not (self._is_unread and self.user is not None):
+        if not self._is_paused and not self._is_blocked and not (self._is_unread and self.user is not None):
             self._is_paused = True
             self._transport.pause_reading()
 
@@ -210,7 +209,7 @@ class Client(Outlet):
     def eof_received(self) -> bool:
         """See asyncio.Protocol. What was sent before is still answered, except over TLS, which cannot stay half open."""
         self._has_ended = True
-        self._leave()
+        self.fence()
         self.go_on()
         return (self.waiter is None or self._is_changing) and self._transport.can_write_eof()
 
@@ -221,14 +220,19 @@ class Client(Outlet):
     def note_answered(self) -> None:
         """The cluster has no call of this client any more."""
         self._is_changing = False
-        if self._has_left:
-            self._has_left = False
+        if self._is_fenced:
+            self._is_fenced = False
             self.gateway.unanswered.remove()
 
-    def _leave(self) -> None:
-        """Nobody may be there any more for the answer to the present call."""
-        if self._is_changing and not self._has_left:
-            self._has_left = True
+    def drop(self, why: str) -> None:
+        """See `Outlet`."""
+        super().drop(why)
+        self.fence()
+
+    def fence(self) -> None:
+        """Let the later calls of all clients wait for the present one, if it may change something."""
+        if self._is_changing and not self._is_fenced:
+            self._is_fenced = True
             self.gateway.unanswered.add()
 
     def pause_writing(self) -> None:
@@ -247,6 +251,15 @@ class Client(Outlet):
     def _is_plain(self) -> bool:
         """Whether most commands go to the cluster as they are."""
         return self.transaction is None and self.user is not None and not (self.subscriptions and self.protocol == 2)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether none of its commands is under way or queued."""
+        return not self._is_busy and not self._queue
+
+    @property
+    def _is_blocked(self) -> bool:
+        return self.waiter is not None and bool(self.waiter.places)
 
     @property
     def _is_reader(self) -> bool:
@@ -491,7 +504,7 @@ class Client(Outlet):
         """What CLIENT LIST says about this connection."""
         age = int(monotonic() - self.began)
         queued = -1 if self.transaction is None else len(self.transaction.commands)
-        flags = b"P" if self.subscriptions else b"x" if queued >= 0 else b"b" if self.waiter is not None else b"N"
+        flags = b"P" if self.subscriptions else b"x" if queued >= 0 else b"b" if self._is_blocked else b"N"
         library = b"lib-name=%b lib-ver=%b" % (self.library.get(b"lib-name", b""), self.library.get(b"lib-ver", b""))
         return b"id=%d addr=%b laddr=%b name=%b age=%d flags=%b db=%d sub=%d multi=%d cmd=%b user=%b resp=%d %b\n" % (
             *(

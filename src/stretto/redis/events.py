@@ -66,7 +66,7 @@ class Events:
         return self._last is not None and self._last > event
 
     def catch_up(self, done: Callable[[], None]) -> None:
-        """Call `done` when all events so far were told. Somebody must want to know them."""
+        """Call `done` when all events so far were told, or nobody wants them any more. Somebody must want them now."""
         self._catching_up.append(done)
         self._ask()
 
@@ -83,8 +83,13 @@ class Events:
     def close(self) -> None:
         """Ask no more."""
         self._last = None
-        self._catching_up = []
+        self._serve(len(self._catching_up))
         self._stop()
+
+    def _serve(self, count: int) -> None:
+        served, self._catching_up = self._catching_up[:count], self._catching_up[count:]
+        for done in served:
+            asyncio.get_running_loop().call_soon(done)
 
     def _stop(self) -> None:
         if self._retry is not None:
@@ -126,9 +131,7 @@ class Events:
                 self._last = news.last
                 self._tell(news)
             if not news.has_more:
-                served, self._catching_up = self._catching_up[:earlier], self._catching_up[earlier:]
-                for done in served:
-                    asyncio.get_running_loop().call_soon(done)
+                self._serve(earlier)
             if news.has_more or asks_again:
                 self._ask()
         elif self._last is not None:

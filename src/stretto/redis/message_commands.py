@@ -9,7 +9,7 @@ import msgspec
 from stretto.redis.commands.arguments import matcher
 from stretto.redis.commands.table import MANY, Subcommands, call_subcommand
 from stretto.redis.own_table import LATER, own
-from stretto.redis.replies import SHARD, Reply
+from stretto.redis.replies import SHARD, Reply, encode
 from stretto.redis.store import Answer
 
 if TYPE_CHECKING:
@@ -19,11 +19,18 @@ _decode_number: Final = msgspec.msgpack.Decoder(int).decode
 
 
 def _publish(client: Client, name: bytes, channel: bytes, message: bytes, prefix: bytes = b"") -> Reply:
+    def receivers(event: int) -> list[Client]:
+        return [receiver for receiver, since, _ in client.gateway.subscriptions.receivers(prefix + channel) if since < event]
+
     def answer(done: Answer) -> None:
+        found = receivers(done.last_event)
         if done.reply.startswith(b"-"):  # the cluster has an older version, which does not know the command
             client.write(done.reply)
-        else:
-            client.send(sum(since < done.last_event for _, since, _ in client.gateway.subscriptions.receivers(prefix + channel)))
+        elif all(receiver.is_idle for receiver in found):
+            client.send(len(found))
+        else:  # one may unsubscribe before the message comes
+            client.block()
+            client.gateway.events.catch_up(lambda: client.unblock(encode(len(receivers(done.last_event)), client.protocol)))
         client.gateway.events.note(done.last_event)
 
     client.execute((name, channel, message), answer)

@@ -33,7 +33,7 @@ class Unanswered:
             send()
 
     def add(self) -> None:
-        """A client has gone whose command may still change something."""
+        """A client has gone, or is paused, whose command may still change something."""
         self._count += 1
         self._since = self._since or monotonic()
 
