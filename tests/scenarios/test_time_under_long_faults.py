@@ -120,6 +120,17 @@ def test_a_follower_with_slow_questions_does_not_count_a_pause_of_the_leaders_ma
     cluster.check_leases()
 
 
+@pytest.mark.parametrize(("follower", "step_s"), all_if_thorough(product(["away", "slow"], [0, -HOUR_S]), ("away", 0)))
+def test_short_pauses_of_the_leaders_machine_do_not_add_up(follower, step_s):
+    cluster, random = BusyCluster(timeouts=Timeouts(sync_interval_ms=100, leader_timeout_ms=2_000)), Random(0)
+    cluster.set_clocks(step_s)
+    for _ in range(60):
+        with cluster.links.delayed(cluster.replicas[2], cluster.machines, "out", CUT if follower == "away" else random.choice([1, 1.3])):
+            cluster.suspend(cluster.replicas[0], 0.2, notices=False)
+            cluster.work(0.9)
+    cluster.check_leases()
+
+
 def some_fault(cluster, random):
     """A pause, a crash or a cut. Only one replica ever crashes: leases do not cover the restart of a majority."""
     replica = random.choice(cluster.replicas)

@@ -162,8 +162,12 @@ class Timekeeper:
         return era > self.era and origin_of(era) != origin_of(self.era)
 
     def doubt(self, now_ns: int) -> None:
-        """This machine may have been paused: our time and what we have heard so far may be behind."""
+        """This machine may have been paused: our time and what we have heard so far may be behind.
+
+        A leader then adopts the highest time, even one within `_LAG_NS` of its own: short pauses would add up.
+        """
         self._since_ns, self._confirmed_ns = now_ns, min(self._confirmed_ns, now_ns - FRESH_NS - 1)
+        self._steered_ns = None
 
     def hear(self, source: Address, message: TimeReply, now_ns: int) -> None:
         """Take another replica's answer. Follow it if it is the leader's, unless the leader's machine has stood still."""

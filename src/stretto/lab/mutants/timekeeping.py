@@ -78,6 +78,14 @@ MUTANTS = (
         scenario("test_time.py::test_a_replica_whose_wall_clock_shows_a_pause_tells_no_time_until_others_confirm_it"),
     ),
     Mutant(
+        "time-short-pauses-add-up",
+        "A leader whose wall clock was set adopts the highest time, however little it differs",
+        _TIMEKEEPING,
+        "FRESH_NS - 1)\n        self._steered_ns = None",
+        "FRESH_NS - 1)",
+        scenario("test_time_under_long_faults.py::test_short_pauses_of_the_leaders_machine_do_not_add_up"),
+    ),
+    Mutant(
         "time-in-doubt-keeps-its-origin",
         "A leader that goes on with a time that may be behind gives it a new origin",
         _TIMEKEEPING,
