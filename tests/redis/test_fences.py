@@ -39,17 +39,18 @@ def test_a_write_under_way_does_not_take_effect_behind_a_fence(client, connect, 
     assert answers[-1] == (":", b"1")
 
 
-@pytest.mark.parametrize("channel", [b"news", b"other"])
-def test_a_subscriber_that_is_counted_while_it_unsubscribes_gets_the_message(client, connect, channel):
+@pytest.mark.parametrize("order", [1, -1], ids=["reader first", "writer first"])
+@pytest.mark.parametrize("command", [b"UNSUBSCRIBE news", b"UNSUBSCRIBE other", b"PSUBSCRIBE n*"])
+def test_publish_counts_the_messages_that_a_subscriber_gets_while_it_comes_or_goes(client, connect, command, order):
     for _ in range(10):
-        reader, writer = connect(), connect()
+        reader, writer = [connect(), connect()][::order]
         reader.call([b"SUBSCRIBE", b"news"])
-        at_once(client, (reader, [b"UNSUBSCRIBE", channel]), (writer, [b"PUBLISH", b"news", b"text"]))
+        at_once(client, (reader, command.split()), (writer, [b"PUBLISH", b"news", b"text"]))
         count, got = int(writer.answer()[1]), 0
         reader.send([b"QUIT"])
         while (answer := reader.answer())[0] == "*":
-            got += answer[1][0] == ("$", b"message")
-        assert (channel == b"other") <= count <= got
+            got += answer[1][0] in (("$", b"message"), ("$", b"pmessage"))
+        assert (command != b"UNSUBSCRIBE news") <= count == got
 
 
 def test_a_transaction_that_unsubscribes_follows_the_messages_before_it(client, connect):

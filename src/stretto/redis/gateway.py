@@ -250,6 +250,7 @@ class Gateway:
         So all connections end, as those of a Redis that is started again.
         """
         self.events.close()
+        self.subscriptions.forget_events()
         for client in list(self.clients.values()):
             client.drop("the cluster was started anew")
 

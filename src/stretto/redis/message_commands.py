@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -19,18 +20,16 @@ _decode_number: Final = msgspec.msgpack.Decoder(int).decode
 
 
 def _publish(client: Client, name: bytes, channel: bytes, message: bytes, prefix: bytes = b"") -> Reply:
-    def receivers(event: int) -> list[Client]:
-        return [receiver for receiver, since, _ in client.gateway.subscriptions.receivers(prefix + channel) if since < event]
-
     def answer(done: Answer) -> None:
-        found = receivers(done.last_event)
+        count_receivers = partial(client.gateway.subscriptions.count_receivers, prefix + channel, done.last_event)
+        count, is_final = count_receivers()
         if done.reply.startswith(b"-"):  # the cluster has an older version, which does not know the command
             client.write(done.reply)
-        elif all(receiver.is_idle for receiver in found):
-            client.send(len(found))
-        else:  # one may unsubscribe before the message comes
+        elif is_final:
+            client.send(count)
+        else:
             client.block()
-            client.gateway.events.catch_up(lambda: client.unblock(encode(len(receivers(done.last_event)), client.protocol)))
+            client.gateway.events.catch_up(lambda: client.unblock(encode(count_receivers()[0], client.protocol)))
         client.gateway.events.note(done.last_event)
 
     client.execute((name, channel, message), answer)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +13,9 @@ from stretto.redis.store import News
 if TYPE_CHECKING:
     from stretto.redis.connection import Client
 
+_MOST_COUNTS = 10_000
+"""The number of delivered messages whose receivers stay counted, for a PUBLISH whose answer they have overtaken."""
+
 
 class Subscriptions:
     """Subscribers by the channels and patterns that they have subscribed to, each with the last event before that."""
@@ -21,6 +25,8 @@ class Subscriptions:
         self.patterns: dict[bytes, dict[Client, int]] = {}
         self.shards: dict[bytes, dict[Client, int]] = {}
         self._tables = {b"": self.channels, b"p": self.patterns, b"s": self.shards}
+        self._counts: OrderedDict[int, int] = OrderedDict()  # by event: how many got its message
+        self._counted = 0  # the last event whose receivers were counted: nobody may join them
 
     def __bool__(self) -> bool:
         return any(self._tables.values())
@@ -31,7 +37,7 @@ class Subscriptions:
         for name in names:
             there = table.setdefault(name, {})
             if client not in there:
-                there[client] = event
+                there[client] = max(event, self._counted)
                 client.subscriptions += 1
             told.append([kind + b"subscribe", name, self._count(client, kind)])
         client.confirm(told)
@@ -63,7 +69,20 @@ class Subscriptions:
             if not there:
                 del table[name]
 
-    def receivers(self, channel: bytes) -> list[tuple[Client, int, list[Any]]]:
+    def forget_events(self) -> None:
+        """The cluster numbers its events anew."""
+        self._counts.clear()
+        self._counted = 0
+
+    def count_receivers(self, channel: bytes, event: int) -> tuple[int, bool]:
+        """How many get the message of this event, and whether that is final: a busy client may unsubscribe before the message comes."""
+        if event in self._counts:
+            return self._counts[event], True
+        self._counted = max(self._counted, event)
+        clients = [client for client, since, _ in self._receivers(channel) if since < event]
+        return len(clients), all(client.is_idle for client in clients)
+
+    def _receivers(self, channel: bytes) -> list[tuple[Client, int, list[Any]]]:
         """The receivers of a channel's messages: the client, the last event before it subscribed, and what comes before the message."""
         if channel.startswith(SHARD):
             channel = channel.removeprefix(SHARD)
@@ -82,6 +101,9 @@ class Subscriptions:
             for client in {client for table in self._tables.values() for there in table.values() for client in there}:
                 miss(client)
         for number, channel, message in news.messages:
-            for client, event, beginning in self.receivers(channel):
+            for client, event, beginning in self._receivers(channel):
                 if number > event:
                     client.push([*beginning, message])
+                    self._counts[number] = self._counts.get(number, 0) + 1
+        while len(self._counts) > _MOST_COUNTS:
+            self._counts.popitem(last=False)

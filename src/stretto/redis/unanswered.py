@@ -2,7 +2,7 @@
 
 Most of them send the command again on a new connection, though it is not lost: the gateway goes on with the same request, which takes
 effect once. So until its end is known, no other command leaves, as a Redis that hangs executes none either. A command that has waited here
-for a client that has gone too is never sent. This belongs to the gateway, and runs on no replica.
+for a client that has gone too is never sent. The writes of killed and paused clients are awaited in the same way.
 """
 
 from __future__ import annotations
