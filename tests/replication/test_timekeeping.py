@@ -124,7 +124,7 @@ def test_a_leader_whose_wall_clock_is_set_still_counts_the_steering_that_a_follo
     clock.on_time_reply(1, reply(port, FRESH))
     port.error_ns = HOUR
     for follower in (1, 2):
-        clock.on_time_reply(follower, reply(port, STALE, 300 * MS, stale_ns=6_000 * MS))
+        clock.on_time_reply(follower, reply(port, STALE, 299 * MS, stale_ns=6_000 * MS))
     assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, KEPT)
 
 

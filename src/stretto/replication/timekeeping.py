@@ -162,12 +162,8 @@ class Timekeeper:
         return era > self.era and origin_of(era) != origin_of(self.era)
 
     def doubt(self, now_ns: int) -> None:
-        """This machine may have been paused: our time and what we have heard so far may be behind.
-
-        A leader then adopts the highest time, even one within `_LAG_NS` of its own: short pauses would add up.
-        """
+        """This machine may have been paused: our time and what we have heard so far may be behind."""
         self._since_ns, self._confirmed_ns = now_ns, min(self._confirmed_ns, now_ns - FRESH_NS - 1)
-        self._steered_ns = None
 
     def hear(self, source: Address, message: TimeReply, now_ns: int) -> None:
         """Take another replica's answer. Follow it if it is the leader's, unless the leader's machine has stood still."""
@@ -251,7 +247,8 @@ class Timekeeper:
     def _keep(self, now_ns: int, highest_ns: int, median_ns: int, log_time_ns: int) -> None:
         """Steer our time. Adopt the highest time of any replica instead if we have not been keeping it, or our machine was paused."""
         offset_ns, steered_ns = self.offset_ns, self._steered_ns
-        if offset_ns is None or steered_ns is None or now_ns - steered_ns > FRESH_NS or highest_ns > offset_ns + _LAG_NS:
+        lag_ns = _LAG_NS if self._confirmed_ns >= self._since_ns else 0  # after `doubt`, or short pauses would add up
+        if offset_ns is None or steered_ns is None or now_ns - steered_ns > FRESH_NS or highest_ns > offset_ns + lag_ns:
             offset_ns = max(highest_ns, log_time_ns - now_ns) if log_time_ns in PLAUSIBLE_NS else highest_ns
         else:
             most_ns = (now_ns - steered_ns) // STEERING

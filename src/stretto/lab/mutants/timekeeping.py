@@ -81,8 +81,8 @@ MUTANTS = (
         "time-short-pauses-add-up",
         "A leader whose wall clock was set adopts the highest time, however little it differs",
         _TIMEKEEPING,
-        "FRESH_NS - 1)\n        self._steered_ns = None",
-        "FRESH_NS - 1)",
+        "_LAG_NS if self._confirmed_ns >= self._since_ns else 0",
+        "_LAG_NS",
         scenario("test_time_under_long_faults.py::test_short_pauses_of_the_leaders_machine_do_not_add_up"),
     ),
     Mutant(
