@@ -304,3 +304,16 @@ def test_a_command_of_a_later_version_is_unknown_to_scripts_too(command):
 
 def test_version_1_removes_with_the_lowest_count_as_its_release_did():
     assert answers_of(1, ["RPUSH l a b a", f"LREM l {-(2**63)} a"])[0].endswith(b":2\r\n")
+
+
+@pytest.mark.parametrize("command", [b"ZADD z 0 0", b"ZINCRBY z 0 0"])
+@pytest.mark.parametrize("version", range(1, RedisStore.version + 1))
+def test_an_equal_score_counts_as_a_change_however_the_set_is_packed(version, command):
+    """Replicas compare that along with a large result. Logs of versions 2 to 7 have another outcome."""
+    shrunk, restored = ServiceMachine(RedisStore), ServiceMachine(RedisStore)
+    shrunk.change_version(version, 0, 0)
+    grow = [b"ZADD", b"z", *(b"%d" % (number // 2) for number in range(1_000))]
+    shrunk.execute(encode(("run", [(0, 2, [grow, b"ZREMRANGEBYRANK z 3 -1".split()])])), 1, 1)
+    restored.restore(shrunk.snapshot())
+    undos = [machine.execute(encode(("run", [(0, 2, [command.split()])])), 1, 1)[1] for machine in (shrunk, restored)]
+    assert [undo is not None for undo in undos] == [not 2 <= version <= 7, True]

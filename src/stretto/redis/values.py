@@ -5,7 +5,7 @@ kept packed, as one piece of bytes. It is unpacked for each look at it, and pack
 
 Each change first records how to undo it. What commands can see must not depend on history, since a replica that rolled back has another
 one. So members are given out in the order of their bytes, or in the order of a checksum, by which a cursor finds its place without
-anything being remembered for it.
+anything being remembered for it. Replicas also compare whether a command has recorded anything, so that must not depend on packing.
 
 A value tells `sys.getsizeof` about how much memory all of it takes. So what is kept to undo a change is weighed with the values in it.
 """
@@ -366,10 +366,14 @@ class SortedSet(PackedTable[float]):
         value += 0.0  # there is only one zero
         if not isinstance(self._kept, dict) or name not in self._kept:
             return super().put(name, value)
+        self._record((self._move, name, self._kept[name]))
         if self._kept[name] != value:
-            self._record((self._move, name, self._kept[name]))
             self._move(name, value)
         return False
+
+    def put_as_in_versions_2_to_7(self, name: bytes, value: float) -> bool:
+        """Like `put`, but an equal score is recorded only while the set is packed. That depends on history."""
+        return not (isinstance(self._kept, dict) and self._kept.get(name) == value) and self.put(name, value)
 
     def _move(self, name: bytes, value: float) -> None:
         self.order.remove((self.items[name], name))

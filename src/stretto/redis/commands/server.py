@@ -49,7 +49,7 @@ def flushall(database: Database, *options: bytes) -> Reply:
     """Removes all keys of all databases."""
     _check_flush(options)
     for each in database.space.databases:
-        if len(each.keys):
+        if len(each.keys) or database.space.version == 1:  # replicas compare whether anything has changed
             each.clear()
     return OK
 
