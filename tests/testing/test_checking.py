@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Iterator
 from typing import Annotated, Any, Literal, TypeVar
+from weakref import WeakSet
 
 import msgspec
 import pytest
@@ -59,6 +60,17 @@ class SharesState(Counter):
     def share(self) -> int:
         SharesState.calls += 1
         return SharesState.calls
+
+
+WRITTEN = WeakSet()
+
+
+class SkipsEqualWrite(Counter):
+    @operation
+    def touch(self) -> None:
+        if self not in WRITTEN:
+            WRITTEN.add(self)
+            self.total.value += 0
 
 
 class UsesGlobalRandom(Counter):
@@ -187,6 +199,7 @@ def test_a_good_service_passes() -> None:
         (HasBug, r"operation . failed by a mistake in the service.* ZeroDivisionError: (.|\n)*divide\(by=0\)"),
         (Misreports, "operation 1 failed by a mistake in the service.* gave a result that is not of its annotated type"),
         (CountsInAttribute, "operation 1 failed by a mistake in the service.* make it a Cell"),
+        (SkipsEqualWrite, "operation 1 wrote something at first, and nothing again"),
         (ForgetsUndo, "operation . was undone, and the state is not what it was before"),
         (ShowsHistory, "operation . gave . at first, and . "),
     ],

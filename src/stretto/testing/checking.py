@@ -154,6 +154,7 @@ class _Trial:
         self._progress = progress
         self._operations = [(codec.encode(call.method, call.arguments), call.time_ns, call.entropy) for call in calls]
         self._results: list[bytes] = []
+        self._has_written: list[bool] = []
         self._snapshots: list[bytes] = []
 
     def run(self, other: OtherProcess) -> None:
@@ -176,6 +177,7 @@ class _Trial:
             result, undo = machine.execute(*operation)
             undos.append(undo)
             self._results.append(result)
+            self._has_written.append(undo is not None)
             self._snapshots.append(machine.snapshot())
             try:
                 self._codec.decode(call.method, result)
@@ -195,8 +197,7 @@ class _Trial:
 
     def _check_same(self, machine: ServiceMachine, start: int, when: str) -> None:
         for position in range(start, len(self._operations)):
-            result, _ = machine.execute(*self._operations[position])
-            self._check_result(position, result, when)
+            self._check_outcome(position, *machine.execute(*self._operations[position]), when)
             self._check_state(machine, position + 1, when)
 
     def _check_detours(self, machine: ServiceMachine) -> None:
@@ -207,18 +208,23 @@ class _Trial:
             for undo in reversed(undos):
                 machine.undo(undo)
             self._check_state(machine, position, when)
-            result, _ = machine.execute(*operation)
-            self._check_result(position, result, when)
+            self._check_outcome(position, *machine.execute(*operation), when)
 
     def _check_restored(self, machine: ServiceMachine) -> None:
         when = "on an instance restored from a snapshot"
         for position, operation in enumerate(self._operations):
             machine.restore(self._snapshots[position])
             self._check_state(machine, position, when)
-            self._check_result(position, machine.execute(*operation)[0], when)
+            self._check_outcome(position, *machine.execute(*operation), when)
         middle = len(self._operations) // 2
         machine.restore(self._snapshots[middle])
         self._check_same(machine, middle, when)
+
+    def _check_outcome(self, position: int, result: bytes, undo: Undo, when: str) -> None:
+        """Replicas compare results, and along with a large one whether the operation has written anything, even an equal value."""
+        self._check_result(position, result, when)
+        first, now = ("something", "nothing") if undo is None else ("nothing", "something")
+        self._require((undo is not None) == self._has_written[position], position, f"wrote {first} at first, and {now} {when}")
 
     def _check_result(self, position: int, result: bytes, when: str) -> None:
         if result != self._results[position]:
