@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any, cast
 
 import msgspec
@@ -72,6 +73,12 @@ def call(stage: Stage, client: Client, duration_ns: int = 2_000 * MS, keep: Call
 
 def stopped(stage: Stage) -> dict[int, str]:
     return {address: details["reason"] for address, event, details in stage.reports if event == "stopped"}
+
+
+def test_a_replica_that_stops_blames_no_operation_whose_results_are_equal():
+    _, (replica, *_), _ = stage_of("adaptive")
+    replica.outcomes.answers = dict.fromkeys(range(3), SimpleNamespace(results=(b"1",)))
+    assert "at the latest: the operation is not known." in replica.outcomes._reason(2, {0: 7, 1: 8, 2: 8}, 8)
 
 
 @pytest.mark.parametrize("odd", [0, 1, 2])

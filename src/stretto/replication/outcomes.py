@@ -253,9 +253,13 @@ class OutcomeComparison(Part):
         index = self.group.index
         others = [member for member, value in values.items() if value == winner]
         operation, results = self._first_difference(position, [index, others[0]])
+        ours, theirs = results[index], results[others[0]]
+        cause = f"operation {operation} gave {ours!r} here and {theirs!r} there"
+        if ours == theirs and len(ours or b"") < _SHOWN_BYTES:  # an earlier one has differed
+            cause = "the operation is not known"
         return (
             f"the state of replica {index} differs from that of replicas {_listed(others)}, at position {position} at the latest:"
-            f" operation {operation} gave {results[index]!r} here and {results[others[0]]!r} there. A service must use nothing that"
+            f" {cause}. A service must use nothing that"
             " replicas do not share, and all must run the same code. A replica that has missed an upgrade executes older calls, whose"
             " methods its code may lack by now: then start it with --repair. Otherwise memory or disk are damaged"
         )
