@@ -9,22 +9,29 @@ from typing import Any, cast
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterReset
+from stretto.core.state_machine import encode
 from stretto.redis.connection import Client
 from stretto.redis.gateway import Gateway
+from stretto.redis.store import Answer, News
 from stretto.redis.users import with_password
 
 
 class Transport:
-    """Knows whether it is open."""
+    """Knows whether it is open, and what was written to it."""
 
     is_open = True
+    written = b""
 
     def set_write_buffer_limits(self, high: int) -> None: ...
+
+    def get_write_buffer_size(self):
+        return 0
 
     def get_extra_info(self, name: str) -> Any:
         return SimpleNamespace(setsockopt=lambda *option: None) if name == "socket" else None
 
-    def write(self, data: bytes) -> None: ...
+    def write(self, data: bytes) -> None:
+        self.written += data
 
     def abort(self) -> None:
         self.is_open = False
@@ -47,3 +54,35 @@ def test_all_connections_end_with_the_state_of_the_cluster() -> None:
         return [transport.is_open for _, transport in clients]
 
     assert asyncio.run(scenario()) == [False, False]
+
+
+def test_a_publish_that_waited_for_the_former_cluster_keeps_no_message_from_new_subscribers():
+    async def scenario():
+        calls = []
+        host = SimpleNamespace(call=lambda operation, done, reads: calls.append(done))
+        gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
+        gateway.events._subscribe = lambda *_: None
+
+        async def settle():
+            for _ in range(5):
+                await asyncio.sleep(0)
+
+        async def connect(commands, answer):
+            client, transport = Client(gateway), Transport()
+            client.connection_made(transport)
+            client.data_received(commands)
+            await settle()
+            calls.pop()(encode(answer))
+            return transport
+
+        await connect(b"SUBSCRIBE news\r\nPING\r\n", 98)
+        await connect(b"PUBLISH news old\r\n", [Answer(1, 0, 99, b":0\r\n")])
+        calls.pop()(ClusterReset("the cluster was started anew"))
+        await settle()
+        reader = await connect(b"SUBSCRIBE news\r\n", 0)
+        gateway.events.note(1)
+        calls.pop()(encode(News(1, False, False, [], [(1, b"news", b"fresh")])))
+        await settle()
+        return reader.written
+
+    assert b"fresh" in asyncio.run(scenario())

@@ -26,7 +26,7 @@ class Subscriptions:
         self.shards: dict[bytes, dict[Client, int]] = {}
         self._tables = {b"": self.channels, b"p": self.patterns, b"s": self.shards}
         self._counts: OrderedDict[int, int] = OrderedDict()  # by event: how many got its message
-        self._counted = 0  # the last event whose receivers were counted: nobody may join them
+        self._sealed = 0
 
     def __bool__(self) -> bool:
         return any(self._tables.values())
@@ -37,7 +37,7 @@ class Subscriptions:
         for name in names:
             there = table.setdefault(name, {})
             if client not in there:
-                there[client] = max(event, self._counted)
+                there[client] = max(event, self._sealed)
                 client.subscriptions += 1
             told.append([kind + b"subscribe", name, self._count(client, kind)])
         client.confirm(told)
@@ -72,13 +72,16 @@ class Subscriptions:
     def forget_events(self) -> None:
         """The cluster numbers its events anew."""
         self._counts.clear()
-        self._counted = 0
+        self._sealed = 0
+
+    def seal(self, event: int) -> None:
+        """Give later subscribers no message up to this event, since its receivers are being counted."""
+        self._sealed = max(self._sealed, event)
 
     def count_receivers(self, channel: bytes, event: int) -> tuple[int, bool]:
         """How many get the message of this event, and whether that is final: a busy client may unsubscribe before the message comes."""
         if event in self._counts:
             return self._counts[event], True
-        self._counted = max(self._counted, event)
         clients = [client for client, since, _ in self._receivers(channel) if since < event]
         return len(clients), all(client.is_idle for client in clients)
 
