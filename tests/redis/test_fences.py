@@ -1,9 +1,18 @@
 """What a gateway answers about other clients holds while their commands are under way."""
 
+import asyncio
 from contextlib import ExitStack, closing
+from types import SimpleNamespace
 
 import pytest
 from oracle import Connection
+from test_gateway_started_anew import Transport
+
+from stretto.core.config import ClusterConfig
+from stretto.redis.connection import Client
+from stretto.redis.gateway import Gateway
+from stretto.redis.users import with_password
+from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("redis fences")
 
@@ -37,6 +46,43 @@ def test_a_write_under_way_does_not_take_effect_behind_a_fence(client, connect, 
     answers = [admin.answer() for _ in range(3)]
     client.client_unpause()
     assert answers[-1] == (":", b"1")
+
+
+def test_a_write_that_waits_behind_one_fence_is_awaited_at_the_next():
+    async def scenario():
+        calls = []
+        host = SimpleNamespace(call=lambda operation, done, reads: calls.append(reads))
+        gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
+        gateway.unanswered.add()
+        for commands in (b"SET key 1\r\n", b"CLIENT PAUSE 60000 WRITE\r\nGET key\r\n"):
+            client = Client(gateway)
+            client.connection_made(Transport())
+            client.data_received(commands)
+        gateway.unanswered.remove()
+        await asyncio.sleep(0)
+        return calls
+
+    assert asyncio.run(scenario()) == [False], "the read must not leave before the write is answered"
+
+
+def test_a_blocking_pop_that_has_not_left_waits_for_the_end_of_a_pause(client, connect):
+    worker, admin = connect(), connect()
+    client.rpush("jobs", "job")
+    at_once(client, (worker, b"BLPOP jobs 0".split()), (admin, [b"UNWATCH"], b"CLIENT PAUSE 60000 WRITE".split()))
+    lengths = {client.llen("jobs") for _ in range(50)}
+    client.client_unpause()
+    assert (lengths, worker.answer()[1][1]) == ({1}, ("$", b"job"))
+
+
+def test_a_blocked_client_times_out_during_a_pause(client, connect):
+    worker = connect()
+    worker.send(b"BLPOP jobs 1".split())
+    wait_for(lambda: any(each["flags"] == "b" or int(each["age"]) > 9 for each in client.client_list()), "the worker does not wait")
+    client.client_pause(600_000, all=False)
+    try:
+        assert worker.answer()[1] is None
+    finally:
+        client.client_unpause()
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["reader first", "writer first"])

@@ -216,6 +216,8 @@ class Client(Outlet):
     def note_sent(self) -> None:
         """The cluster has a call of this client that may change something."""
         self._is_changing = True
+        if self.gateway.pause.is_on:  # the call may have been taken before the pause
+            self.fence()
 
     def note_answered(self) -> None:
         """The cluster has no call of this client any more."""
@@ -387,7 +389,8 @@ class Client(Outlet):
         if self._has_ended and self.gateway.unanswered.held_seconds > GIVEN_UP_SECONDS:
             self.drop("it has gone before its command was sent")
         elif not self._is_closing:
-            self._is_changing = call[0] not in QUERIES
+            if call[0] not in QUERIES:
+                self.note_sent()
             self.gateway.call(call, partial(self._on_result, done))
 
     def _on_result(self, done: Callable[[bytes], None], outcome: bytes | StrettoError) -> None:

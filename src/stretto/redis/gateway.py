@@ -170,7 +170,11 @@ class Gateway:
         self.commands = self.connections = self.rejected = 0
 
     def _go_on(self) -> None:
+        """A pause has ended."""
+        self.waiting.look(self.call)
         for client in list(self.clients.values()):
+            if client.waiter is not None and not client.waiter.places:
+                client.waiter.try_now()
             client.go_on()
 
     def show(self, client: Client, commands: Sequence[Command]) -> None:

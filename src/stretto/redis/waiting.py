@@ -189,6 +189,10 @@ class Waiter:
         if client.has_gone:
             client.drop("it has gone while it waited")
             client.gateway.waiting.wake(self.places)  # it may have been woken in place of another
+        elif client.gateway.pause.holds(self.command):
+            self.is_trying = False
+            if self._last is not None:
+                self.end(self._last)
         else:
             client.note_sent()
             call = ("attempt", client.database, client.protocol, self.command, bool(self.places))
