@@ -26,7 +26,7 @@ from stretto.core.errors import StrettoError
 from stretto.core.protocol import ProtocolDefinition
 from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.replication.replica import _fits
-from stretto.runtime.ballast import BALLAST
+from stretto.runtime.ballast import BALLAST, Ballast
 from stretto.runtime.disk import Disk
 from stretto.runtime.files import DirectoryFiles
 from stretto.runtime.metrics import metrics_or_none
@@ -119,6 +119,16 @@ def test_a_write_that_was_done_in_part_is_completed_when_there_is_room(tmp_path,
     disk.close()
     loop.close()
     assert records_in(tmp_path) == [0, 1, 2]
+
+
+def test_the_ballast_is_allocated_in_small_pieces(tmp_path, monkeypatch):
+    """Btrfs frees none of a piece when the file is cut within it."""
+    sizes, take = [], Ballast._take
+    monkeypatch.setattr(Ballast, "_take", lambda ballast, size: sizes.append(size) or take(ballast, size))
+    descriptor = os.open(tmp_path, os.O_RDONLY)
+    Ballast(tmp_path, descriptor).hold(0)
+    os.close(descriptor)
+    assert max(sizes) < sum(sizes) / 32
 
 
 def test_a_limit_of_files_is_no_full_disk(tmp_path, monkeypatch):

@@ -130,8 +130,8 @@ class Ballast:
                 self._log.info("the disk is not full any more", extra={"details": self._details()})
 
     def _refill(self) -> None:
-        """Take as much of the missing room as the disk has, and a piece more."""
-        step = self._reserve + self._reserve // _PIECE + _BLOCK_BYTES - self._left
+        """Take as much of the missing room as the disk has, piece by piece: Btrfs frees what one call has allocated only as a whole."""
+        step = self._reserve // _PIECE + _BLOCK_BYTES
         try:
             while self._reserve and self._left < self._reserve and step >= _BLOCK_BYTES:
                 if not self._take(step - step % _BLOCK_BYTES):
