@@ -259,6 +259,19 @@ def test_nothing_is_frozen_if_the_groups_are_named_wrongly(groups, names, reason
     assert groups.read("a", "m", "t") == [1, 1, 1]
 
 
+def test_an_empty_group_stands_in_for_a_retired_one_that_a_restored_map_names(groups):
+    backup = groups.backup("first")
+    groups.take(groups.client().move("t", None, "second"))
+    groups.mend()
+    groups.write(t=2)
+    groups.lose("first", backup)
+    with pytest.raises(ConfigurationError, match="begin an empty one"):
+        groups.take(Coordinator(("first", "second"), None, Random(0)).mend())
+    groups.lose("third")
+    assert "third" not in {part.group for part in groups.take(groups.client().mend()).ranges}
+    assert groups.read("a", "m", "t") == [1, 1, 2]
+
+
 class OwnUpgrade(TransactionalStore):
     def upgrade(self, old):
         """Does not call that of its base."""

@@ -132,7 +132,7 @@ def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]
         found[group] = holdings
         maps.append((places, moves_begun))
     if unknown := sorted(named - {"", *groups}):
-        raise unknown_group(unknown[0])
+        raise ConfigurationError(f"{unknown_group(unknown[0])}: name it too. If it was retired and is gone, begin an empty one for it")
     yield from _check_one_owner(found)
     if not found[groups[0]].is_restored:
         _check_names(found, *maps[0])
