@@ -1,6 +1,7 @@
 """What a gateway answers about other clients holds while their commands are under way."""
 
 import asyncio
+import time
 from contextlib import ExitStack, closing
 from types import SimpleNamespace
 
@@ -74,15 +75,16 @@ def test_a_blocking_pop_that_has_not_left_waits_for_the_end_of_a_pause(client, c
     assert (lengths, worker.answer()[1][1]) == ({1}, ("$", b"job"))
 
 
-def test_a_blocked_client_times_out_during_a_pause(client, connect):
-    worker = connect()
+@pytest.mark.parametrize("key", [b"jobs", b"other"])
+def test_a_pop_whose_time_is_up_during_a_pause_is_tried_after_it(connect, key):
+    worker, admin = connect(), connect()
+    began = time.monotonic()
     worker.send(b"BLPOP jobs 1".split())
-    wait_for(lambda: any(each["flags"] == "b" or int(each["age"]) > 9 for each in client.client_list()), "the worker does not wait")
-    client.client_pause(600_000, all=False)
-    try:
-        assert worker.answer()[1] is None
-    finally:
-        client.client_unpause()
+    wait_for(lambda: b"flags=b" in admin.call([b"CLIENT", b"LIST"])[1] or time.monotonic() > began + 1, "the worker does not wait")
+    for command in (b"MULTI", b"RPUSH %b job" % key, b"CLIENT PAUSE 1500 WRITE", b"EXEC"):
+        admin.call(command.split())
+    was_late = time.monotonic() > began + 1
+    assert (worker.answer()[1] is None) == (key == b"other") or was_late
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["reader first", "writer first"])

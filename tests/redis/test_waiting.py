@@ -13,6 +13,7 @@ import pytest
 from stretto.redis.events import Events
 from stretto.redis.gateway import Gateway
 from stretto.redis.liveness import Liveness
+from stretto.redis.pause import Pause
 from stretto.redis.store import Answer, News
 from stretto.redis.unanswered import Unanswered
 from stretto.redis.waiting import Waiter, Waiting
@@ -32,6 +33,7 @@ class Cluster:
         self.waiting = Waiting()
         self.unanswered = Unanswered()
         self.liveness = Liveness(lambda size: self.liveness.note(size), 1_000)
+        self.pause = Pause(lambda: None)
         self.events = Events(self.call, lambda news: self.waiting.wake(news.places), lambda: self.waiting.count > 0, lambda *_: NoFeed())  # type: ignore[arg-type]
         self.calls: list[tuple[str, Callable[[bytes], None]]] = []
 

@@ -173,8 +173,8 @@ class Gateway:
         """A pause has ended."""
         self.waiting.look(self.call)
         for client in list(self.clients.values()):
-            if client.waiter is not None and not client.waiter.places:
-                client.waiter.try_now()
+            if client.waiter is not None:
+                client.waiter.resume()
             client.go_on()
 
     def show(self, client: Client, commands: Sequence[Command]) -> None:

@@ -163,6 +163,7 @@ class Waiter:
         self.command = command
         self._moves = command[0].upper() in (b"BLMOVE", b"BRPOPLPUSH")
         self._last: bytes | None = None  # the answer if the present attempt finds nothing
+        self._is_overdue = False  # whether that is a time-out, which no pause may give without the attempt
         self._watchers: list[Callable[[bytes | StrettoError | None], None]] = []
         self._timeout: asyncio.TimerHandle | None = None
         self._again: asyncio.TimerHandle | None = None
@@ -184,6 +185,11 @@ class Waiter:
             gateway = self._client.gateway
             gateway.unanswered.when_known(partial(gateway.liveness.when_alive, self.size, partial(self._try, woken_at)))
 
+    def resume(self) -> None:
+        """Make the first or the last attempt, if a pause has held it back. `Waiting.look` makes up for the others."""
+        if not self.places or self._is_overdue:
+            self.try_now()
+
     def _try(self, woken_at: Place | None) -> None:
         client = self._client
         if client.has_gone:
@@ -191,7 +197,7 @@ class Waiter:
             client.gateway.waiting.wake(self.places)  # it may have been woken in place of another
         elif client.gateway.pause.holds(self.command):
             self.is_trying = False
-            if self._last is not None:
+            if self._last is not None and not self._is_overdue:
                 self.end(self._last)
         else:
             client.note_sent()
@@ -292,12 +298,13 @@ class Waiter:
 
     def _on_timeout(self) -> None:
         self.try_now()
-        self.give_up(encode(NO_LIST, self._client.protocol))
+        if self._last is None:
+            self._last, self._is_overdue = encode(NO_LIST, self._client.protocol), True
 
     def give_up(self, reply: bytes) -> None:
         """Wait no longer. The client gets this answer, unless it has taken something already."""
         if self.is_trying:
-            self._last = reply
+            self._last, self._is_overdue = reply, False
         else:
             self.end(reply)
 
