@@ -11,7 +11,7 @@ from stretto.core.state_machine import encode
 from stretto.redis import dumped_libraries
 from stretto.redis.first import scripting
 from stretto.redis.keyspace import MOST_EXPIRED
-from stretto.redis.lua import runtime
+from stretto.redis.lua import functions, runtime
 from stretto.redis.store import Answer, RedisStore
 from stretto.services.service import ServiceMachine
 
@@ -317,3 +317,14 @@ def test_an_equal_score_counts_as_a_change_however_the_set_is_packed(version, co
     restored.restore(shrunk.snapshot())
     undos = [machine.execute(encode(("run", [(0, 2, [command.split()])])), 1, 1)[1] for machine in (shrunk, restored)]
     assert [undo is not None for undo in undos] == [not 2 <= version <= 7, True]
+
+
+def test_the_error_for_json_that_ends_in_an_escape_is_the_same_under_every_python():
+    command = [b"EVAL", b"return cjson.decode(ARGV[1])", b"0", rb'["Jos\u00e9']
+    assert b"invalid token at character 2" in answers_of(9, [command])[0]
+
+
+def test_the_angle_between_infinities_does_not_depend_on_mpmath(monkeypatch):
+    atan2 = functions._CONTEXT.atan2
+    monkeypatch.setattr(functions._CONTEXT, "atan2", lambda y, x: atan2(y, x) + (y - y))  # NaN, as in mpmath 1.3
+    assert answers_of(9, [[b"EVAL", b"return 1000 * math.atan2(-1/0, -1/0)", b"0"]])[0] == b":-2356\r\n"

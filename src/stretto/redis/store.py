@@ -111,7 +111,7 @@ keep_whole(*(f"stretto.redis.{name}" for name in ("keyspace", "packed_dict", "pa
 
 
 class RedisStore(Service):
-    """The state of a Redis. Version 2 writes numbers as Redis 7.2 does, and runs scripts by `stretto.redis.lua`. Versions 3 to 8
+    """The state of a Redis. Version 2 writes numbers as Redis 7.2 does, and runs scripts by `stretto.redis.lua`. Versions 3 to 9
     correct rare cases, each of which tests the version.
 
     What others may want to know of is an *event*, and gets a number, which only rises: that a marked key has changed, or that a message was
@@ -119,7 +119,7 @@ class RedisStore(Service):
     wait for an element.
     """
 
-    version = 8
+    version = 9
 
     def __init__(self) -> None:
         self.scripts = Map[bytes, bytes]()

@@ -5,6 +5,7 @@ mpmath computes them with integers, to twice as many bits as the result has.
 
 from __future__ import annotations
 
+from math import copysign, isinf
 from typing import Final
 
 from mpmath import MPContext  # now: within an operation, a failure would give this replica another result than the others
@@ -13,9 +14,11 @@ _CONTEXT: Final = MPContext()
 _CONTEXT.prec = 120
 
 
-def compute(name: bytes, first: float, second: float | None = None) -> float:
-    """One of these functions of one or two numbers; NaN or an infinity where C gives that."""
+def compute(name: bytes, first: float, second: float | None = None, *, version: int) -> float:
+    """One of these functions of one or two numbers; NaN or an infinity where C gives that. `version`: of the store."""
     first = float(first)
+    if version > 8 and name == b"atan2" and second and isinf(first) and isinf(second):  # mpmath 1.3 gives NaN
+        first, second = copysign(1, first), copysign(1, second)
     arguments = [_CONTEXT.mpf(first)]
     if name in (b"pow", b"atan2"):
         arguments.append(_CONTEXT.mpf(float(second or 0.0)))

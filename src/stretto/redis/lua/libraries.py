@@ -161,6 +161,15 @@ def _decode_shallow(lua: Any, null: Any, arguments: Sequence[Any]) -> Any:
     return _decode_leniently(lua, null, arguments)
 
 
+_is_escape = re.compile(rb"\\u[\da-fA-F]{4}").fullmatch
+
+
+def _decode_padded(lua: Any, null: Any, arguments: Sequence[Any]) -> Any:
+    """A text that is cut off after an escape gets a space: without it, the error's position depends on the version of Python."""
+    padded = [text + b" " if isinstance(text, bytes) and _is_escape(text[-6:]) else text for text in arguments]
+    return _decode_shallow(lua, null, padded)
+
+
 def _in_strict_json(found: re.Match[bytes]) -> bytes:
     if found[1] is None:
         return found[0]
@@ -448,7 +457,8 @@ def library_of(version: int) -> dict[bytes, Callable[..., Any]]:
     """LIBRARY as it is in this version of the store."""
     if version == 2:
         return LIBRARY
-    return LIBRARY | {b"encode": partial(_encode, version=3), b"decode": _decode_shallow if version > 5 else _decode_leniently}
+    decode = _decode_padded if version > 8 else _decode_shallow if version > 5 else _decode_leniently
+    return LIBRARY | {b"encode": partial(_encode, version=3), b"decode": decode}
 
 
 def _sha1_text(value: Any) -> bytes:

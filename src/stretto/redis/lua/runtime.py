@@ -95,7 +95,7 @@ class _State:
             b"random": self._draw,
             b"seed": self._seed,
             b"library": self._library,
-            b"math": compute,
+            b"math": partial(compute, version=version),
             b"limit": partial(lua.set_max_memory, most_bytes),
             b"unlimit": partial(lua.set_max_memory, 0),
         }
