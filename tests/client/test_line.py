@@ -101,6 +101,14 @@ def test_calls_that_are_alone_need_no_other_thread(processes, on_line, monkeypat
         assert cluster.metrics()["completed"] == before + 203
 
 
+def test_the_line_stamps_nothing_after_a_step_of_the_wall_clock(client, on_line, monkeypatch):
+    """The machine may have been paused."""
+    call_until_lent(client)
+    monkeypatch.setattr(line, "time_ns", lambda: time.time_ns() + 8 * 10**9)
+    assert client.call(KeyValueStore.increment, b"once") == 1
+    assert on_line[-1] is None
+
+
 def test_a_call_for_another_life_is_not_sent(client):
     call_until_lent(client)
     assert client.in_life(client.life).call(KeyValueStore.increment, b"once") == 1

@@ -328,6 +328,20 @@ def test_a_client_asks_all_new_members_for_the_time():
     assert asked(port) == [0, 1, 2, 3, 4]
 
 
+def test_a_client_takes_no_time_from_answers_that_came_before_or_during_a_pause():
+    port = ClockPort(CLIENT)
+    clock, answer = ClientClock(port, 3, None), reply(port, FRESH)
+    clock.take(0, answer)
+    port.advance(MS)
+    port.error_ns = HOUR
+    clock.ask(MS)
+    clock.take(1, answer)
+    clock.take(2, reply(port, FRESH, HOUR))
+    assert clock.stamp() is None
+    clock.take(1, reply(port, FRESH, HOUR))
+    assert clock.stamp() == T + HOUR + MS
+
+
 def test_a_client_does_not_stamp_with_stale_times():
     port = ClockPort(CLIENT)
     clock = ClientClock(port, 3, None)

@@ -216,12 +216,13 @@ class Observed:
         return cast(int, CODEC.decode("read", answer.result))
 
 
-def test_the_time_that_an_observer_has_slept_counts_for_the_age_of_its_state(monkeypatch):
+@pytest.mark.parametrize("clock", ["boot_ns", "wall_ns"], ids=["sleep", "pause"])
+def test_the_time_that_an_observer_has_slept_counts_for_the_age_of_its_state(monkeypatch, clock):
     observed = Observed()
     observed.add(1)
     assert observed.read(10_000 * MS, within_ms=0) == 1
     for port in (OwnPort, type(observed.port)):
-        monkeypatch.setattr(port, "boot_ns", property(lambda port: port.now_ns + 3_600_000 * MS))
+        monkeypatch.setattr(port, clock, property(lambda port: port.now_ns + 3_600_000 * MS))
     assert observed.observer.reads.metrics()["age_s"] > 3_600
     assert observed.read(10_000 * MS, within_ms=0) is None
 

@@ -161,6 +161,16 @@ def test_a_follower_whose_virtual_machine_was_paused_misleads_no_client():
     assert cluster.ahead_s() == about(0)
 
 
+@pytest.mark.parametrize("name", PROTOCOLS)
+@pytest.mark.parametrize("pauses_s", [[8], [0.07] * 10], ids=["long", "short"])
+def test_a_client_whose_virtual_machine_was_paused_asks_before_it_stamps(name, pauses_s):
+    cluster = Cluster(name)
+    for pause_s in pauses_s:
+        cluster.call()
+        cluster.suspend(cluster.clients[0], pause_s, notices=False)
+    assert cluster.ahead_s() == about(0)
+
+
 def test_a_leader_whose_clock_has_stood_still_catches_up_with_its_followers():
     cluster = Cluster()
     cluster.run(3)

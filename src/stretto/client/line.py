@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from random import Random
-from time import CLOCK_BOOTTIME, clock_gettime_ns, monotonic_ns
+from time import CLOCK_BOOTTIME, clock_gettime_ns, monotonic_ns, time_ns
 from typing import NamedTuple
 from weakref import ref
 
@@ -31,6 +31,7 @@ from stretto.core.results import REFERENCE_BYTES, is_reference
 from stretto.replication.client import SessionClient
 from stretto.replication.lending import Loan
 from stretto.replication.messages import Query, QueryReply, Request
+from stretto.replication.pauses import STEP_NS
 from stretto.replication.query_calls import IN_A_ROW
 from stretto.replication.sessions import life_in
 from stretto.runtime.addresses import endpoint_to_int
@@ -157,8 +158,9 @@ class Line:
 
     def time_for(self, operation: bytes) -> int | None:
         """The boot clock's time for a call that begins now; None if the call must go through the node."""
-        now_ns = clock_gettime_ns(CLOCK_BOOTTIME)
-        return None if self._is_wanted or now_ns >= self._loan.until_ns or len(operation) > self._most_bytes else now_ns
+        now_ns, loan = clock_gettime_ns(CLOCK_BOOTTIME), self._loan
+        knows_time = now_ns < loan.until_ns and abs(time_ns() - now_ns - loan.wall_offset_ns) <= STEP_NS
+        return now_ns if knows_time and not self._is_wanted and len(operation) <= self._most_bytes else None
 
     def pose(self, operation: bytes, now_ns: int, reads: bool) -> None:
         """Make the next `question`: a query if the call only reads (see `stretto.replication.queries`), else a request."""

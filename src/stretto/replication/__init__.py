@@ -61,6 +61,7 @@ Agreement
     outcomes           whether equal logs have given equal states
     clock              the replicas' clocks, and whether a stamp is allowed
     timekeeping        the cluster's time, which the leader keeps
+    pauses             how a node notices a pause of its virtual machine
 
 Starting and catching up
 

@@ -329,8 +329,8 @@ class SessionClient(ABC):
         self._is_lent = True
         answers = ((votes, has_leader) for votes in range(1, self.n + 1) for has_leader in (False, True))
         completing = frozenset(answer for answer in answers if self.completes_query(*answer))
-        clock = self._clock
-        return Loan(*self._idle.pop(), self._address, clock.offset_ns, clock.until_ns, self.n, completing, self.plain_results)
+        times_ns = self._clock.offset_ns, self._clock.until_ns, self._clock.pauses.offset_ns
+        return Loan(*self._idle.pop(), self._address, *times_ns, self.n, completing, self.plain_results)
 
     def take_back(self, session: int, number: int, completed: int, queries: int) -> None:
         """End a loan. `session`: 0 if it is not to be reused; `number`: its last request; `completed`, `queries`: the borrower's counts."""

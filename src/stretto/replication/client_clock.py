@@ -9,6 +9,7 @@ from stretto.core.node import Address, Port
 from stretto.replication.clock import INTERVAL_NS, ClockSamples
 from stretto.replication.deadlines import Bound
 from stretto.replication.messages import GetTime, TimeQuality, TimeReply
+from stretto.replication.pauses import Pauses
 from stretto.replication.sent_requests import Progress
 from stretto.replication.timekeeping import FRESH_NS, Reading, origin_of
 
@@ -32,7 +33,7 @@ class ClientClock:
 
     - `offset_ns`: how far the cluster's time is ahead of the boot clock. Of the times that f+1 replicas have told, it is the highest
       of the latest era's origin, since a replica whose machine was paused is behind.
-      `until_ns`: when these answers are too old, by the boot clock;
+      `until_ns`: when these answers are too old, by the boot clock. They also end at a step that `pauses` shows;
     - `wait_ns`: for how long a call waits for its stamp; 0 unless the answers were slow. Then the offset may be too low by their round
       trip and by the steering that the replicas have missed. A lease that was stamped at once would end before its holder expects it;
     - `samples`: the median of the wall clocks, for deadlines;
@@ -48,6 +49,7 @@ class ClientClock:
         self._bound = bound
         self.samples = ClockSamples(1)
         self.progress = Progress()
+        self.pauses = Pauses(port)
         self.offset_ns = self.wait_ns = 0
         self._port = port
         self._has_clock = port.wall_ns is not None
@@ -56,13 +58,14 @@ class ClientClock:
         self._readings: dict[Address, Reading] = {}
         self._wall_only = 0  # the replicas that have told only their wall clock, as bits
         self._asked_ns = -_NEVER
+        self._since_ns = -_NEVER  # answers to earlier questions may be from before a pause
         self._vain_questions = 0
         self._heard = self._heard_before = 0  # the replicas that answered the last two questions, as bits
 
     @property
     def is_known(self) -> bool:
         """Whether requests can be stamped."""
-        return self._port.boot_ns < self.until_ns
+        return self._port.boot_ns < self.until_ns and not self.pauses.has_stepped()
 
     @property
     def is_exact(self) -> bool:
@@ -71,8 +74,7 @@ class ClientClock:
 
     def stamp(self) -> int | None:
         """The cluster's time; None if the replicas must be asked first."""
-        now_ns = self._port.boot_ns
-        return now_ns + self.offset_ns if now_ns < self.until_ns else None
+        return self._port.boot_ns + self.offset_ns if self.is_known else None
 
     @property
     def median_ns(self) -> int:
@@ -97,6 +99,9 @@ class ClientClock:
         A client that `repeats` a request asks more often, and stamps nothing while no replica answers. All may have stopped, and the time
         with them. They would then drop its next request for as long as they were down.
         """
+        if self.pauses.notice():
+            self._readings.clear()
+            self._since_ns, self._asked_ns, self.until_ns = self._port.boot_ns, -_NEVER, -_NEVER
         now_ns, usual_ns = self._port.boot_ns, _LONGEST_PATIENCE_NS if repeats else INTERVAL_NS
         interval_ns = usual_ns if self.is_exact else min(patience_ns, _LONGEST_PATIENCE_NS)
         if self._has_clock and now_ns - self._asked_ns >= interval_ns:
@@ -124,7 +129,7 @@ class ClientClock:
         if message.life:
             told = Progress(message.life, message.committed)
             self.progress = max(told, self.progress) if told.life == self.progress.life else told
-        if message.quality is TimeQuality.STALE or not self._has_clock:
+        if message.quality is TimeQuality.STALE or message.sent_ns < self._since_ns or not self._has_clock:
             return
         reading = self._readings.setdefault(source, Reading())
         if reading.take(message, now_ns):
@@ -166,4 +171,5 @@ class ClientClock:
         """The fields as canonical plain data."""
         readings = [[replica, *reading.snapshot()] for replica, reading in sorted(self._readings.items())]
         asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n]
+        asking += [self._since_ns, *self.pauses.snapshot()]
         return [*self.samples.snapshot(), self.progress, self.offset_ns, self.wait_ns, self.until_ns, readings, self._wall_only, *asking]

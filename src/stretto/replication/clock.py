@@ -19,6 +19,7 @@ from typing import Any
 from stretto.core.node import Address
 from stretto.replication.messages import GetTime, TimeQuality, TimeReply
 from stretto.replication.part import Part, Shared
+from stretto.replication.pauses import Pauses
 from stretto.replication.timekeeping import LATEST_NS, PLAUSIBLE_NS, Timekeeper
 
 INTERVAL_NS = 1_000_000_000
@@ -35,9 +36,6 @@ _DRIFT = 50_000
 
 _AVERAGED = 32
 """The number of round trips, roughly, that are averaged to estimate a message's delay."""
-
-_STEP_NS = 100_000_000
-"""The largest step of the wall clock that is not taken for the end of a virtual machine's pause, in nanoseconds."""
 
 _LEAD_NS = 200_000_000
 """The largest lead of a stamp over the time that a leader keeps, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
@@ -130,7 +128,7 @@ class ClusterClock(Part):
         self.limit_ns = -_NEVER
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._is_off = False
-        self._wall_offset_ns: int | None = None  # of our wall clock, when we last read it
+        self._pauses = Pauses(self.port)
         self._questions = self._asked_ns = 0
         self._waiting: dict[Address, int] = {}  # the clients whom we could not tell the time, and when they asked
         self._round_trips_ns = {peer: deque[int](maxlen=_REMEMBERED) for peer in group.peers}
@@ -141,7 +139,7 @@ class ClusterClock(Part):
     def take_over(self, former: ClusterClock) -> None:
         """See `Part`."""
         self.keeper.take_over(former.keeper)
-        self._wall_offset_ns = former._wall_offset_ns
+        self._pauses.offset_ns = former._pauses.offset_ns
 
     def begin(self) -> None:
         """Begin to ask for the others' clocks."""
@@ -162,11 +160,9 @@ class ClusterClock(Part):
         return self.keeper.quality(self.port.boot_ns) is TimeQuality.STALE
 
     def _notice_pause(self) -> None:
-        """A paused virtual machine notices only that its wall clock is set afterwards. Then ask the others for the time at once."""
-        now_ns, former_ns = self.port.boot_ns, self._wall_offset_ns
-        self._wall_offset_ns = (self.port.wall_ns or 0) - now_ns
-        if former_ns is not None and abs(self._wall_offset_ns - former_ns) > _STEP_NS:
-            self.keeper.doubt(now_ns)
+        """Ask the others for the time at once if this machine may have been paused."""
+        if self._pauses.notice():
+            self.keeper.doubt(self.port.boot_ns)
             self._questions = 0
             self.port.set_timer("clock", 0)
 
@@ -300,7 +296,7 @@ class ClusterClock(Part):
             *self.samples.snapshot(),
             self.keeper.snapshot(),
             self._is_off,
-            self._wall_offset_ns,
+            self._pauses.snapshot(),
             self._questions,
             self._asked_ns,
             sorted(self._waiting.items()),

@@ -25,6 +25,7 @@ class Loan(msgspec.Struct, frozen=True):
 
     - `client`: the address for answers;
     - `offset_ns`: how far the cluster's time is ahead of the boot clock; `until_ns`: the boot time at which that offset expires;
+    - `wall_offset_ns`: how far the wall clock is ahead of the boot clock. A step ends the loan; see `stretto.replication.pauses`;
     - `n`: how many replicas there are; replica `view % n` leads a view;
     - `completes`: which equal answers complete a call, as (number of replicas, whether the leader is one of them);
     - `plain_results(answer)`: see `SessionClient.plain_results`.
@@ -35,6 +36,7 @@ class Loan(msgspec.Struct, frozen=True):
     client: Address
     offset_ns: int
     until_ns: int
+    wall_offset_ns: int
     n: int
     completes: frozenset[tuple[int, bool]]
     plain_results: Callable[[Any], Results | None]

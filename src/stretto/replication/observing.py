@@ -54,6 +54,7 @@ from stretto.replication.messages import (
 from stretto.replication.news import News
 from stretto.replication.overtaking import EarlyChunks
 from stretto.replication.part import Handler, Shared, ignore_event
+from stretto.replication.pauses import Pauses
 from stretto.replication.pending import PendingRequests
 from stretto.replication.reader import CheckpointReader
 from stretto.replication.reconfiguration import JOIN_INTERVAL_NS
@@ -84,7 +85,7 @@ class Observer:
     `on_joined(membership, incarnation)` is called, once, with the incarnation in which it takes part.
 
     - `state`: the state at some committed position. `fresh_ns`: the state has every call that had completed at this time; None before the
-      first mark. `reads`: the node that answers programs.
+      first mark. `pauses` has the clock for that time. `reads`: the node that answers programs.
 
     Parameters: `own_port`, of the node at `place`; `client`, which makes no other calls; `name`, a random number for the incarnation.
     An observer has promised nothing, so a restart may keep it. It then still counts as the new member that a change has named meanwhile.
@@ -104,6 +105,7 @@ class Observer:
         self.state = ReplicatedState.at_first(machine, config.limits)
         self.state.checkpoints.clock = lambda: port.now_ns
         self.fresh_ns: int | None = None
+        self.pauses = Pauses(port)
         self._life = b""
         self._incarnation = new_incarnation(FIRST, b"", port.random.getrandbits(RANDOM_BITS) if name is None else name % 2**RANDOM_BITS)
         self._port = port
@@ -148,7 +150,7 @@ class Observer:
             if self._next is not None:  # a cluster that was started anew sends no piece; a Follow without a life makes it tell its own
                 self._port.send(self._source, Follow(b"", self.state.log.last, self.state.log.last_hash))
             self._ask()
-        now_ns = self._port.boot_ns
+        now_ns = self.pauses.now_ns()
         if self._mark is not None and now_ns - self._mark.made_ns > self._mark_lasts_ns:
             self._mark = None  # its session was dropped
         if self._life and (self.fresh_ns is None or now_ns - self.fresh_ns >= _MARK_INTERVAL_NS):
@@ -264,7 +266,7 @@ class Observer:
     def refresh(self) -> None:
         """Make a mark to find out how old the state is, unless one is outstanding."""
         if self._mark is None:
-            self._mark = _Mark(self._port.boot_ns)
+            self._mark = _Mark(self.pauses.now_ns())
             self._client.call(b"", self._on_mark_ended)  # changes nothing; see `StateMachine.execute`
 
     def _on_mark_sent(self, request: Any, dones: Sequence[object]) -> None:
@@ -370,7 +372,7 @@ class Reads:
         if len(self.waiting) >= _MOST_WAITING:
             return self._group.ignore("late query beyond what may wait")  # the sender retransmits
         key = source, message.number
-        self.waiting.setdefault(key, (message, self._port.boot_ns - message.max_age_ns))
+        self.waiting.setdefault(key, (message, self._observer.pauses.now_ns() - message.max_age_ns))
         if not self._answers(key):
             self._observer.refresh()
         return None
@@ -391,7 +393,7 @@ class Reads:
         del self.waiting[key]
         self._answered += 1
         result = self._result(question.operation)
-        self._port.send(key[0], LateReply(question.number, self._state.committed, self._port.boot_ns - fresh_ns, result))
+        self._port.send(key[0], LateReply(question.number, self._state.committed, self._observer.pauses.now_ns() - fresh_ns, result))
         return True
 
     def _result(self, operation: bytes) -> bytes | None:
@@ -417,7 +419,7 @@ class Reads:
         state, fresh_ns = self._state, self._observer.fresh_ns
         return {
             **self._observer.metrics(),
-            "age_s": None if fresh_ns is None else (self._port.boot_ns - fresh_ns) / 1e9,
+            "age_s": None if fresh_ns is None else (self._observer.pauses.now_ns() - fresh_ns) / 1e9,
             "life": self._group.life.hex(),
             "last_position": state.log.last,
             "committed": state.committed,

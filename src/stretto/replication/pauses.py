@@ -1,0 +1,48 @@
+"""How a node notices that its virtual machine was paused.
+
+All clocks stand still in such a pause, and only the wall clock is set right afterwards. Nothing but setting it changes its offset from
+the boot clock, since NTP slews both alike. So a node takes every step of that offset for a possible pause.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from stretto.core.node import Port
+
+STEP_NS = 100_000_000
+"""The largest sum of steps of the wall clock that is not taken for a pause, in nanoseconds."""
+
+
+class Pauses:
+    """Watches a port's wall clock. `offset_ns`: how far it was ahead of the boot clock when the last step was noticed."""
+
+    def __init__(self, port: Port) -> None:
+        self._port = port
+        self.offset_ns = self._read_offset_ns()
+        self._paused_ns = 0
+
+    def _read_offset_ns(self) -> int:
+        wall_ns = self._port.wall_ns
+        return 0 if wall_ns is None else wall_ns - self._port.boot_ns
+
+    def has_stepped(self) -> bool:
+        """Whether there is a step that `notice` has not seen yet."""
+        return abs(self._read_offset_ns() - self.offset_ns) > STEP_NS
+
+    def notice(self) -> bool:
+        """Return True once for each step."""
+        if not self.has_stepped():
+            return False
+        former_ns, self.offset_ns = self.offset_ns, self._read_offset_ns()
+        self._paused_ns += max(0, self.offset_ns - former_ns)
+        return True
+
+    def now_ns(self) -> int:
+        """The boot clock, plus all steps forward. A duration by this clock includes the pauses, and may be too long."""
+        self.notice()
+        return self._port.boot_ns + self._paused_ns
+
+    def snapshot(self) -> list[Any]:
+        """The fields as plain data."""
+        return [self.offset_ns, self._paused_ns]
