@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ClusterUnavailable
 from stretto.replication.late_reads import LateReader
@@ -68,3 +70,12 @@ def test_all_who_wait_are_told_when_another_observer_is_asked() -> None:
     program.reader.give_up()
     assert program.answers == [(b"first", "another observer is asked"), (b"second", "another observer is asked")]
     assert program.wait() == []
+
+
+@pytest.mark.parametrize("clock", ["boot_ns", "wall_ns"], ids=["sleep", "pause"])
+def test_an_answer_ages_while_the_readers_machine_stands_still(monkeypatch, clock):
+    program, answers = Program(), []
+    program.reader.read(b"", 0, 10**9, answers.append)
+    monkeypatch.setattr(RecordingPort, clock, 3 * 10**9)
+    program.reader.on_message(0, LateReply(program.port.sent[0][1].number, 1, 5, b""))
+    assert answers[0].age_ns == 3 * 10**9 + 5

@@ -9,6 +9,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterUnavailable
 from stretto.core.node import Address, Port
 from stretto.replication.messages import LateQuery, LateReply
+from stretto.replication.pauses import Pauses
 
 _NUMBER_BITS = 48
 
@@ -18,7 +19,7 @@ OnLate: TypeAlias = Callable[[LateReply | ClusterUnavailable], None]
 class _Read(NamedTuple):
     question: LateQuery
     on_end: OnLate
-    sent_ns: int
+    sent_ns: int  # by `Pauses.now_ns`
     deadline_ns: int
 
 
@@ -27,6 +28,7 @@ class LateReader:
 
     def __init__(self, port: Port, config: ClusterConfig) -> None:
         self._port = port
+        self._pauses = Pauses(port)
         self._interval_ns = config.timeouts.ns("client_retransmit")
         self._number = port.random.getrandbits(_NUMBER_BITS)  # others may have asked from this address before
         self._reads: dict[int, _Read] = {}
@@ -36,12 +38,11 @@ class LateReader:
 
         The answer reflects every operation that had completed `max_age_ns` before this call.
         """
-        now_ns = self._port.now_ns
         self._number += 1
         question = LateQuery(self._number, max_age_ns, operation)
         if not self._reads:
             self._port.set_timer("late reads", self._interval_ns)
-        self._reads[self._number] = _Read(question, on_end, now_ns, now_ns + timeout_ns)
+        self._reads[self._number] = _Read(question, on_end, self._pauses.now_ns(), self._port.now_ns + timeout_ns)
         self._port.send(0, question)
 
     def on_timer(self, name: str) -> None:
@@ -51,7 +52,7 @@ class LateReader:
             if now_ns >= read.deadline_ns:
                 del self._reads[number]
                 read.on_end(ClusterUnavailable("the observer has not answered in time"))
-            elif now_ns - read.sent_ns >= self._interval_ns:
+            elif self._pauses.now_ns() - read.sent_ns >= self._interval_ns:
                 self._port.send(0, read.question)
         if self._reads:
             self._port.set_timer("late reads", self._interval_ns)
@@ -66,7 +67,7 @@ class LateReader:
         """Take an answer, and add the round trip to its age: it may have aged that much on its way."""
         read = self._reads.pop(message.number, None) if type(message) is LateReply and source == 0 else None
         if read is not None:
-            age_ns = message.age_ns + self._port.now_ns - read.sent_ns
+            age_ns = message.age_ns + self._pauses.now_ns() - read.sent_ns
             read.on_end(LateReply(message.number, message.position, age_ns, message.result))
 
     def snapshot(self) -> Any:

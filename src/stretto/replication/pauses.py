@@ -10,8 +10,8 @@ from typing import Any
 
 from stretto.core.node import Port
 
-STEP_NS = 100_000_000
-"""The largest sum of steps of the wall clock that is not taken for a pause, in nanoseconds."""
+STEP_NS = 50_000_000
+"""The largest sum of steps of the wall clock that is not taken for a pause, in nanoseconds. A step of twice that always is."""
 
 
 class Pauses:
