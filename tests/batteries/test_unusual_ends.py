@@ -265,9 +265,11 @@ def test_a_lease_of_an_earlier_life_ends_none_of_the_present_one(take_it, fails)
 class Simulated(Missed):
     """Stands for a cluster with the real services, in virtual time. `delays`: how long the next answers take, in seconds."""
 
+    is_closed = False
+
     def __init__(self, monkeypatch):
         self.service, self.now, self.delays, self.meanwhile = local(stretto.combine(Locks, Queues, Records)), 0.0, [], lambda: None
-        for clock in ("locks.clock_gettime", "queues.monotonic", "watching.monotonic"):
+        for clock in ("locks.clock_gettime", "queues.monotonic", "waiting.clock_gettime"):
             monkeypatch.setattr(f"stretto.batteries.{clock}", lambda *_: self.now)
 
     def call(self, method, *arguments):

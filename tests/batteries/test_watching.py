@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from enum import Enum
+from unittest.mock import MagicMock
 
 import pytest
 
 import stretto
 from combined_clusters import Start, config_of
 from stretto import ClusterClosed
-from stretto.batteries import Records, changes_of, watch, watch_async
+from stretto.batteries import Records, changes_of, waiting, watch, watch_async
 from stretto.batteries.queues import topic_of
 
 
@@ -51,3 +53,15 @@ def test_a_method_that_takes_an_enumeration_has_the_topic_of_the_member():
     def level(self, room: Enum) -> tuple[int, None]: ...
 
     assert changes_of(level, Enum("Room", {"HALL": "hall"}, type=str).HALL) == "level Room.HALL"
+
+
+@pytest.mark.parametrize("clock", ["clock_gettime", "time"], ids=["sleep", "pause"])
+def test_an_expiry_is_noticed_within_a_second_after_the_machine_stood_still(monkeypatch, clock):
+    def wait(seconds):
+        assert seconds <= 1
+        monkeypatch.setattr(waiting, clock, lambda *which: getattr(time, clock)(*which) + 3_600)
+
+    cluster = MagicMock(**{"call.side_effect": [("here", 3_600_000), (None, None)]})
+    cluster.subscribe().__enter__().configure_mock(wait=wait, is_closed=False)
+    seen = watch(cluster, Records.present_record, "a")
+    assert [next(seen), next(seen)] == ["here", None]

@@ -21,7 +21,6 @@ that it has seen (a *fencing token*).
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -34,6 +33,7 @@ from stretto.batteries.blocks import block
 from stretto.batteries.renewing import grantor, life_of, life_of_async, milliseconds, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.sweeping import EVERY, sweep
+from stretto.batteries.waiting import Expiry
 from stretto.batteries.watching import changes_of
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
@@ -260,8 +260,8 @@ def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, pla
                 left = taken if deadline is None else min(taken, deadline - _now())
                 if left <= 0:
                     raise NotLocked(f"the lock {name!r} could not be taken within {timeout:g} seconds")
-                until = _now() + left
-                while (change := changes.wait(max(0, until - _now()))) is not None and change.value == TAKEN:
+                expiry = Expiry(left)
+                while (change := expiry.event(changes)) is not None and change.value == TAKEN:
                     pass
 
 
@@ -328,7 +328,6 @@ async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: 
                     left = min(taken, deadline - _now())
                     if left <= 0:
                         raise NotLocked(f"the lock {name!r} could not be taken within {timeout:g} seconds")
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(left):
-                            while (change := await anext(changes, None)) is not None and change.value == TAKEN:
-                                pass  # if the cluster was closed, the next call says so
+                    expiry = Expiry(left)
+                    while (change := await expiry.event_async(changes)) is not None and change.value == TAKEN:
+                        pass

@@ -10,14 +10,14 @@ not poll, and notices an expiry in time even if no other client calls the servic
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import suppress
 from copy import deepcopy
 from enum import Enum
-from time import monotonic
+from math import inf
 from typing import Any, TypeVar, get_type_hints
 
+from stretto.batteries.waiting import Expiry
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import EventsMissed
@@ -45,13 +45,12 @@ def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], 
         with suppress(EventsMissed), cluster.subscribe(changes_of(method, name)) as events:  # what was missed is in the state
             while True:
                 known, lasts_ms = cluster.call(method, name)
-                answered = monotonic()
+                expiry = _expiry(lasts_ms)
                 if known != seen:
                     seen = deepcopy(known)  # the caller may change it
                     yield known
-                wait = _left_s(lasts_ms, answered)
-                while events.wait(wait) is not None:
-                    wait = 0  # one call covers all queued events
+                while expiry.event(events) is not None:
+                    expiry = Expiry(0)  # one call covers all queued events
 
 
 async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> AsyncGenerator[T, None]:
@@ -62,19 +61,13 @@ async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], tuple[
             async with cluster.subscribe(changes_of(method, name)) as events:
                 while True:
                     known, lasts_ms = await cluster.call(method, name)
-                    answered = monotonic()
+                    expiry = _expiry(lasts_ms)
                     if known != seen:
                         seen = deepcopy(known)
                         yield known
-                    wait = _left_s(lasts_ms, answered)
-                    with suppress(TimeoutError):
-                        while True:
-                            async with asyncio.timeout(wait):
-                                if await anext(events, None) is None:  # the cluster was closed, as the next call says
-                                    break
-                            wait = 0
+                    while await expiry.event_async(events) is not None:
+                        expiry = Expiry(0)
 
 
-def _left_s(lasts_ms: int | None, answered: float) -> float | None:
-    """The seconds until a value may change by itself, of which the caller has used some since it was `answered`. None: never."""
-    return None if lasts_ms is None else max(0, answered + lasts_ms / 1_000 - monotonic())
+def _expiry(lasts_ms: int | None) -> Expiry:
+    return Expiry(inf if lasts_ms is None else lasts_ms / 1_000)
