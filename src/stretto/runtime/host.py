@@ -475,7 +475,7 @@ class NodeHost:
 
         Another thread may ask. The node may go on while its metrics are read, so this may then raise any exception.
         """
-        return question.seal(msgspec.json.encode({**self.metrics(), "busy": busy}))
+        return question.seal(msgspec.json.encode({**self.metrics(), "busy": busy, "cluster_digest": self._config.cluster_digest().hex()}))
 
     def metrics(self) -> dict[str, Any]:
         """The node's metrics and the runtime's counters."""

@@ -11,6 +11,7 @@ import msgspec
 from stretto.core.config import OBSERVER, ClusterConfig
 from stretto.core.errors import ClusterUnavailable, NotPermitted, StrettoError
 from stretto.core.framing import Refused
+from stretto.core.membership import Membership
 from stretto.core.roles import Role
 from stretto.moved import with_former_keys
 from stretto.runtime.addresses import endpoint_of, member_endpoint
@@ -65,6 +66,7 @@ def ask(
         raise ClusterUnavailable(f"{who} does not answer: {reason}") from None
     try:
         metrics: dict[str, Any] = msgspec.json.decode(opened(answer[LENGTH_BYTES:]))
+        _check_cluster(config, metrics)
     except (msgspec.DecodeError, Refused):
         what = "is no observer of this cluster" if config.protocol == OBSERVER else "runs with another configuration"
         reason = f"it {what}, or has other keys"
@@ -72,6 +74,16 @@ def ask(
             reason = f"{reason}; only if the cluster was restored or begins anew, remove [epoch] from all its files"
         raise ClusterUnavailable(f"{who} refused the question: {reason}") from None
     return with_former_keys(metrics)
+
+
+def _check_cluster(config: ClusterConfig, metrics: dict[str, Any]) -> None:
+    """Raise Refused if these are the metrics of another cluster. It answers sealed questions if it has the same keys.
+
+    An earlier release names its cluster only along with changed members.
+    """
+    own, members = config.cluster_digest(), msgspec.convert(metrics.get("membership"), Membership | None)
+    if metrics.get("cluster_digest", own.hex()) != own.hex() or (members is not None and members.cluster != own):
+        raise Refused("answer of another cluster")
 
 
 def metrics_or_none(
