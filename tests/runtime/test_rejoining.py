@@ -2,9 +2,12 @@
 
 from contextlib import closing
 from dataclasses import replace
+from unittest.mock import Mock
 
+import msgspec
 import pytest
 
+from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.core.protocol import Start
 from stretto.core.state_machine import NullMachine
@@ -15,7 +18,7 @@ from stretto.runtime.epochs import LastEpoch
 from stretto.runtime.files import DirectoryFiles
 from stretto.runtime.local_cluster import loopback_config
 from stretto.runtime.observer import Observer
-from stretto.runtime.replica import _Member
+from stretto.runtime.replica import _Member, run_replica
 from stretto.storage.format import Identity
 from stretto.storage.store import Store
 
@@ -37,3 +40,28 @@ def test_records_of_another_life_are_gone_before_the_epoch_of_the_same_number_be
         _, start = member.join(None, config, member.open(config, Start(), repair=False))
     with closing(Disk(tmp_path, ADAPTIVE, config, 0)) as disk:
         assert list(start.records) == disk.take_records() == ([record] if life == b"same" else [])
+
+
+@pytest.mark.parametrize("epoch", [1, 2])
+@pytest.mark.parametrize(("name", "said"), [("south", "another name"), ("north", "another cluster of this name")])
+def test_the_directory_of_a_member_of_another_cluster_is_refused_at_the_start(tmp_path, monkeypatch, name, said, epoch):
+    north = msgspec.structs.replace(loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", durability="disk"), name="north")
+    digest, place = msgspec.structs.replace(north, name=name).digest(), ("127.0.0.1", 2)
+    (tmp_path / "epoch").write_bytes(LastEpoch(Membership(1, digest, b"its", (place,), (1,), 0, 9, b""), 1, (digest, 0), place).content())
+    monkeypatch.setattr("stretto.runtime.renumbering.served_life", lambda config, answers: b"ours".hex())
+    monkeypatch.setattr("stretto.runtime.replica._process", Mock(side_effect=AssertionError("it starts")))
+    north = north.with_members(Membership(epoch, north.digest(), b"ours", north.places, (1, 1, 1), 0, 5, b""))
+    with pytest.raises(ConfigurationError, match=said):
+        run_replica(ADAPTIVE, north, PLACE, NullMachine, data=tmp_path)
+
+
+def test_the_records_of_a_member_stay_if_the_other_life_shows_only_when_it_is_joined(tmp_path, monkeypatch):
+    place = "127.0.0.1", 2
+    known = LastEpoch(Membership(1, b"", b"its", (place,), (1,), 0, 9, b""), 1, None, place)
+    joined = Start(membership=Membership(2, b"", b"ours", (PLACE,), (1,), 0, 5, b""))
+    monkeypatch.setattr(Observer, "join", lambda self, runner, config, start, disk: (config, joined))
+    member = _Member(ADAPTIVE, NullMachine, PLACE, tmp_path, None, known, None, None)
+    member._disk = Mock()
+    with pytest.raises(ConfigurationError, match="another cluster of this name"):
+        member.join(None, Mock(places=()), Start())
+    member._disk.discard.assert_not_called()

@@ -33,6 +33,13 @@ class LastEpoch(msgspec.Struct, frozen=True):
     owner: tuple[bytes, int] | None = None
     place: Place | None = None
 
+    def check_dispensable(self, place: Place, life: str, directory: Path | None) -> None:
+        """Raise ConfigurationError if the replica at `place` would join this `life` over the data of a member of another."""
+        host, port = self.place or place
+        if life not in ("", self.membership.life.hex()) and (host, port) in self.membership.replicas:
+            reason = f"has the data of the member {host}:{port} of another cluster of this name, or from before a restore"
+            raise ConfigurationError(f"{reason}; name another directory, or move this one away", file=directory)
+
     def content(self) -> bytes:
         """The bytes of the file."""
         return _with_checksum(msgspec.json.encode(self).removesuffix(b"}"))

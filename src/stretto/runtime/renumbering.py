@@ -30,8 +30,12 @@ def has_left_former_life(config: ClusterConfig, place: Place, known: LastEpoch) 
     """
     if place in config.places or place in known.membership.replicas:
         return False
-    life = served_life(config, [member["metrics"] or {} for member in ask_members(config)])
-    return life not in ("", known.membership.life.hex())
+    return ask_life(config) not in ("", known.membership.life.hex())
+
+
+def ask_life(config: ClusterConfig) -> str:
+    """The `served_life` of the replicas of `config`."""
+    return served_life(config, [member["metrics"] or {} for member in ask_members(config)])
 
 
 def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: Path | None) -> ClusterConfig:

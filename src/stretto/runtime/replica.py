@@ -41,7 +41,7 @@ from stretto.runtime.lifetime import Show, ended_by_signals, fail, logger, repor
 from stretto.runtime.logs import JsonLine, logging_to
 from stretto.runtime.loop import DatagramLoop
 from stretto.runtime.observer import Observer
-from stretto.runtime.renumbering import has_left_former_life, present_config
+from stretto.runtime.renumbering import ask_life, has_left_former_life, present_config
 from stretto.runtime.sealing import holding_keys
 from stretto.runtime.shortage import machine_for_disk
 from stretto.runtime.sockets import NodeSockets, await_network, check_is_ours, open_member_sockets
@@ -96,12 +96,12 @@ def run_replica(
     start = Start(bootstrap=bootstrap, unattended=bootstrap, backup=backup)
     if bootstrap and known is None:
         _check_first_start(config, place, backup is not None)
-    if (
-        known is not None
-        and (config.epoch is None or known.membership.epoch >= config.epoch.number)
-        and not has_left_former_life(config, place, known)
-    ):
-        config, start = present_config(config, place, known, data), replace(start, membership=known.membership)
+    if known is not None:
+        check_same_cluster(config.with_members(known.membership))
+        if known.membership.epoch >= config.epoch_number and not has_left_former_life(config, place, known):
+            config, start = present_config(config, place, known, data), replace(start, membership=known.membership)
+        elif config.durability == "disk":
+            known.check_dispensable(place, ask_life(config), data)  # before it is made a member
     check_same_cluster(config)
     with (
         _process(log) as (failures, runner),
@@ -173,15 +173,13 @@ class _Member:
             return config, start
         has_data = bool(start.records) or self._known is not None  # a member's data may still be needed
         config, joined = self._observer.join(runner, config, start, None if has_data else self._disk)
-        if joined is None or self._disk is None or not self._has_left_other_life(joined.membership):
+        if joined is None or joined.membership is None or self._disk is None or self._known is None:
             return config, joined
-        self._disk.discard()  # records name no life, so they must be gone before the epoch file names this one
-        return config, replace(joined, records=())
-
-    def _has_left_other_life(self, membership: Membership | None) -> bool:
-        """Whether the directory is that of a member which was removed in another life of the cluster than this one."""
-        left = None if self._known is None else self._known.membership
-        return left is not None and membership is not None and left.life != membership.life and self._place not in left.replicas
+        if joined.membership.life != self._known.membership.life:
+            self._known.check_dispensable(self._place, joined.membership.life.hex(), self._data)
+            self._disk.discard()  # records name no life, so they must be gone before the epoch file names this one
+            joined = replace(joined, records=())
+        return config, joined
 
     def run(self, runner: asyncio.Runner, config: ClusterConfig, start: Start) -> tuple[ClusterConfig, Start | None]:
         """Run the replica for one epoch. Returns the configuration of the next one, and how the replica starts there; None if it ends."""
