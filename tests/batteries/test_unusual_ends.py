@@ -300,7 +300,7 @@ class AsyncView:
         return nullcontext(self)
 
     async def __anext__(self):
-        raise TimeoutError
+        raise StopAsyncIteration
 
 
 def inside(take_it, cluster, block, **options):
