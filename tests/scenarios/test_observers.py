@@ -227,6 +227,15 @@ def test_the_time_that_an_observer_has_slept_counts_for_the_age_of_its_state(mon
     assert observed.read(10_000 * MS, within_ms=0) is None
 
 
+def test_an_observer_whose_wall_clock_is_set_back_asks_before_it_answers(monkeypatch):
+    """The clock may have been ahead before a pause."""
+    observed = Observed()
+    observed.add(1)
+    monkeypatch.setattr(type(observed.port), "wall_ns", property(lambda port: port.now_ns - 60_000 * MS if port is observed.port else None))
+    assert observed.read(10_000 * MS, within_ms=0) is None
+    assert observed.read(10_000 * MS) == 1
+
+
 def test_an_observer_that_is_far_behind_gets_a_checkpoint() -> None:
     observed = Observed(Limits(checkpoint_operations=10))
     observed.add(50)

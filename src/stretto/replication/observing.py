@@ -388,7 +388,7 @@ class Reads:
         """Answer a waiting query if the state is fresh enough. Returns whether it was answered."""
         question, needed_ns = self.waiting[key]
         fresh_ns = self._observer.fresh_ns
-        if fresh_ns is None or fresh_ns < needed_ns:
+        if fresh_ns is None or fresh_ns < needed_ns or self._observer.pauses.any_since(fresh_ns):
             return False
         del self.waiting[key]
         self._answered += 1

@@ -21,6 +21,7 @@ class Pauses:
         self._port = port
         self.offset_ns = self._read_offset_ns()
         self._paused_ns = 0
+        self._noticed_ns: int | None = None  # by `now_ns`
 
     def _read_offset_ns(self) -> int:
         wall_ns = self._port.wall_ns
@@ -36,13 +37,19 @@ class Pauses:
             return False
         former_ns, self.offset_ns = self.offset_ns, self._read_offset_ns()
         self._paused_ns += max(0, self.offset_ns - former_ns)
+        self._noticed_ns = self._port.boot_ns + self._paused_ns
         return True
 
     def now_ns(self) -> int:
-        """The boot clock, plus all steps forward. A duration by this clock includes the pauses, and may be too long."""
+        """The boot clock, plus all steps forward. A duration by this clock includes the pauses, unless the wall clock was ahead."""
         self.notice()
         return self._port.boot_ns + self._paused_ns
 
+    def any_since(self, time_ns: int) -> bool:
+        """Whether the machine may have been paused, for however long, since this time of `now_ns`."""
+        self.notice()
+        return self._noticed_ns is not None and time_ns < self._noticed_ns
+
     def snapshot(self) -> list[Any]:
         """The fields as plain data."""
-        return [self.offset_ns, self._paused_ns]
+        return [self.offset_ns, self._paused_ns, self._noticed_ns]
