@@ -128,6 +128,17 @@ def test_a_leader_whose_wall_clock_is_set_still_counts_the_steering_that_a_follo
     assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, KEPT)
 
 
+@pytest.mark.parametrize(("away_ns", "kept_ns"), [(FRESH_NS, [T, T + 1]), (FRESH_NS + 1, [T])])
+def test_a_replica_that_was_away_brings_no_later_stamp_into_a_new_view(away_ns, kept_ns):
+    port, clock = clock_of(1)
+    clock.on_time_reply(0, reply(port, KEPT))
+    commit(clock, T)
+    clock.shared.pending.put_before([Request(CLIENT, 2 + late_ns, 1, T + late_ns, 0, ()) for late_ns in (0, 1)], ())
+    port.advance(away_ns)
+    clock.begin_view()
+    assert [request.time_ns for request in clock.shared.pending] == kept_ns
+
+
 def test_a_new_leader_does_not_go_back_behind_the_time_of_its_log():
     port, clock = clock_of()
     commit(clock, T + HOUR)

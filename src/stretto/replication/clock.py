@@ -156,6 +156,11 @@ class ClusterClock(Part):
         elif self.port.wall_ns is not None and self.group.is_leader:
             self.on_timer()
 
+    def begin_view(self) -> None:
+        """Drop the pending requests that would advance the log's time, if ours is stale: the others may have left it for a lower one."""
+        if self.keeper.offset_ns is not None and self._is_stale():
+            self.shared.pending.keep(lambda request: request.time_ns <= self.state.time_ns)
+
     def _is_stale(self) -> bool:
         return self.keeper.quality(self.port.boot_ns) is TimeQuality.STALE
 
