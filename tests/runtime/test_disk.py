@@ -186,6 +186,22 @@ def test_no_message_waits_for_a_hint_but_it_is_synced_in_the_end(play: Play, syn
     play(config, scenario)
 
 
+def test_a_replica_is_not_in_service_before_its_first_sync(play, synced):
+    """Commands would take a restore for finished, and a start after a crash would begin empty."""
+    config = local_config(1)
+
+    async def scenario(hosting):
+        with closing(disk_of(config, synced)) as disk:
+            node, question = hosting.replica(0, disk), SimpleNamespace(seal=json.loads)
+            node.metrics = lambda: {"in_service": True}
+            disk.persist(Note(1))
+            assert not node.port.answer_while_busy(question, None)["in_service"]
+            disk.sync(asyncio.get_running_loop())
+            assert node.port.answer_while_busy(question, None)["in_service"]
+
+    play(config, scenario)
+
+
 def test_a_burst_costs_one_sync_and_a_burst_without_messages_none(play: Play, synced: Synced) -> None:
     config = local_config(1)
 

@@ -475,7 +475,10 @@ class NodeHost:
 
         Another thread may ask. The node may go on while its metrics are read, so this may then raise any exception.
         """
-        return question.seal(msgspec.json.encode({**self.metrics(), "busy": busy, "cluster_digest": self._config.cluster_digest().hex()}))
+        metrics = {**self.metrics(), "busy": busy, "cluster_digest": self._config.cluster_digest().hex()}
+        if self.disk is not None and self.disk.is_empty and metrics.get("in_service"):
+            metrics.update(in_service=False, status="storing")  # a single replica begins before its first sync; a crash would undo that
+        return question.seal(msgspec.json.encode(metrics))
 
     def metrics(self) -> dict[str, Any]:
         """The node's metrics and the runtime's counters."""
