@@ -108,6 +108,12 @@ def test_a_rescue_says_that_the_replica_has_distrusted_its_data(tmp_path, capsys
     assert "its results differ" in capsys.readouterr().err
 
 
+def test_the_directory_of_another_cluster_is_not_rescued_under_our_name(tmp_path, capsys):
+    others = msgspec.structs.replace(MEMBERS, cluster=msgspec.structs.replace(CONFIG, name="south").digest())
+    assert rescue(tmp_path, [FIRST, *after_appends(3).records()], others) == 2
+    assert "another name" in capsys.readouterr().err
+
+
 def rescue_running(folder, monkeypatch, **metrics):
     """Rescue a replica that has these metrics, and sends nothing. Returns the exit status and its address."""
     config = loopback_config(3, "adaptive", CONFIG.service)

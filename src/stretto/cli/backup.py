@@ -158,11 +158,13 @@ def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Ent
     from stretto.replication.messages import CheckpointChunk, Request
     from stretto.replication.records import Committed, EpochBegan, Known, RolledBack
     from stretto.runtime.disk import check_trust
-    from stretto.runtime.epochs import read_epoch
+    from stretto.runtime.epochs import check_same_cluster, read_epoch
     from stretto.runtime.files import is_in_use
     from stretto.storage.files import Corrupt
 
     epoch = read_epoch(directory)
+    if epoch is not None:
+        check_same_cluster(config.with_members(epoch.membership))
     owner = None if epoch is None or epoch.owner is None else epoch.owner[0]
     files, contents = read_directory(directory)
     if is_in_use(directory):
