@@ -377,6 +377,24 @@ class Watched(Simulated):
         super().wait(seconds)
 
 
+@pytest.mark.parametrize("take_it", [take, take_async])
+def test_no_block_begins_with_a_job_that_another_worker_took_while_this_one_slept(take_it, monkeypatch):
+    cluster = Simulated(monkeypatch)
+    monkeypatch.setattr("stretto.batteries.queues.monotonic", lambda: 0)
+    cluster.service.put_job("report", b"")
+    cluster.delays, cluster.meanwhile = [11], lambda: (cluster.service.advance(11), cluster.service.take_job("report", 60_000))
+    with pytest.raises(NoJob):
+        inside(take_it, cluster, pytest.fail, lease=10, timeout=0)
+
+
+def test_a_watcher_whose_answer_came_late_notices_an_expiry_in_time(monkeypatch):
+    cluster = Watched(monkeypatch)
+    cluster.service.write_record("a", b"", None, 10_000)
+    cluster.delays, seen = [9], watch(cluster, Records.present_record, "a")
+    assert next(seen) is not None
+    assert (next(seen), cluster.now) == (None, pytest.approx(10, abs=0.1))
+
+
 def test_a_watcher_that_was_busy_notices_an_expiry_in_time(monkeypatch):
     cluster = Watched(monkeypatch)
     cluster.service.write_record("a", b"", None, 10_000)

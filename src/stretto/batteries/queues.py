@@ -24,6 +24,7 @@ import msgspec
 from stretto.batteries.blocks import block
 from stretto.batteries.renewing import grantor, life_of, life_of_async, milliseconds, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
+from stretto.batteries.waiting import Expiry
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError, EventsMissed, StrettoError
@@ -298,18 +299,18 @@ def _lost(job: Job) -> JobLost:
 
 def _take(cluster: Cluster, queue: str, lease: float, life: int) -> Job | int:
     """Call `take_job`. If its answer took longer than the lease, another worker may have the job by now; a renewal shows that."""
-    until, lease_ms = monotonic() + lease, round(lease * 1_000)
+    end, lease_ms = Expiry(lease), round(lease * 1_000)
     job = cluster.call(Queues.take_job, queue, lease_ms)
-    if not isinstance(job, Job) or monotonic() < until:
+    if not isinstance(job, Job) or not end.has_come:
         return job
     return job if grantor(cluster, life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
 
 
 async def _take_async(cluster: AsyncCluster, queue: str, lease: float, life: int) -> Job | int:
     async def ask() -> Job | int:
-        until, lease_ms = monotonic() + lease, round(lease * 1_000)
+        end, lease_ms = Expiry(lease), round(lease * 1_000)
         job = await cluster.call(Queues.take_job, queue, lease_ms)
-        if not isinstance(job, Job) or monotonic() < until:
+        if not isinstance(job, Job) or not end.has_come:
             return job
         return job if await grantor(cluster, life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
 

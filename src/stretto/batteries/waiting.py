@@ -13,19 +13,26 @@ _LOOK_S = 1.0
 
 
 class Expiry:
-    """A time `seconds` from now, by the boot clock or the wall clock, whichever is first. So it may come early."""
+    """A time `seconds` after its creation, by the boot clock or the wall clock, whichever is first. So it may come early."""
 
     def __init__(self, seconds: float) -> None:
-        self._boot, self._wall = clock_gettime(CLOCK_BOOTTIME) + seconds, time() + seconds
+        self.seconds = seconds
+        self._boot, self._wall = clock_gettime(CLOCK_BOOTTIME), time()
+
+    @property
+    def has_come(self) -> bool:
+        """Whether it is this time, or later."""
+        return not self._wait_s()
 
     def _wait_s(self) -> float:
-        return max(0, min(self._boot - clock_gettime(CLOCK_BOOTTIME), self._wall - time(), _LOOK_S))
+        passed_s = max(clock_gettime(CLOCK_BOOTTIME) - self._boot, time() - self._wall)
+        return max(0, min(self.seconds - passed_s, _LOOK_S))
 
     def event(self, events: Subscription) -> Event | None:
         """The next event; None if there is none until this time, or if the subscription is closed."""
         while True:
             event = events.wait(self._wait_s())
-            if event is not None or events.is_closed or not self._wait_s():
+            if event is not None or events.is_closed or self.has_come:
                 return event
 
     async def event_async(self, events: AsyncSubscription) -> Event | None:
@@ -34,5 +41,5 @@ class Expiry:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._wait_s()):
                     return await anext(events, None)
-            if not self._wait_s():
+            if self.has_come:
                 return None

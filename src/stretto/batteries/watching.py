@@ -44,8 +44,10 @@ def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], 
     while True:
         with suppress(EventsMissed), cluster.subscribe(changes_of(method, name)) as events:  # what was missed is in the state
             while True:
+                expiry = Expiry(inf)  # from before the call, during which the machine may sleep
                 known, lasts_ms = cluster.call(method, name)
-                expiry = _expiry(lasts_ms)
+                if lasts_ms is not None:
+                    expiry.seconds = lasts_ms / 1_000
                 if known != seen:
                     seen = deepcopy(known)  # the caller may change it
                     yield known
@@ -60,14 +62,12 @@ async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], tuple[
         with suppress(EventsMissed):
             async with cluster.subscribe(changes_of(method, name)) as events:
                 while True:
+                    expiry = Expiry(inf)
                     known, lasts_ms = await cluster.call(method, name)
-                    expiry = _expiry(lasts_ms)
+                    if lasts_ms is not None:
+                        expiry.seconds = lasts_ms / 1_000
                     if known != seen:
                         seen = deepcopy(known)
                         yield known
                     while await expiry.event_async(events) is not None:
                         expiry = Expiry(0)
-
-
-def _expiry(lasts_ms: int | None) -> Expiry:
-    return Expiry(inf if lasts_ms is None else lasts_ms / 1_000)
