@@ -38,7 +38,7 @@ LATEST_NS = (1 << 62) - 1
 """The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
 
 PLAUSIBLE_NS = range(1_600_000_000 * 10**9, LATEST_NS + 1)
-"""The times that are worth keeping, in nanoseconds since 1970. A clock before 2020 was never set."""
+"""The times that are worth keeping, in nanoseconds since 1970. A clock before 13 September 2020 was never set."""
 
 _ORIGINS = 1 << 30
 """The largest step from one origin to the next. It is drawn, so that two leaders do not choose the same."""
