@@ -74,7 +74,8 @@ class ClientClock:
 
     def stamp(self) -> int | None:
         """The cluster's time; None if the replicas must be asked first."""
-        return self._port.boot_ns + self.offset_ns if self.is_known else None
+        now_ns = self._port.boot_ns
+        return now_ns + self.offset_ns if now_ns < self.until_ns and not self.pauses.has_stepped() else None
 
     @property
     def median_ns(self) -> int:
