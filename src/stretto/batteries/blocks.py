@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import _GeneratorContextManager
+from collections.abc import AsyncGenerator, Callable, Generator, Iterator
+from contextlib import AsyncContextDecorator, ContextDecorator, _GeneratorContextManager
 from functools import wraps
-from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction
+from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction, unwrap
 from typing import Any, ParamSpec, TypeVar, cast
 
 P = ParamSpec("P")
@@ -18,18 +18,24 @@ class Block(_GeneratorContextManager[T]):
 
     def __call__(self, function: F) -> F:
         """Decorate a function, so that each call runs in such a block."""
-        name = self.func.__name__
-        refusal = f"@{name} would end before an `async def` runs; write `async with {name}_async(...)` inside it"
+        name, inner = self.func.__name__, unwrap(function)
+        of_async = f"@{name} would end before an `async def` runs; write `async with {name}_async(...)` inside it"
+        of_generator = f"@{name} would end before a generator runs; write `with {name}(...)` inside it"
         if iscoroutinefunction(function) or isasyncgenfunction(function):
-            raise TypeError(refusal)
+            raise TypeError(of_async)
         if isgeneratorfunction(function):
-            raise TypeError(f"@{name} would end before a generator runs; write `with {name}(...)` inside it")
+            raise TypeError(of_generator)
 
         @wraps(function)
         def checked(*arguments: Any, **named: Any) -> Any:
-            if iscoroutine(result := function(*arguments, **named)):  # another decorator has hidden the `async def`
+            result = function(*arguments, **named)  # only this shows whether another decorator has run the body
+            if iscoroutine(result):
                 result.close()
-                raise TypeError(refusal)
+                raise TypeError(of_async)
+            if isasyncgenfunction(inner) and isinstance(result, AsyncGenerator | AsyncContextDecorator):
+                raise TypeError(of_async)
+            if isgeneratorfunction(inner) and isinstance(result, Generator | ContextDecorator):
+                raise TypeError(of_generator)
             return result
 
         return super().__call__(cast(F, checked))
