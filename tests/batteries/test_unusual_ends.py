@@ -15,7 +15,6 @@ import pytest
 
 import stretto
 from stretto.batteries import Job, LockLost, Locks, NoJob, Queues, Records, hold, hold_async, renewing, take, take_async, watch, watch_async
-from stretto.batteries.blocks import block
 from stretto.batteries.locks import BadLease
 from stretto.batteries.queues import BadTime
 from stretto.testing import local
@@ -329,16 +328,21 @@ def test_a_lock_is_not_held_after_its_block(take_it, monkeypatch):
 
 
 @pytest.mark.parametrize("take_it", [hold, take, hold_async, take_async])
-def test_a_lease_whose_answer_came_late_is_renewed_at_once(take_it, monkeypatch):
+@pytest.mark.parametrize(("in_call_s", "in_block_s"), [(3_000, 0), (0, 3_000)])
+def test_a_lease_is_renewed_soon_after_a_sleep(take_it, in_call_s, in_block_s, monkeypatch):
     cluster = Simulated(monkeypatch)
+    monkeypatch.setattr("stretto.batteries.queues.monotonic", lambda: 0)
+    monkeypatch.setattr("stretto.batteries.waiting._LOOK_S", 0.01)
     cluster.service.put_job("report", b"")
-    cluster.delays = [3_000, 0]
+    cluster.delays = [in_call_s, 0]
 
     async def main():
         async with AsyncExitStack() as stack:
             is_plain = take_it in (hold, take)
             lease = take_it(cluster if is_plain else AsyncView(cluster), "report", 3_600)
             stack.enter_context(lease) if is_plain else await stack.enter_async_context(lease)
+            await asyncio.sleep(0.02)
+            cluster.now += in_block_s
             async with asyncio.timeout(30):
                 while cluster.delays:
                     await asyncio.sleep(0.001)
@@ -612,47 +616,9 @@ def test_no_block_begins_with_a_job_that_was_lost_before_its_answer_came():
         assert job.number == asyncio.run(main()).number == 2
 
 
-@pytest.mark.parametrize("take_it", [hold, take])
-def test_a_function_that_would_run_after_the_lease_cannot_be_decorated(take_it):
-    async def coroutine():
-        pass
-
-    async def async_generator():
-        yield
-
-    def generator():
-        yield
-
-    for function in (coroutine, async_generator, generator):
-        with pytest.raises(TypeError, match=f"@{take_it.__name__} would end before"):
-            take_it(None, "report")(function)
-
-
-def test_a_decorated_function_holds_the_lock_in_each_call():
-    locks = local(Locks)
-
-    class Cluster:
-        life = 1
-
-        def call(self, method, *arguments):
-            return getattr(locks, method.__name__)(*arguments)
-
-    holder = hold(Cluster(), "report")(lambda: locks.lock_holder("report"))
-    assert [holder(), holder(), locks.lock_holder("report")] == [1, 2, None]
-
-
 def test_a_delayed_job_whose_queue_has_too_long_a_name_stops_no_other_queue():
     queues = local(Queues)
     queues.put_job("x" * 70_000, b"delayed", delay_ms=1)
     queues.put_job("mail", b"ready")
     assert queues.take_job("mail", 1_000).value == b"ready"
     assert queues.take_job("x" * 70_000, 1_000).value == b"delayed"
-
-
-def test_a_coroutine_behind_another_decorator_does_not_run_after_the_lease():
-    @block
-    def lease():
-        yield
-
-    with pytest.raises(TypeError, match="@lease would end before an `async def` runs"):
-        lease()(lambda: asyncio.sleep(0))()

@@ -226,12 +226,12 @@ def take(
     _check_time(milliseconds(lease))
     _check_time(milliseconds(retry) or 1)
     waiting = _Waiting(queue, timeout)
-    asked, life = monotonic(), 0
+    end, life = Expiry(lease), 0
 
     def ask() -> Job | int:
-        nonlocal asked, life
-        life, asked = life_of(cluster), monotonic()
-        return _take(cluster, queue, lease, life)
+        nonlocal end, life
+        life, end = life_of(cluster), Expiry(lease)
+        return _take(cluster, queue, end, life)
 
     job = ask()
     while not isinstance(job, Job):
@@ -244,7 +244,7 @@ def take(
         return monotonic() < last and grantor(cluster, life).call(Queues.return_job, number, attempt, round(lease * 1_000))
 
     try:
-        with renewing(renew, lease, monotonic() - asked):
+        with renewing(renew, lease, end.passed_s()):
             yield job
     except BaseException:
         with suppress(StrettoError):  # then its lease ends by itself
@@ -262,12 +262,12 @@ async def take_async(
     _check_time(milliseconds(lease))
     _check_time(milliseconds(retry) or 1)
     waiting = _Waiting(queue, timeout)
-    asked, life = monotonic(), 0
+    end, life = Expiry(lease), 0
 
     async def ask() -> Job | int:
-        nonlocal asked, life
-        life, asked = await life_of_async(cluster), monotonic()
-        return await _take_async(cluster, queue, lease, life)
+        nonlocal end, life
+        life, end = await life_of_async(cluster), Expiry(lease)
+        return await _take_async(cluster, queue, end, life)
 
     job: Job | int = 0
     while not isinstance(job, Job):
@@ -283,7 +283,7 @@ async def take_async(
         return monotonic() < last and await grantor(cluster, life).call(Queues.return_job, number, attempt, round(lease * 1_000))
 
     try:
-        async with renewing_async(renew, lease, monotonic() - asked):
+        async with renewing_async(renew, lease, end.passed_s()):
             yield job
     except BaseException:
         with suppress(StrettoError):
@@ -297,18 +297,18 @@ def _lost(job: Job) -> JobLost:
     return JobLost(f"the lease of job {job.number} of the queue {job.queue!r} ended before it was done; another worker may do it again")
 
 
-def _take(cluster: Cluster, queue: str, lease: float, life: int) -> Job | int:
-    """Call `take_job`. If its answer took longer than the lease, another worker may have the job by now; a renewal shows that."""
-    end, lease_ms = Expiry(lease), round(lease * 1_000)
+def _take(cluster: Cluster, queue: str, end: Expiry, life: int) -> Job | int:
+    """Call `take_job`. If its answer comes after the lease's `end`, another worker may have the job by now; a renewal shows that."""
+    lease_ms = round(end.seconds * 1_000)
     job = cluster.call(Queues.take_job, queue, lease_ms)
     if not isinstance(job, Job) or not end.has_come:
         return job
     return job if grantor(cluster, life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
 
 
-async def _take_async(cluster: AsyncCluster, queue: str, lease: float, life: int) -> Job | int:
+async def _take_async(cluster: AsyncCluster, queue: str, end: Expiry, life: int) -> Job | int:
     async def ask() -> Job | int:
-        end, lease_ms = Expiry(lease), round(lease * 1_000)
+        lease_ms = round(end.seconds * 1_000)
         job = await cluster.call(Queues.take_job, queue, lease_ms)
         if not isinstance(job, Job) or not end.has_come:
             return job

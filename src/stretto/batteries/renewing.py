@@ -13,9 +13,9 @@ from functools import cache
 from math import inf
 from queue import Empty, SimpleQueue
 from threading import RLock
-from time import monotonic
 from typing import TypeVar, cast
 
+from stretto.batteries.waiting import Expiry
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.calls import Calls
 from stretto.client.cluster import Cluster
@@ -81,19 +81,20 @@ def renewing(renew: Callable[[], bool], lease: float, used_s: float) -> Iterator
     """
     ends, running, pid, interval_s = SimpleQueue[None](), RLock(), os.getpid(), _interval_s(lease)
 
-    def run() -> None:
-        began = monotonic() - used_s
+    def run(due: Expiry) -> None:
         with running:
             while True:
                 with suppress(Empty):
-                    return ends.get(timeout=max(0, began + interval_s - monotonic()))
-                began = monotonic()
+                    return ends.get(timeout=due.wait_s())
+                if not due.has_come:
+                    continue
+                due = Expiry(interval_s)
                 with suppress(StrettoError):
                     if not renew():
                         return None
 
     try:
-        start_new_thread(run, ())
+        start_new_thread(run, (Expiry(interval_s - used_s),))
         yield
     finally:
         ends.put(None)
@@ -107,18 +108,20 @@ async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float, use
     """`renewing` for asyncio, in a task. It cannot renew while the block computes without an `await`."""
     ends, interval_s = asyncio.Event(), _interval_s(lease)
 
-    async def run(began: float) -> None:
+    async def run(due: Expiry) -> None:
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(began + interval_s - monotonic()):
+                async with asyncio.timeout(due.wait_s()):
                     await ends.wait()
                 return
-            began = monotonic()
+            if not due.has_come:
+                continue
+            due = Expiry(interval_s)
             with suppress(StrettoError):
                 if not await renew():
                     return
 
-    task = asyncio.create_task(run(monotonic() - used_s))
+    task = asyncio.create_task(run(Expiry(interval_s - used_s)))
     try:
         yield
     finally:

@@ -1,4 +1,4 @@
-"""Waiting for an event until something expires, on a machine that may sleep or be paused. A timeout would count neither."""
+"""Waiting until something expires, on a machine that may sleep or be paused. A timeout would count neither."""
 
 from __future__ import annotations
 
@@ -22,16 +22,20 @@ class Expiry:
     @property
     def has_come(self) -> bool:
         """Whether it is this time, or later."""
-        return not self._wait_s()
+        return not self.wait_s()
 
-    def _wait_s(self) -> float:
-        passed_s = max(clock_gettime(CLOCK_BOOTTIME) - self._boot, time() - self._wall)
-        return max(0, min(self.seconds - passed_s, _LOOK_S))
+    def passed_s(self) -> float:
+        """The seconds since its creation, by the clock that has counted more."""
+        return max(clock_gettime(CLOCK_BOOTTIME) - self._boot, time() - self._wall)
+
+    def wait_s(self) -> float:
+        """The seconds until the next look at the clocks; 0 if the time has come."""
+        return max(0, min(self.seconds - self.passed_s(), _LOOK_S))
 
     def event(self, events: Subscription) -> Event | None:
         """The next event; None if there is none until this time, or if the subscription is closed."""
         while True:
-            event = events.wait(self._wait_s())
+            event = events.wait(self.wait_s())
             if event is not None or events.is_closed or self.has_come:
                 return event
 
@@ -39,7 +43,7 @@ class Expiry:
         """`event` for asyncio."""
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._wait_s()):
+                async with asyncio.timeout(self.wait_s()):
                     return await anext(events, None)
             if self.has_come:
                 return None
