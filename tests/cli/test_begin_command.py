@@ -13,6 +13,7 @@ import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.runtime import beginning
+from stretto.runtime.inspection import WAITING_FOR_ROOM
 from stretto.runtime.local_cluster import in_service, loopback_config
 from stretto.runtime.metrics import metrics_or_none
 from waiting import wait_for
@@ -228,3 +229,12 @@ def test_cluster_up_rejoins_a_cluster_that_has_grown_by_another_copy_of_its_file
             assert cluster.call(KeyValueStore.get, b"key") == b"value"
     finally:
         run(["cluster", "down", str(home)])
+
+
+def test_a_full_disk_ends_the_wait_and_a_long_load_does_not(machines, monkeypatch):
+    work = iter(["no operation"] * 3 + [WAITING_FOR_ROOM])
+    machines.configure(1)
+    monkeypatch.setattr(beginning, "begin", lambda *_, **__: "")
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda *_: {"busy": {"with": next(work)}})
+    status, said = machines.run("begin", "--timeout", "0.01")
+    assert (status, "replica 0 does not serve: a disk is full" in said) == (1, True)

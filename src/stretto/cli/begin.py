@@ -82,6 +82,7 @@ def _runs(config: ClusterConfig) -> bool:
 
 def _await_service(config: ClusterConfig, timeout_s: float) -> None:
     """Wait until all replicas are in service. Raises ClusterUnavailable after `timeout_s` seconds in which none loads a backup."""
+    from stretto.runtime.inspection import WAITING_FOR_ROOM
     from stretto.runtime.metrics import metrics_or_none
 
     deadline = time.monotonic() + timeout_s
@@ -91,8 +92,10 @@ def _await_service(config: ClusterConfig, timeout_s: float) -> None:
             waiting = ", ".join(str(index) for index, metrics in enumerate(answers) if not metrics.get("in_service"))
             if not waiting:
                 return
-            if any(metrics.get("busy") for metrics in answers):
+            work = {metrics["busy"]["with"] for metrics in answers if metrics.get("busy")}
+            if work - {WAITING_FOR_ROOM}:
                 deadline = time.monotonic() + timeout_s
-            if time.monotonic() > deadline:
-                raise ClusterUnavailable(f"all were told to begin, and replica {waiting} does not serve: see its log, then try again")
+            elif time.monotonic() > deadline:
+                advice = "a disk is full. Keep the replicas running, and make room" if work else "see its log"
+                raise ClusterUnavailable(f"all were told to begin, and replica {waiting} does not serve: {advice}, then try again")
             time.sleep(_PAUSE_S)
