@@ -138,7 +138,8 @@ def replace(former: Place, new: Place, config_file: Path, timeout: float, as_jso
     if new not in config.places:  # else that has been done
         _require_member(config, former)
     elif _text(former) in joining:
-        raise click.UsageError(f"{_text(new)} is a member, and {_text(former)} waits to become one; name first the member that leaves")
+        advice = f"name first the member that leaves. If {_text(former)} has left already, end its process and repeat this command"
+        raise click.UsageError(f"{_text(new)} is a member, and {_text(former)} waits to become one; {advice}")
     elif former in config.places and former != new:
         raise click.UsageError(f"{_text(new)} is a member already")
     _change(config_file, config, [new if place == former else place for place in config.places], (new,), timeout, as_json)
