@@ -200,25 +200,17 @@ class Timekeeper:
         if len(heard) < group.quorums.f:
             return
         latest, times = self._latest_times(heard, now_ns)
-        stale_ns = max(0, min((age_ns for age_ns, _ in times), default=_NEVER) - FRESH_NS)  # none of us has steered for this long
-        may_be_behind = stale_ns > 0 and len(heard) < len(group.peers)
+        may_be_behind = all(age_ns > FRESH_NS for age_ns, _ in times) and len(heard) < len(group.peers)
         if may_be_behind and waits_for_all:
             return
-        known = [_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in times]
-        is_of_former_members = bool(latest) and latest[0] < group.epoch
-        if known and (len(times) < group.quorums.majority or is_of_former_members):
-            # Others may have steered it towards the clocks, and have forgotten that or left the cluster.
-            fully_steered_ns = max(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times)
-            known = [min(max(known), max(lowest_ns, fully_steered_ns))]
-        if not known:
-            group.port.report("cluster's time taken from the clocks")
-        origin = origin_of(latest) if known else (now_ns + median_ns,)
-        is_deposed = latest[:2] > (group.epoch, group.view)  # then an origin of ours could outrank that of the real leader
-        if known and may_be_behind and not is_deposed:
-            origin = (sum(origin) + group.port.random.randrange(1, _ORIGINS),)  # higher, since the rest of the era may stay
-        self._enter_era(latest, origin)
         committed_ns, last_ns = log_times_ns
-        self._keep(now_ns, max(known, default=median_ns), median_ns, committed_ns if known else last_ns)
+        if times:
+            self._enter_era(latest, self._origin_after(latest, may_be_behind))
+            self._keep(now_ns, self._highest_ns(latest, times, lowest_ns), median_ns, committed_ns)
+        else:
+            group.port.report("cluster's time taken from the clocks")
+            self._enter_era(latest, (now_ns + median_ns,))
+            self._keep(now_ns, median_ns, median_ns, last_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
 
@@ -235,6 +227,25 @@ class Timekeeper:
             told.append((self.era, self.age_ns(now_ns), self.offset_ns))
         latest = max((era for era, _, _ in told), default=())
         return latest, [(age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
+
+    def _highest_ns(self, latest: Era, times: list[tuple[int, int]], lowest_ns: int) -> int:
+        """The highest of the `_latest_times`, each less what may have been steered since it was confirmed."""
+        stale_ns = max(0, min(age_ns for age_ns, _ in times) - FRESH_NS)  # none of us has steered for this long
+        highest_ns = max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in times)
+        is_of_former_members = bool(latest) and latest[0] < self._group.epoch
+        if len(times) >= self._group.quorums.majority and not is_of_former_members:
+            return highest_ns
+        # Others may have steered it towards the clocks, and have forgotten that or left the cluster.
+        fully_steered_ns = max(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times)
+        return min(highest_ns, max(lowest_ns, fully_steered_ns))
+
+    def _origin_after(self, latest: Era, may_be_behind: bool) -> Era:
+        """The origin under which we go on with the time of the `latest` era."""
+        group = self._group
+        is_deposed = latest[:2] > (group.epoch, group.view)  # then an origin of ours could outrank that of the real leader
+        if may_be_behind and not is_deposed:
+            return (sum(origin_of(latest)) + group.port.random.randrange(1, _ORIGINS),)  # higher, since the rest of the era may stay
+        return origin_of(latest)
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
         """Go on with the `latest` era under this origin, or begin an era if we have not kept the time in this view yet."""
