@@ -90,7 +90,8 @@ class AsyncLender(lines.Lender):
 
     def _on_readable(self) -> None:
         line, call = self.line, self._call
-        assert line is not None
+        if line is None:  # in the child of a fork
+            return
         answered = line.exchange.collect(*line.asked)
         if answered is False:
             return

@@ -26,6 +26,7 @@ from stretto.runtime.batching import Send, send_many
 from stretto.runtime.bursts import Bursts
 from stretto.runtime.disk import Disk
 from stretto.runtime.failures import Failures
+from stretto.runtime.forking import inherited, sever
 from stretto.runtime.inquiry import why_not_to_follow
 from stretto.runtime.inspection import metrics_of
 from stretto.runtime.loop import DatagramLoop
@@ -133,6 +134,7 @@ class NodeHost:
         self._use(sockets)
         self.place(sockets.names.known())
         self.upkeep = Upkeep(self, config)
+        inherited.add(self)
 
     def _use(self, sockets: NodeSockets) -> None:
         limits = self._config.limits
@@ -187,6 +189,13 @@ class NodeHost:
         self.bursts.close()
         self._timers.close()
         self.upkeep.close()
+
+    def disown(self) -> None:
+        """See `stretto.runtime.forking.Inherited`."""
+        self.wire.stopped, self.wire.receivers = True, ()
+        self.upkeep.close()
+        self.streams.disown()
+        sever([*(sock.fileno() for sock, _ in self.bursts.turns()), *self._timers.descriptors()])
 
     def call_node(self, call: Callable[..., object], *arguments: Any) -> None:
         """See `Bursts.call_node`."""

@@ -22,6 +22,7 @@ from stretto.core.node import Message
 from stretto.runtime.accepting import Accepting, allowed_connections, keep_alive
 from stretto.runtime.addresses import endpoint_of, endpoint_to_int
 from stretto.runtime.failures import Failures
+from stretto.runtime.forking import sever
 from stretto.runtime.questions import Questions
 
 LENGTH_BYTES = 4
@@ -191,6 +192,15 @@ class Streams:
         down = next((endpoint for endpoint, peer in self.peers.items() if peer.is_down), None)
         if down is not None:
             del self.peers[down]
+
+    def disown(self) -> None:
+        """See `stretto.runtime.forking.Inherited`. Bytes that the child reads or writes would corrupt its parent's frames."""
+        self.is_closed = True
+        for peer in self.peers.values():
+            peer._drop()  # one that is still connecting has no transport to sever
+        transports = [peer._transport for peer in self.peers.values()] + [incoming._transport for incoming in self.incoming]
+        sockets = [transport.get_extra_info("socket") for transport in transports if transport is not None]
+        sever(sock.fileno() for sock in (self._listener, *sockets) if sock is not None)
 
     def close(self) -> None:
         """Close every connection and the listening socket."""

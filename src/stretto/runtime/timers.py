@@ -78,15 +78,18 @@ class Timers:
         if timer is not None:
             timer.deadline_ns = None
 
+    def descriptors(self) -> list[int]:
+        """Those of the kernel's timers."""
+        return [alarm.fileno() for alarm in self._alarms.values()]
+
     def close(self) -> None:
         """Cancel all timers."""
         for timer in self._timers.values():
             if timer.handle is not None:
                 timer.handle.cancel()
-        for alarm in self._alarms.values():
-            alarm.close()
+        while self._alarms:
+            self._alarms.popitem()[1].close()
         self._timers.clear()
-        self._alarms.clear()
 
     def _wake_at(self, name: str, timer: _Timer, deadline_ns: int) -> None:
         timer.wakes_ns = deadline_ns
