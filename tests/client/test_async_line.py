@@ -196,3 +196,25 @@ def test_no_answer_is_lost_at_the_limit_of_open_files(processes):
         await lent(cluster)
 
     play(config, story)
+
+
+def test_metrics_leave_an_open_call_on_the_line(config):
+    """Another thread may ask for them at any step of the call."""
+
+    async def story(cluster, store):
+        await lent(cluster)
+        while (call := cluster._lender.ask(b"", None, False)) is None:
+            await store.get(b"n")
+        line = cluster._lender.line
+        assert (cluster.metrics()["outstanding"], cluster._lender.line) == (1, line)
+        await call
+
+    play(config, story)
+
+
+def test_late_reads_refuse_another_loop(config):
+    async def story(cluster, store):
+        with pytest.raises(ClusterClosed, match="another event loop"):
+            await asyncio.to_thread(asyncio.run, cluster.late().call(KeyValueStore.get, b"n"))
+
+    play(config, story)

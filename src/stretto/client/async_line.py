@@ -126,6 +126,16 @@ class AsyncLender(lines.Lender):
         else:
             self.resume(line, line.unfinished(), partial(settle, call.future), call.deadline_ns)
 
+    def metrics(self) -> dict[str, Any]:
+        """The host's metrics with the calls of the line. This changes nothing, since other threads and signal handlers may ask."""
+        metrics = self._host.metrics()
+        if (line := self.line) is not None:
+            metrics["completed"] += line.completed + line.queries
+            metrics["queries"] += line.queries
+            metrics["outstanding"] += self._call is not None
+            metrics["sessions"] += 1
+        return metrics
+
     def close(self) -> None:
         """Drop the line and its copy of the socket, after the host has closed. The caller must end an open call."""
         self.line = self._call = None
