@@ -168,3 +168,14 @@ def test_a_position_that_only_some_replicas_have_reached_is_taken() -> None:
     assert (subscription.begun, subscription.after) == (0, 5)
     subscription.answer(9, 7, 9)
     assert (subscription.begun, subscription.heard) == (1, [7, 9])
+
+
+def test_an_interrupted_delivery_ends_the_subscription():
+    class Interrupted(Subscription):
+        def _take(self, events):
+            raise KeyboardInterrupt
+
+    subscriber = Interrupted(3)
+    with pytest.raises(KeyboardInterrupt):
+        subscriber.answer(7, 7)
+    assert subscriber.ends == [EventsMissed]

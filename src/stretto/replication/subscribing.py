@@ -127,14 +127,25 @@ class Subscriber:
         if self._on_begun is not None:
             self._on_begun()
             self._on_begun = None
-        asked_after, self._after = self._after, message.last
         if message.events:
-            self._waits = not self._on_events(message.events)
-        elif source != message.leader < self._n:
+            return self._deliver(message)
+        asked_after, self._after = self._after, message.last
+        if source != message.leader < self._n:
             self._source = message.leader
         elif asked_after is not None:  # else ask anew: the answer to a late copy of this question would skip events
             return None
-        return None if self._waits else self._ask()
+        return self._ask()
+
+    def _deliver(self, message: Published) -> None:
+        """Pass the events on, and ask for more. In a program's own event loop, a signal handler may raise at any step."""
+        try:
+            self._after = message.last
+            self._waits = not self._on_events(message.events)
+            if not self._waits:
+                self._ask()
+        except BaseException as error:
+            self._end(EventsMissed(f"the subscription was interrupted ({error!r}); subscribe again after the last event"))
+            raise
 
     def _ask_another(self, source: Address) -> None:
         """Ask another replica, since this one no longer has the events."""
