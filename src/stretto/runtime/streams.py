@@ -15,7 +15,7 @@ import socket
 import struct
 import termios
 from collections import Counter, deque
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from stretto.core.framing import HEADER_BYTES, MAGIC, VERSION
 from stretto.core.node import Message
@@ -227,8 +227,7 @@ class _Incoming(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's is no subclass
         if self._streams.is_closed:  # while this connection was being accepted
             self.close()
             return
@@ -425,8 +424,7 @@ class _Peer(asyncio.Protocol):
                 sock.close()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's is no subclass
         self._backoff_s = _FIRST_BACKOFF_S
         self._look = self._streams.loop.call_later(_LOOK_S, self._close_if_useless)
         self._write()
