@@ -78,17 +78,17 @@ def test_who_is_retired_opens_nothing(sealing, opening):
     assert opened(opener, sealing(KEY, START, 0).seal(b"frame")) == "sealed frame that was changed"
 
 
-@needs_c
-def test_a_forked_child_seals_nothing_with_its_parents_keys():
+@pytest.mark.parametrize("kind", dict(BOTH))
+def test_a_forked_child_seals_nothing_with_its_parents_keys(kind):
     """It would use the same numbers, and so the same nonces."""
-    sealer = Sealer(KEY, START, 0)
+    sealer = kind(KEY, START, 0)
     child = os.fork()
     if child == 0:
         status = 1
         try:
             with pytest.raises(RuntimeError, match="forked child"):
                 sealer.seal(b"frame")
-            Sealer(KEY, START, 0).seal(b"a key of its own")
+            kind(KEY, START, 0).seal(b"a key of its own")
             status = 0
         finally:
             os._exit(status)

@@ -7,6 +7,7 @@ are in use.
 from __future__ import annotations
 
 from itertools import count
+from os import getpid
 from typing import TYPE_CHECKING
 
 from stretto.core.framing import Refused
@@ -28,7 +29,7 @@ _ALL_SEEN = (1 << _WINDOW) - 1
 class PlainSealer:
     """Seals the frames that go one way. Several threads may use it at once: no number is given twice."""
 
-    __slots__ = ("_encrypt", "_numbers", "_start")
+    __slots__ = ("_encrypt", "_numbers", "_process", "_start")
 
     def __init__(self, key: bytes, start: bytes, now_ns: int) -> None:
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -36,9 +37,12 @@ class PlainSealer:
         self._encrypt = AESGCM(key).encrypt
         self._numbers = count(now_ns + 1)  # higher than those of any earlier sealer of this process with the same key
         self._start = start
+        self._process = getpid()
 
     def seal(self, frame: bytes | bytearray) -> bytes:
-        """The frame, sealed with the next number."""
+        """The frame, sealed with the next number. Raises RuntimeError in a forked child, which would repeat its parent's nonces."""
+        if getpid() != self._process:
+            raise RuntimeError("nothing is sealed in a forked child with its parent's keys")
         header = self._start + next(self._numbers).to_bytes(NUMBER_BYTES, "big")
         return header + self._encrypt(header[_NONCE_OFFSET:], frame, header)
 
