@@ -118,3 +118,22 @@ def test_a_single_replica_that_sends_nothing_writes_its_deleted_directory_again(
             assert client.call(KeyValueStore.get, b"key") == b"value"
     finally:
         cluster.stop()
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True], ids=["a replica dies", "Ctrl-C"])
+def test_a_first_start_that_fails_ends_no_replica_that_may_have_answered(tmp_path, is_interrupted):
+    cluster = LocalCluster.create(tmp_path, loopback_config(3, "adaptive", NULL))
+
+    def tell(line):
+        if "a new cluster begins" in line:
+            wait_for(lambda: all(serves(cluster, index) for index in range(3)), "they serve")
+            if is_interrupted:
+                raise KeyboardInterrupt
+            cluster.end(2)
+
+    try:
+        with pytest.raises(KeyboardInterrupt if is_interrupted else ClusterFailure):
+            cluster.start(tell)
+        assert [cluster.state(index) for index in range(2)] == ["running"] * 2
+    finally:
+        cluster.stop()

@@ -27,7 +27,7 @@ from secrets import token_hex
 from typing import IO, Any, NamedTuple
 
 from stretto.core.config import FILE_NAME, KEYS_VARIABLE, ClusterConfig, Durability, Limits, Member, Multicast, load_config
-from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
 from stretto.core.http import Http
 from stretto.core.membership import Place
 from stretto.core.replacing import replace_file
@@ -157,6 +157,7 @@ class LocalCluster:
         self._read()
         self._changing = threading.Lock()
         self._former: dict[int, Path] = {}  # by member, the file from before the members changed
+        self._may_have_begun = False  # whether this start has told the replicas to begin; they may answer calls from then on
 
     def _read(self) -> None:
         self.config = load_config(self.file)
@@ -214,13 +215,16 @@ class LocalCluster:
             restore = self._to_restore(restore, tell)
             starts: dict[int, Start] = {}
             waiting: list[int] = []
+            self._may_have_begun = False
             try:
                 for address in addresses:
                     waiting.append(address)
                     starts[address] = self._start(address, repair=address in damaged, restore=restore)
                 ended = self._wait_until_in_service(starts, waiting, self.config.n if is_first else self.config.n // 2 + 1, tell)
             finally:
-                if waiting:
+                if waiting and self._may_have_begun and not self._on_disk:
+                    tell(f"the replicas run on, since they may have answered calls; to end them: stretto cluster down {self.directory}")
+                elif waiting:
                     tell(f"ending {', '.join(map(self.name, sorted(waiting)))}, started in vain")
                     self._end([self.pid_files[address] for address in waiting])
             if ended:
@@ -435,7 +439,7 @@ class LocalCluster:
                     silent = "loads its data" if has_state else "is starting"
                     awaited.append(f"{self.name(address)}, which {DOING.get(metrics['status'], metrics['status']) if metrics else silent}")
             if ended and sum(self.state(index) == "running" for index in range(self.config.n)) < needed:
-                waiting[:] = starts.keys() - ended
+                waiting += [address for address in starts.keys() - ended - set(waiting) if address >= self.config.n]  # sequencers
                 break
             if without_state:
                 from stretto.runtime.beginning import LISTEN_S  # other starts do without a host
@@ -456,9 +460,11 @@ class LocalCluster:
         answers = [self._metrics(index) or {} for index in range(self.config.n)]
         statuses = [None if metrics.get("epoch") else metrics.get("status") for metrics in answers]  # only the first epoch can be begun
         if all(statuses) and statuses.count(_LOST_STATE) > self.config.n // 2 and self.config.epoch is None:
+            had_begun, self._may_have_begun = self._may_have_begun, True
             try:
                 backup = begin(self.config)
             except StrettoError as error:
+                self._may_have_begun = had_begun or isinstance(error, ClusterUnavailable)  # else a replica has objected
                 raise ClusterFailure(f"a majority of the replicas has no state, and {error}") from None
             tell(f"no replica has state: a new cluster begins {f'with {backup}' if backup else 'empty'}")
 
