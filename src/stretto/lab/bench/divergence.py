@@ -68,8 +68,8 @@ def found_after_ms(plan: Plan, config: ClusterConfig, progress: Progress) -> flo
     with TemporaryDirectory(prefix="stretto-bench-") as directory:
         cluster = LocalCluster.create(Path(directory), config, lambda index: ("env", f"{_MARK}=1") if index == odd else ())
         progress("starting replicas", None)
-        cluster.start()
         try:
+            cluster.start()
             with client_processes(config, _DifferingPlan(**vars(plan))) as clients:
                 progress("opening sessions", None)
                 clients.wait_until_open()

@@ -218,8 +218,8 @@ def own_cluster(
     with TemporaryDirectory(prefix="stretto-bench-") as directory:
         cluster = LocalCluster.create(Path(directory), config, prefix)
         progress("starting replicas", None)
-        cluster.start()
         try:
+            cluster.start()
             yield cluster
         finally:
             cluster.stop()

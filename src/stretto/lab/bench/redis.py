@@ -136,8 +136,8 @@ def gateway(config: ClusterConfig) -> Iterator[Server]:
     """A new cluster with a gateway, until the end of the block."""
     with TemporaryDirectory(prefix="stretto-bench-") as directory:
         cluster = LocalCluster.create(Path(directory) / "cluster", config)
-        cluster.start()
         try:
+            cluster.start()
             [port] = free_ports(_HOST, 1)
             command = [sys.executable, "-m", "stretto", "redis", "--config", str(cluster.file), "--listen", f"{_HOST}:{port}"]
             with _process(command, port) as pid:
