@@ -243,15 +243,17 @@ def take(
     def renew() -> bool:
         return monotonic() < last and grantor(cluster, life).call(Queues.return_job, number, attempt, round(lease * 1_000))
 
+    has_failed = True
     try:
         with renewing(renew, lease, end.passed_s()):
             yield job
-    except BaseException:
-        with suppress(StrettoError):  # then its lease ends by itself
-            grantor(cluster, life).call(Queues.return_job, number, attempt, round(retry * 1_000))
-        raise
-    if not grantor(cluster, life).call(Queues.finish_job, number, attempt):
-        raise _lost(job)
+            has_failed = False
+            if not grantor(cluster, life).call(Queues.finish_job, number, attempt):
+                raise _lost(job)
+    finally:
+        if has_failed:
+            with suppress(StrettoError):  # then its lease ends by itself
+                grantor(cluster, life).call(Queues.return_job, number, attempt, round(retry * 1_000))
 
 
 @asynccontextmanager
@@ -282,15 +284,17 @@ async def take_async(
     async def renew() -> bool:
         return monotonic() < last and await grantor(cluster, life).call(Queues.return_job, number, attempt, round(lease * 1_000))
 
+    has_failed = True
     try:
         async with renewing_async(renew, lease, end.passed_s()):
             yield job
-    except BaseException:
-        with suppress(StrettoError):
-            await grantor(cluster, life).call(Queues.return_job, number, attempt, round(retry * 1_000))
-        raise
-    if not await grantor(cluster, life).call(Queues.finish_job, number, attempt):
-        raise _lost(job)
+            has_failed = False
+            if not await grantor(cluster, life).call(Queues.finish_job, number, attempt):
+                raise _lost(job)
+    finally:
+        if has_failed:
+            with suppress(StrettoError):
+                await grantor(cluster, life).call(Queues.return_job, number, attempt, round(retry * 1_000))
 
 
 def _lost(job: Job) -> JobLost:

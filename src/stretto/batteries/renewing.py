@@ -105,8 +105,12 @@ def renewing(renew: Callable[[], bool], lease: float, used_s: float) -> Iterator
 
 @asynccontextmanager
 async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float, used_s: float) -> AsyncIterator[None]:
-    """`renewing` for asyncio, in a task. It cannot renew while the block computes without an `await`."""
-    ends, interval_s = asyncio.Event(), _interval_s(lease)
+    """`renewing` for asyncio, in a task. It cannot renew while the block computes without an `await`.
+
+    A shutdown cancels all tasks and waits for them, while the block may go on to clean up. A new task then takes over the renewals.
+    """
+    ends, holder, interval_s = asyncio.Event(), asyncio.current_task(), _interval_s(lease)
+    task: asyncio.Task[None]
 
     async def run(due: Expiry) -> None:
         while True:
@@ -121,9 +125,21 @@ async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float, use
                 if not await renew():
                     return
 
-    task = asyncio.create_task(run(Expiry(interval_s - used_s)))
+    def start(due: Expiry) -> asyncio.Task[None]:
+        started = asyncio.create_task(run(due))
+        started.add_done_callback(replace_if_cancelled)
+        return started
+
+    def replace_if_cancelled(ended: asyncio.Task[None]) -> None:
+        nonlocal task
+        if ended.cancelled() and not ends.is_set() and holder is not None and not holder.done():
+            task = start(Expiry(0))
+
+    task = start(Expiry(interval_s - used_s))
     try:
         yield
     finally:
         ends.set()
-        await task  # a renewal that came after the lease was given back would take it again
+        await asyncio.gather(task, return_exceptions=True)  # a renewal that came after the lease was given back would take it again
+        if not task.cancelled():
+            task.result()
