@@ -14,7 +14,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.runtime import beginning
 from stretto.runtime.inspection import WAITING_FOR_ROOM
-from stretto.runtime.local_cluster import in_service, loopback_config
+from stretto.runtime.local_cluster import LocalCluster, in_service, loopback_config
 from stretto.runtime.metrics import metrics_or_none
 from waiting import wait_for
 
@@ -229,6 +229,24 @@ def test_cluster_up_rejoins_a_cluster_that_has_grown_by_another_copy_of_its_file
             assert cluster.call(KeyValueStore.get, b"key") == b"value"
     finally:
         run(["cluster", "down", str(home)])
+
+
+@pytest.mark.thorough
+def test_cluster_up_counts_the_members_that_its_file_lacks(machines):
+    machines.configure(5)
+    cluster = LocalCluster.create(machines.folder / "home", replace(machines.config, replicas=machines.config.replicas[:3]))
+    try:
+        cluster.start()
+        shutil.copy(cluster.file, machines.file)
+        machines.call(KeyValueStore.put, b"key", b"value")
+        machines.start(3, 4, waits=False)
+        wait_for(lambda: machines.run("member", "add", machines.place(3), machines.place(4))[0] == 0, "it grows")
+        cluster.end(1)
+        cluster.end(2)
+        assert cluster.start() == [1, 2]
+        assert machines.call(KeyValueStore.get, b"key") == b"value"
+    finally:
+        cluster.stop()
 
 
 def test_a_full_disk_ends_the_wait_and_a_long_load_does_not(machines, monkeypatch):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -12,7 +13,10 @@ import pytest
 
 import stretto
 from stretto.apps.kv import KeyValueStore
+from stretto.runtime import beginning
 from stretto.runtime.local_cluster import ClusterFailure, LocalCluster, in_service, loopback_config
+from stretto.runtime.local_members import any_member_runs
+from stretto.runtime.metrics import metrics_or_none
 from waiting import wait_for
 
 NULL = "stretto.core.state_machine:NullMachine"
@@ -137,3 +141,47 @@ def test_a_first_start_that_fails_ends_no_replica_that_may_have_answered(tmp_pat
         assert [cluster.state(index) for index in range(2)] == ["running"] * 2
     finally:
         cluster.stop()
+
+
+def test_an_interrupted_start_leaves_a_cluster_that_another_command_has_begun(tmp_path, monkeypatch):
+    cluster = LocalCluster.create(tmp_path, loopback_config(1, "adaptive", NULL))
+
+    def suspended(*_, **__):
+        beginning.begin(cluster.config)
+        wait_for(partial(serves, cluster, 0), "it serves")
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(cluster, "_begin_if_new", suspended)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            cluster.start()
+        assert cluster.state(0) == "running"
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.parametrize("runs", [False, True], ids=["its log was rotated", "a killed command has started it"])
+def test_a_single_replica_that_has_run_listens_for_later_members(tmp_path, monkeypatch, runs):
+    cluster, uptimes_s = LocalCluster.create(tmp_path, loopback_config(1, "adaptive", NULL)), []
+
+    def begin(config):
+        uptimes_s.append(metrics_or_none(config, 0, 60)["uptime_s"])
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(beginning, "LISTEN_S", 1)
+    monkeypatch.setattr(beginning, "begin", begin)
+    monkeypatch.setattr("stretto.runtime.local_cluster.TELL_SECONDS", 30)
+    try:
+        cluster.restart(0) if runs else (tmp_path / "replica-0.log.1").touch()
+        with pytest.raises(KeyboardInterrupt):
+            cluster.await_running() if runs else cluster.start()
+        assert uptimes_s[0] >= 1
+    finally:
+        cluster.stop()
+
+
+def test_a_paused_member_counts_as_running():
+    config = loopback_config(1, "adaptive", NULL)
+    with socket.create_server(config.places[0]):
+        assert any_member_runs(config, [], 0.01)
+    assert not any_member_runs(config, [], 0.01)

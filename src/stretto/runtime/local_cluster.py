@@ -20,23 +20,21 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from itertools import count
+from contextlib import contextmanager
 from pathlib import Path
 from secrets import token_hex
 from typing import IO, Any, NamedTuple
 
 from stretto.core.config import FILE_NAME, KEYS_VARIABLE, ClusterConfig, Durability, Limits, Member, Multicast, load_config
-from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
+from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.http import Http
-from stretto.core.membership import Place
 from stretto.core.replacing import replace_file
 from stretto.core.text import read_text
 from stretto.runtime.addresses import endpoint_of, member_endpoint
 from stretto.runtime.disk import has_records, is_damaged
-from stretto.runtime.epochs import EPOCH, read_epoch
+from stretto.runtime.epochs import EPOCH
 from stretto.runtime.identity import IDENTITY
-from stretto.runtime.inquiry import later_members, members_in
+from stretto.runtime.local_members import any_member_runs, file_names, outdated, with_latest_members
 from stretto.runtime.metrics import metrics_or_none, spoken_name
 from stretto.runtime.pid_file import PidFile
 from stretto.runtime.ports import free_ports, user_of
@@ -106,19 +104,6 @@ def in_service(metrics: dict[str, Any] | None) -> bool:
     return metrics is not None and bool(metrics.get("in_service", True))
 
 
-def _file_names(directory: Path, config: ClusterConfig) -> list[str]:
-    """The stem of each member's files. A replica keeps its files when a change of members gives it another index, or when it leaves."""
-    kept: dict[Place | None, str] = {}
-    for data in directory.glob("replica-*.data") if config.epoch is not None else ():
-        with suppress(ConfigurationError):  # it is damaged: the replica says so
-            if (epoch := read_epoch(data)) is not None:
-                present = dict(zip(epoch.membership.replicas, config.with_members(epoch.membership).places, strict=True))
-                kept[present.get(epoch.place, epoch.place) if epoch.place else None] = data.stem
-    others = (name for number in count() if (name := f"replica-{number}") not in kept.values())
-    names = [kept.get(place) or next(others) for place in config.places]
-    return names + [f"sequencer-{index}" for index in range(len(config.sequencers))]
-
-
 def _holds_state(data: Path) -> bool:
     """Whether a replica with durability "disk" has written into this directory."""
     return any(data.glob("log-*.seg"))
@@ -133,10 +118,11 @@ def _refuse_if_lost_while_running(directory: Path) -> None:
 
 
 class Start(NamedTuple):
-    """A process that was just started, and the byte at which its output in the log file begins."""
+    """A process that was just started, and the byte at which its output in the log file begins. `has_run`: it had files before."""
 
     process: subprocess.Popen[bytes]
     log_start: int
+    has_run: bool = False
 
 
 class LocalCluster:
@@ -157,11 +143,10 @@ class LocalCluster:
         self._read()
         self._changing = threading.Lock()
         self._former: dict[int, Path] = {}  # by member, the file from before the members changed
-        self._may_have_begun = False  # whether this start has told the replicas to begin; they may answer calls from then on
 
     def _read(self) -> None:
         self.config = load_config(self.file)
-        names = _file_names(self.directory, self.config)
+        names = file_names(self.directory, self.config)
         self.pid_files = [PidFile(self.directory / f"{name}.pid") for name in names]
         self.logs = [self.directory / f"{name}.log" for name in names]
         self.data = [self.directory / f"{name}.data" for name in names[: self.config.n]]
@@ -199,10 +184,13 @@ class LocalCluster:
         with self._locked():
             members = range(len(self.config.members))
             addresses = [address for address in members if self.state(address) != "running" and self._metrics_of_joined(address) is None]
-            self._refuse_if_replaced([address for address in addresses if address < self.config.n])
+            dead = [address for address in addresses if address < self.config.n]
+            answers = (metrics_or_none(self.config, index, PROBE_SECONDS) or {} for index in range(self.config.n) if index not in dead)
+            present = with_latest_members(self.config, self.data, answers)
+            self._refuse_if_replaced(dead, present)
             self._refuse_taken_ports(addresses)
-            self._refuse_to_ignore_data([address for address in addresses if address < self.config.n])
-            self._refuse_if_lost([address for address in addresses if address < self.config.n])
+            self._refuse_to_ignore_data(dead)
+            self._refuse_if_lost(dead, present)
             damaged = self._damaged(addresses) if repair and self._on_disk else []
             is_first = self._is_first_start
             is_new = is_first and len(addresses) == len(self.config.members)
@@ -215,23 +203,26 @@ class LocalCluster:
             restore = self._to_restore(restore, tell)
             starts: dict[int, Start] = {}
             waiting: list[int] = []
-            self._may_have_begun = False
             try:
                 for address in addresses:
                     waiting.append(address)
                     starts[address] = self._start(address, repair=address in damaged, restore=restore)
                 ended = self._wait_until_in_service(starts, waiting, self.config.n if is_first else self.config.n // 2 + 1, tell)
             finally:
-                if waiting and self._may_have_begun and not self._on_disk:
-                    tell(f"the replicas run on, since they may have answered calls; to end them: stretto cluster down {self.directory}")
-                elif waiting:
-                    tell(f"ending {', '.join(map(self.name, sorted(waiting)))}, started in vain")
-                    self._end([self.pid_files[address] for address in waiting])
+                self._end_started_in_vain(waiting, is_first, tell)
             if ended:
                 raise self._failure(starts, ended)
             if addresses:  # they serve, so the cluster has begun
                 (self.directory / _RESTORING).unlink(missing_ok=True)
             return addresses
+
+    def _end_started_in_vain(self, waiting: list[int], is_first: bool, tell: Callable[[str], None]) -> None:
+        """End those that still do not serve. A replica in memory writes its identity before it answers a call."""
+        if waiting and is_first and not self._on_disk and any(map(self._has_data, range(self.config.n))):
+            tell(f"the replicas run on, since they may have answered calls; to end them: stretto cluster down {self.directory}")
+        elif idle := sorted(address for address in waiting if address >= self.config.n or not in_service(self._metrics(address))):
+            self._end([self.pid_files[address] for address in idle])
+            tell(f"ending {', '.join(map(self.name, idle))}, started in vain")
 
     def _restoring(self) -> Path | None:
         """The backup of a restore that has not ended; None if there is none."""
@@ -262,14 +253,14 @@ class LocalCluster:
 
         If the command that started them was killed before it began their cluster, this begins it.
         """
-        deadline = time.monotonic() + TELL_SECONDS
+        deadline = time.monotonic() + 2 * TELL_SECONDS
         idle = [address for address in range(len(self.config.members)) if self.state(address) == "running"]
         while idle := [address for address in idle if not in_service(self._metrics(address))]:
             if time.monotonic() > deadline:
                 which = ", ".join(map(self.name, idle))
                 raise ClusterFailure(f"started, but not in service: {which}. To see why: stretto cluster status {self.directory}")
             with self._locked():
-                self._begin_if_new(tell)
+                self._begin_if_new(tell, has_run=True)
             time.sleep(PAUSE_SECONDS)
         (self.directory / _RESTORING).unlink(missing_ok=True)
 
@@ -402,9 +393,10 @@ class LocalCluster:
         if address < self.config.n:
             command += ["--data", str(self.data[address]), *(["--repair"] if repair else [])]
             command += [] if restore is None else ["--restore", str(restore)]
+        has_run = self.pid_files[address].is_written or any(self.directory.glob(f"{self.logs[address].name}*"))  # also a rotated log
         with self._log(address) as log:
             position = log.tell()
-            return Start(self.pid_files[address].start(command, log), position)
+            return Start(self.pid_files[address].start(command, log), position, has_run)
 
     @contextmanager
     def _log(self, address: int) -> Iterator[IO[bytes]]:
@@ -421,8 +413,6 @@ class LocalCluster:
         """
         ended: list[int] = []
         next_line = time.monotonic() + TELL_SECONDS
-        may_have_grown = self.config.n == 1 and any(start.log_start for start in starts.values())  # by another copy of the file
-        begins_at = None
         while waiting:
             awaited, without_state = [], False
             for address in tuple(waiting):
@@ -442,29 +432,25 @@ class LocalCluster:
                 waiting += [address for address in starts.keys() - ended - set(waiting) if address >= self.config.n]  # sequencers
                 break
             if without_state:
-                from stretto.runtime.beginning import LISTEN_S  # other starts do without a host
-
-                begins_at = begins_at or time.monotonic() + (LISTEN_S if may_have_grown else 0)
-                if time.monotonic() >= begins_at:
-                    self._begin_if_new(tell)
+                self._begin_if_new(tell, has_run=any(start.has_run for start in starts.values()))
             if waiting and time.monotonic() > next_line:
                 next_line += TELL_SECONDS
                 tell(f"waiting for {'; '.join(awaited)}")
             time.sleep(PAUSE_SECONDS if waiting else 0)
         return ended
 
-    def _begin_if_new(self, tell: Callable[[str], None]) -> None:
+    def _begin_if_new(self, tell: Callable[[str], None], *, has_run: bool) -> None:
         """Begin a cluster if all replicas run and a majority has no state. Raises ClusterFailure if that would lose anything."""
-        from stretto.runtime.beginning import begin  # commands that start nothing do without a host
+        from stretto.runtime.beginning import LISTEN_S, begin  # commands that start nothing do without a host
 
         answers = [self._metrics(index) or {} for index in range(self.config.n)]
+        if has_run and self.config.n == 1 and answers[0].get("uptime_s", 0) < LISTEN_S:
+            return  # the cluster may have grown by another copy of the file; then its members speak up
         statuses = [None if metrics.get("epoch") else metrics.get("status") for metrics in answers]  # only the first epoch can be begun
         if all(statuses) and statuses.count(_LOST_STATE) > self.config.n // 2 and self.config.epoch is None:
-            had_begun, self._may_have_begun = self._may_have_begun, True
             try:
                 backup = begin(self.config)
             except StrettoError as error:
-                self._may_have_begun = had_begun or isinstance(error, ClusterUnavailable)  # else a replica has objected
                 raise ClusterFailure(f"a majority of the replicas has no state, and {error}") from None
             tell(f"no replica has state: a new cluster begins {f'with {backup}' if backup else 'empty'}")
 
@@ -478,16 +464,10 @@ class LocalCluster:
         is_wrong = starts[first].process.returncode == 2
         return (ConfigurationError if is_wrong else ClusterFailure)("; ".join(reasons))
 
-    def _refuse_if_replaced(self, dead: list[int]) -> None:
+    def _refuse_if_replaced(self, dead: list[int], present: ClusterConfig) -> None:
         """Raise ConfigurationError or ClusterFailure if replicas would wait for ever, because others are the members now."""
-        answers = (metrics_or_none(self.config, index, PROBE_SECONDS) or {} for index in range(self.config.n) if index not in dead)
-        epochs = (read_epoch(data) for data in self.data)
-        known = [*map(members_in, answers), *(epoch.membership for epoch in epochs if epoch is not None)]
-        later = later_members(self.config, known)
-        if later is not None and any(self.config.places[index] not in later.replicas for index in dead):
-            members = ", ".join(f"{host}:{port}" for host, port in later.replicas)
-            reason = f"is from before the members changed; they are {members}. Use the file that stretto member has written"
-            raise ConfigurationError(reason, file=self.file)
+        if any(self.config.places[index] not in present.places for index in dead):
+            raise outdated(self.file, present)
         elsewhere = [index for index in dead if not self._has_data(index)]
         if self.config.epoch is not None and len(elsewhere) > self.config.n // 2:
             places = ", ".join(f"{host}:{port}" for host, port in (self.config.places[index] for index in elsewhere))
@@ -513,10 +493,14 @@ class LocalCluster:
             reason = f'is "memory", but {data[0]} holds the data of a replica with "disk": set that again, or move the data away'
             raise ConfigurationError(reason, key="durability", file=self.file)
 
-    def _refuse_if_lost(self, dead: list[int]) -> None:
+    def _refuse_if_lost(self, dead: list[int], present: ClusterConfig) -> None:
         """Raise ClusterFailure if no majority is left that a replica with lost state could recover from."""
-        if self._on_disk or self._is_first_start or len(dead) <= self.config.n // 2 or (self.config.n == 1 and self._runs_elsewhere()):
+        if self._on_disk or self._is_first_start or len(dead) <= self.config.n // 2:
             return
+        if present is not self.config:
+            if sum(in_service(metrics_or_none(present, index, PROBE_SECONDS)) for index in range(present.n)) > present.n // 2:
+                return
+            raise outdated(self.file, present)
         who = f"replica {dead[0]} has" if len(dead) == 1 else f"replicas {', '.join(map(str, dead))} have"
         down = f"stretto cluster down {self.directory}, then up"
         advice = f"the stored data is lost. To start again with an empty cluster: {down}"
@@ -553,17 +537,9 @@ class LocalCluster:
         for identity in self.directory.glob(f"replica-*.data/{IDENTITY}"):
             identity.unlink()  # its replica's state is gone, as is that of all others: the next start is a first one
         has_state = self._on_disk or any(map(_holds_state, self.data))
-        if not has_state and self.config.epoch and not self._runs_elsewhere():
+        if not has_state and self.config.epoch and not any_member_runs(self.config, self.data, PROBE_SECONDS):
             self._forget_epochs()
         return sum(pid_file.path.name.startswith("replica") for pid_file in ended)
-
-    def _runs_elsewhere(self) -> bool:
-        """Whether a member answers, of this file or of a later change that a replica has recorded."""
-        present = self.config
-        with suppress(ConfigurationError):  # the next start names the damage
-            later = later_members(present, [epoch.membership for epoch in map(read_epoch, self.data) if epoch is not None])
-            present = present if later is None else present.with_members(later)
-        return any(metrics_or_none(present, index, PROBE_SECONDS) for index in range(present.n))
 
     def _forget_epochs(self) -> None:
         """Reset the cluster to its first epoch with the present members, since no replica has state any more."""
