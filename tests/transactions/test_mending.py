@@ -570,3 +570,15 @@ def test_mending_does_not_choose_between_two_running_groups_that_own_a_key(group
     groups.lose("second", groups.backup("second"))
     groups.mend()
     assert groups.read("b") == [7]
+
+
+def test_the_only_group_that_is_left_does_not_spread_its_keys_anew(groups):
+    """Without splits, that would be by hash, and hide them all."""
+    groups.write(a=1, t=2)
+    groups.take(groups.client().move("", None, "second"))
+    groups.mend()
+    groups.groups, groups.splits = {"second": groups.groups["second"]}, None
+    with pytest.raises(GroupReset, match="'second' has lost the map"):
+        groups.read("a")
+    groups.take(groups.client().mend())
+    assert groups.read("a", "t") == [1, 2]

@@ -248,7 +248,7 @@ class Coordinator:
 
     def _spread(self) -> Steps[None]:
         life = yield from self._learn_life(self._groups[0])
-        yield from self._check_map_not_behind(self._groups[1:])
+        yield from self._check_map_not_behind(self._groups)
         by_hash, count = self._splits is None, len(self._groups)
         bounds = self._splits or [f"{(number << 32) // count:08x}" for number in range(1, count)]
         yield from self._complete((yield from self._begin_move(life, "", None, self._groups[0], by_hash)))
@@ -544,7 +544,8 @@ class Coordinator:
                         )
                     _, moves_begun = yield from call(self._groups[0], Directory.inspect_places)
                     if moves_begun < holdings.last_move:
-                        raise reset(f"the group {self._groups[0]!r} has lost the map, or has an older one than {group!r} knows")
+                        knows = "its own keys need" if group == self._groups[0] else f"{group!r} knows"
+                        raise reset(f"the group {self._groups[0]!r} has lost the map, or has an older one than {knows}")
 
 
 def _holdings(group: str) -> Steps[Holdings | None]:
