@@ -456,3 +456,12 @@ def test_no_backup_is_made_from_members_that_are_still_storing_the_end_of_their_
     monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
+
+
+def test_two_processes_that_were_replaced_in_turn_are_no_majority_for_a_backup(monkeypatch):
+    woken = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
+    answers = [woken | {"incarnations": [1, 1, 1]}, woken | {"incarnations": [2, 1, 1]}, None]
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda _, index: answers[index])
+    monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.1)
+    with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
+        _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)

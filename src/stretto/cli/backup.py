@@ -234,6 +234,17 @@ def _of_these_members(config: ClusterConfig, known: dict[int, dict[str, Any]]) -
     return {index: metrics for index, metrics in known.items() if index not in later and metrics.get("address", index) == index}
 
 
+def _not_superseded(known: dict[int, dict[str, Any]]) -> dict[int, dict[str, Any]]:
+    """The metrics of the replicas of which none knows a later incarnation. A machine that hung and was replaced may wake and run on."""
+    superseded = {
+        index
+        for index, own in known.items()
+        for other in known.values()
+        if "incarnations" in own and other.get("epoch") == own.get("epoch") and other["incarnations"][index] > own["incarnations"][index]
+    }
+    return {index: metrics for index, metrics in known.items() if index not in superseded}
+
+
 def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:
     """A replica that has committed all that any has now, the position, and the life of the cluster. A follower, if there is one.
 
@@ -251,7 +262,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
         life = majority_life(config, known.values())
         known = _of_these_members(config, {index: metrics for index, metrics in known.items() if metrics["life"] == life})
         began = max((members.position for members in map(members_in, known.values()) if members is not None), default=0)
-        known = {index: metrics for index, metrics in known.items() if metrics["committed"] >= began}
+        known = {index: metrics for index, metrics in _not_superseded(known).items() if metrics["committed"] >= began}
         ranked = sorted(known.items(), key=lambda item: (is_normal(item[1]), item[1]["view"], item[1]["committed"]), reverse=True)
         known = dict(ranked[: config.n // 2 + 1])
         if target is None and len(known) > config.n // 2:
