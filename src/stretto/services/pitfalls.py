@@ -5,17 +5,23 @@ None is corrected or refused: a cluster may have run such a class, and its log m
 
 from __future__ import annotations
 
+import gc
 import inspect
 import warnings
 from collections.abc import Iterator
 from itertools import pairwise
+from types import FunctionType, ModuleType
 from typing import Any
 
+from stretto.services.journal import Container
 from stretto.services.signatures import restored_of
 from stretto.services.versions import code_version
 
 _COMBINING = "stretto.services.combining"
 """The module whose `restored` calls that of every part."""
+
+_DEPTH = 5
+"""The longest path from a constant to a container that is searched, in references."""
 
 
 def warn_of_definition(service: Any) -> None:
@@ -25,7 +31,32 @@ def warn_of_definition(service: Any) -> None:
             warnings.warn(f"{service.__name__}.{text}", stacklevel=1)
 
 
-def warn_of_replaced_methods(service: Any) -> None:
+def warn_of_instance(service: Any) -> None:
+    """Warn of the pitfalls that show after `__init__`."""
+    _warn_of_replaced_methods(type(service))
+    context = service.__stretto_context__
+    own = {id(each) for each in (service, context, *context.containers.values())}
+    for name, value in vars(service).items():
+        if id(value) not in own and _leads_to_container(value, set(own)):
+            reason = "which is not stored: it is of another service, or its attribute was assigned again, as by a second call of __init__"
+            warnings.warn(f"{type(service).__name__}.{name} refers to a container {reason}", stacklevel=1)
+
+
+def _leads_to_container(constant: object, seen: set[int]) -> bool:
+    """Whether a container is near, by way of objects whose ids are not in `seen`."""
+    level = [constant]
+    for _ in range(_DEPTH):
+        objects = (each for each in level if not issubclass(type(each), type | ModuleType))  # `isinstance` would wake a lazy proxy
+        parts = (each.__closure__ if type(each) is FunctionType else each for each in objects)
+        found = {id(each): each for each in gc.get_referents(*parts) if gc.is_tracked(each) and id(each) not in seen}
+        seen |= found.keys()
+        level = list(found.values())
+        if any(issubclass(type(each), Container) for each in level):
+            return True
+    return False
+
+
+def _warn_of_replaced_methods(service: Any) -> None:
     """Warn of methods that were replaced after the class was made. Calls run the former ones."""
     for name, method in service.__stretto_methods__.items():
         if getattr(getattr(service, name, None), "__code__", None) is not method.code:

@@ -37,7 +37,7 @@ from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_
 from stretto.services.interruption import is_interrupt, raise_interrupted
 from stretto.services.journal import Container, Journal, roll_back
 from stretto.services.pieces import ServicePast, ServiceRefill
-from stretto.services.pitfalls import warn_of_definition, warn_of_replaced_methods
+from stretto.services.pitfalls import warn_of_definition, warn_of_instance
 from stretto.services.signatures import Mark, Method, checked, methods_of, restored_of
 from stretto.services.threads import on_own_stack, present_variables, with_reserve
 from stretto.services.values import type_name
@@ -255,6 +255,7 @@ class ServiceMachine:
     def __init__(self, service_class: type[Service]) -> None:
         self._methods = methods = _methods(service_class)
         self.service = service_class()
+        warn_of_instance(self.service)
         self._variables = present_variables()
         self._context = context = self.service.__stretto_context__
         self._journal = context.journal
@@ -589,7 +590,6 @@ def _methods(service_class: type[Service]) -> dict[str, Method]:
         raise TypeError(f"{service_class!r} is not a subclass of stretto.Service; a service is a class: class Name(stretto.Service)")
     if not service_class.__stretto_methods__:
         raise TypeError(f"{service_class.__name__} has no method that is marked @operation or @query")
-    warn_of_replaced_methods(service_class)
     return service_class.__stretto_methods__
 
 

@@ -1,0 +1,44 @@
+"""Constants that refer to containers which no checkpoint has."""
+
+import logging
+import warnings
+from types import SimpleNamespace
+
+import pytest
+
+from stretto import List, Service, operation
+from stretto.services.service import ServiceMachine
+
+HELPERS = [lambda lines: SimpleNamespace(lines=lines), lambda lines: lines.append, lambda lines: lambda: lines]
+
+
+class Orders(Service):
+    def __init__(self):
+        self.lines = List[int]()
+
+    @operation
+    def add(self, line: int) -> None:
+        self.lines.append(line)
+
+
+@pytest.mark.parametrize("helper", [*HELPERS, lambda lines: (Orders(), Orders())])
+def test_a_container_that_was_replaced_or_is_of_another_service_is_warned_of(helper):
+    class Twice(Orders):
+        def __init__(self):
+            super().__init__()
+            self.helper = helper(self.lines)
+            super().__init__()
+
+    with pytest.warns(UserWarning, match="helper refers to a container which is not stored"):
+        ServiceMachine(Twice)
+
+
+def test_helpers_of_the_services_own_containers_are_fine():
+    class Once(Orders):
+        def __init__(self):
+            super().__init__()
+            self.helpers = (*(helper(self.lines) for helper in HELPERS), self.add, logging.getLogger("orders"))
+
+    with warnings.catch_warnings(record=True, action="always") as warned:
+        ServiceMachine(Once)
+    assert warned == []
