@@ -7,6 +7,7 @@ import pytest
 
 import stretto
 from stretto.batteries import Locks, Queues, hold_async, take_async
+from stretto.batteries.waiting import Expiry
 from stretto.testing import local
 
 
@@ -68,3 +69,20 @@ def test_a_worker_that_is_cancelled_right_after_its_block_has_finished_the_job()
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(work())
     assert cluster.calls == ["take_job", "finish_job"]
+
+
+@pytest.mark.parametrize("is_cancelled_again", [False, True])
+def test_a_cancelled_task_can_wait_while_it_cleans_up(is_cancelled_again):
+    async def silence():
+        if is_cancelled_again:
+            asyncio.current_task().cancel()
+        yield await asyncio.Event().wait()
+
+    async def work():
+        asyncio.current_task().cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(0)
+        return await Expiry(0).event_async(silence())
+
+    with pytest.raises(asyncio.CancelledError) if is_cancelled_again else nullcontext():
+        assert asyncio.run(work()) is None

@@ -11,7 +11,6 @@ A job that was tried too often goes to the queue "mail/dead".
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from enum import Enum
@@ -27,6 +26,7 @@ from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.waiting import Expiry
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
+from stretto.client.timeouts import at_most
 from stretto.core.errors import ApplicationError, EventsMissed, StrettoError
 from stretto.services.containers import Cell, Map, SortedMap, SortedSet
 from stretto.services.service import Service, operation, query
@@ -276,9 +276,8 @@ async def take_async(
         with suppress(EventsMissed):
             async with cluster.subscribe(topic_of(queue)) as put:
                 while not isinstance(job := await ask(), Job):
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(waiting.pause_s(job)):
-                            await anext(put, None)  # if the cluster was closed, the next call says so
+                    async with at_most(waiting.pause_s(job)):
+                        await anext(put, None)  # if the cluster was closed, the next call says so
     number, attempt, last = job.number, job.attempt, monotonic() + longest
 
     async def renew() -> bool:

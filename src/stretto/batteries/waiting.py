@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
 from time import CLOCK_BOOTTIME, clock_gettime, time
 
 from stretto.client.subscription import AsyncSubscription, Event, Subscription
+from stretto.client.timeouts import at_most
 
 _LOOK_S = 1.0
 """The longest wait between two looks at the clocks, in seconds."""
@@ -42,8 +41,7 @@ class Expiry:
     async def event_async(self, events: AsyncSubscription) -> Event | None:
         """`event` for asyncio."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self.wait_s()):
-                    return await anext(events, None)
-            if self.has_come:
+            async with at_most(self.wait_s()):
+                return await anext(events, None)
+            if self.has_come:  # type: ignore[unreachable]
                 return None

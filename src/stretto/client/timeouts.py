@@ -1,0 +1,25 @@
+"""A time limit for waits that may be part of a cancelled task's clean-up."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+
+@asynccontextmanager
+async def at_most(seconds: float) -> AsyncIterator[None]:
+    """Leave the block after `seconds`, without an error.
+
+    In a task that was cancelled earlier, `asyncio.timeout` of Python 3.11.2 raises CancelledError instead of TimeoutError.
+    """
+    task, limit = asyncio.current_task(), asyncio.timeout(seconds)
+    assert task is not None
+    earlier = task.cancelling()
+    try:
+        with suppress(TimeoutError):
+            async with limit:
+                yield
+    except asyncio.CancelledError:
+        if not limit.expired() or task.cancelling() > earlier:
+            raise
