@@ -89,3 +89,9 @@ def test_a_python_without_functions_for_pidfds_ends_a_process(tmp_path, monkeypa
     finally:
         process.kill()
     assert process.wait() == -signal.SIGTERM
+
+
+def test_a_file_of_the_first_release_names_its_process(tmp_path, process):
+    (pid_file := PidFile(tmp_path / "pid")).write(process.pid)
+    pid_file.path.write_text(" ".join(pid_file.path.read_text().split()[:2]))
+    assert pid_file.pid() == process.pid

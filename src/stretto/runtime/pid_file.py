@@ -106,7 +106,7 @@ class PidFile:
         try:
             with self.path.open(encoding="ascii") as file:
                 pid, started, *place = map(int, file.read().split())
-                return (pid, started) if tuple(place) == _place(file) else None
+                return (pid, started) if tuple(place) in ((), _place(file)) else None  # the first release wrote no inode
         except (FileNotFoundError, ValueError):
             return None
 
