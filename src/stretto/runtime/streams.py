@@ -455,8 +455,10 @@ class _Peer(asyncio.Protocol):
         """Close the connection if it is idle, or if the peer's machine does not acknowledge anything any more."""
         transport = self._transport
         assert transport is not None
+        if (sock := transport.get_extra_info("socket")) is None:  # uvloop does not report the end of one whose opening was cancelled
+            return self.connection_lost(None)
         try:
-            info = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RETRANSMITS + 1)
+            info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RETRANSMITS + 1)
         except OSError:
             return transport.abort()
         if info[_RETRANSMITS] >= _LOST_AFTER:
