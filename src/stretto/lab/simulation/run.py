@@ -187,6 +187,7 @@ class Simulation:
         self._max_events = _EVENTS_AT_LEAST + _EVENTS_PER_OPERATION * spec.operations
         self._settled_ms: float | None = None
         self._steps = 0
+        self._had_time = False
         self._timed_calls = 0 if "clock_drift" in spec.faults else None  # no lease is safe with a boot clock of twice the speed
         """The number of calls, from the first, whose leases must hold; None for all."""
         self._history_verdict: str | None = None
@@ -444,7 +445,9 @@ class Simulation:
         if event == "checkpoint installed" and self.lifecycle.damaged:
             raise DamageCopied
         if event == "cluster's time taken from the clocks" and self._timed_calls is None and _MOVING_CLOCKS & set(self.spec.faults):
-            self._timed_calls = len(self._calls.executed) or None
+            if self._had_time or self._calls.executed:  # clients may stamp with the former time, even if no call is committed yet
+                self._timed_calls = len(self._calls.executed)
+            self._had_time = True
         if event == "outcomes differ" and "damaged_state" not in self.spec.faults:
             raise Violation("outcomes differ", f"replica {address} at position {details['position']}: {details['results']}")
         if event == "stopped" and (address >= len(self._replicas) or not self.lifecycle.had_to_stop(self._replicas[address])):
