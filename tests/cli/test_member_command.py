@@ -590,13 +590,15 @@ def test_a_member_that_was_only_written_into_the_file_is_no_success(monkeypatch,
 def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, is_answered):
     """The leader has begun it, or its answer was lost."""
     config = loopback_config(3, "adaptive", "stretto.batteries:Counters", multicast=False)
+    ask_leader = member_command.ask_leader
 
-    async def begins(*_):
-        return ReconfigureReply(0, "", None)
+    async def ask_until_timeout(*question):
+        monkeypatch.setattr(member_command._Patience, "left_s", 0)
+        return ReconfigureReply(0, "", None) if is_answered else await ask_leader(*question)
 
     monkeypatch.setattr(member_command, "_present", lambda _: (config, []))
-    if is_answered:
-        monkeypatch.setattr(member_command, "ask_leader", begins)
+    monkeypatch.setattr(member_command._Patience, "left_s", 0.05)  # no time passes before the first question
+    monkeypatch.setattr(member_command, "ask_leader", ask_until_timeout)
     leaving = [f"{host}:{port}" for host, port in config.places[1:]]
     with pytest.raises(stretto.OutcomeUnknown, match="may have changed, or change yet: keep all machines running"):
         member_command.command.main(["remove", *leaving, "--timeout", "0.05", "--config", str(tmp_path)], standalone_mode=False)
