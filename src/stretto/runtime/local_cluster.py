@@ -179,7 +179,8 @@ class LocalCluster:
 
         Raises ConfigurationError, before anything is started, if a port is taken. If a process ends instead of serving, raises
         ConfigurationError or ClusterFailure once the others serve. Whatever was started in vain is ended: if too few are left to serve, or
-        at an interrupt. Also raises ClusterFailure if more than f of 2f+1 replicas have lost their state, or would by a repair.
+        at an interrupt. A new cluster in memory runs on if it may have answered calls, so call `stop` also after an error.
+        Also raises ClusterFailure if more than f of 2f+1 replicas have lost their state, or would by a repair.
         """
         with self._locked():
             members = range(len(self.config.members))
@@ -253,7 +254,7 @@ class LocalCluster:
 
         If the command that started them was killed before it began their cluster, this begins it.
         """
-        deadline = time.monotonic() + 2 * TELL_SECONDS
+        deadline = time.monotonic() + 2 * TELL_SECONDS  # a single replica listens for later members first
         idle = [address for address in range(len(self.config.members)) if self.state(address) == "running"]
         while idle := [address for address in idle if not in_service(self._metrics(address))]:
             if time.monotonic() > deadline:

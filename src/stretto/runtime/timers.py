@@ -87,7 +87,7 @@ class Timers:
         for timer in self._timers.values():
             if timer.handle is not None:
                 timer.handle.cancel()
-        while self._alarms:
+        while self._alarms:  # another thread may fork, and `descriptors` must name no closed one
             self._alarms.popitem()[1].close()
         self._timers.clear()
 
