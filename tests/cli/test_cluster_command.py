@@ -371,11 +371,55 @@ def test_members_elsewhere_are_not_waited_for(directory: Path, capsys: pytest.Ca
         capsys.readouterr()
         assert run(["cluster", "up", str(directory)]) == 2
         assert f"cluster.toml: is from before the members changed; they are {new}. Use the file" in capsys.readouterr().err
+        assert run(["cluster", "status", str(directory)]) == 0
         shutil.copy(elsewhere, cluster.file)
         assert run(["cluster", "up", str(directory)]) == 0
     capsys.readouterr()
     assert run(["cluster", "up", str(directory)]) == 1
     assert f"{new} became a member elsewhere, and does not answer" in capsys.readouterr().err
+
+
+@pytest.fixture
+def grown(directory, capsys):
+    """A cluster in memory that has grown from one replica to three, and the processes of the two that `stretto replica` started."""
+    cluster = init(directory, capsys, "--replicas", "1")
+    places, file = [f"127.0.0.1:{port}" for port in free_ports("127.0.0.1", 2)], ["--config", str(cluster.file)]
+    joined = [forked(["replica", *file, "--at", at, "--data", str(directory / at), "--log", str(directory / "log")]) for at in places]
+    try:
+        wait_for(lambda: run(["member", "add", *places, *file]) == 0, "the new ones do not become members")
+        yield LocalCluster(directory), joined
+    finally:
+        for process in joined:
+            process.kill()
+            process.wait()
+
+
+@pytest.mark.thorough
+def test_up_says_that_it_takes_over_a_dead_member(grown, capsys):
+    cluster, joined = grown
+    joined[0].kill()
+    joined[0].wait()
+    assert run(["cluster", "up", str(cluster.directory)]) == 0
+    assert "has no data here; from now on its directory is" in capsys.readouterr().err
+
+
+@pytest.mark.thorough
+def test_a_grown_cluster_without_a_majority_is_no_first_start(grown, capsys):
+    cluster, joined = grown
+    joined[0].kill()
+    joined[0].wait()
+    kill(cluster, states(cluster).index("running"))
+    assert run(["cluster", "up", str(cluster.directory)]) == 1
+    assert "first save the state of what still runs" in capsys.readouterr().err
+
+
+@pytest.mark.thorough
+def test_a_member_elsewhere_that_does_not_serve_is_not_called_up(grown, capsys, monkeypatch):
+    monkeypatch.setattr("stretto.runtime.local_cluster.TELL_SECONDS", 0.1)
+    cluster, joined = grown
+    monkeypatch.setattr("stretto.runtime.local_cluster.in_service", lambda metrics: metrics and metrics["pid"] != joined[0].pid)
+    assert run(["cluster", "up", str(cluster.directory)]) == 1
+    assert "started, but not in service" in capsys.readouterr().err
 
 
 def damage(cluster: LocalCluster, index: int) -> tuple[Path, bytes]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,6 +13,7 @@ from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.options import durability_option, json_option, multicast_option, protocol_option, service_option
 from stretto.cli.status import show, watch_option
 from stretto.core.config import FILE_NAME, Durability
+from stretto.core.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
@@ -130,9 +132,14 @@ def down(directory: Path) -> None:
 def status(directory: Path, watch: bool, as_json: bool) -> int:
     """Show what stretto status shows, and the processes. Exit status 1 unless all of them serve, and calls complete."""
     from stretto.runtime.local_cluster import LocalCluster
+    from stretto.runtime.local_members import with_latest_members
+    from stretto.runtime.status import ask_present_members
 
     def ask() -> tuple[ClusterConfig, list[dict[str, Any]]]:
         cluster = LocalCluster(directory)  # its file has other members after a change
+        with suppress(ConfigurationError):  # a replica with damaged data shows as dead
+            if (present := with_latest_members(cluster.config, cluster.data)) is not cluster.config:
+                return ask_present_members(present)
         return cluster.config, cluster.status() + cluster.sequencer_status()
 
     return show(directory / FILE_NAME, ask, watch, as_json, where="pid")

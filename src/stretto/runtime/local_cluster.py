@@ -20,7 +20,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from secrets import token_hex
 from typing import IO, Any, NamedTuple
@@ -206,6 +206,8 @@ class LocalCluster:
             waiting: list[int] = []
             try:
                 for address in addresses:
+                    if address in dead and self.config.epoch is not None and not self._has_data(address):
+                        tell(f"{self.name(address)} has no data here; from now on its directory is {self.data[address]}, and no other")
                     waiting.append(address)
                     starts[address] = self._start(address, repair=address in damaged, restore=restore)
                 ended = self._wait_until_in_service(starts, waiting, self.config.n if is_first else self.config.n // 2 + 1, tell)
@@ -255,8 +257,9 @@ class LocalCluster:
         If the command that started them was killed before it began their cluster, this begins it.
         """
         deadline = time.monotonic() + 2 * TELL_SECONDS  # a single replica listens for later members first
-        idle = [address for address in range(len(self.config.members)) if self.state(address) == "running"]
-        while idle := [address for address in idle if not in_service(self._metrics(address))]:
+        members = range(len(self.config.members))
+        idle = [address for address in members if self.state(address) == "running" or self._metrics_of_joined(address)]
+        while idle := [address for address in idle if not in_service(self._metrics_of_joined(address) or self._metrics(address))]:
             if time.monotonic() > deadline:
                 which = ", ".join(map(self.name, idle))
                 raise ClusterFailure(f"started, but not in service: {which}. To see why: stretto cluster status {self.directory}")
@@ -336,7 +339,8 @@ class LocalCluster:
 
     def last_line(self, address: int, start: int = 0) -> str:
         """The last line of a process's log after the byte `start`, and the path of the log."""
-        with self.logs[address].open("rb") as log:
+        lines = []
+        with suppress(OSError), self.logs[address].open("rb") as log:  # it may have been moved away
             log.seek(start)
             lines = log.read().decode(errors="replace").strip().splitlines()
         line = lines[-1].removeprefix("stretto: ") if lines else "nothing was logged"
@@ -382,7 +386,7 @@ class LocalCluster:
     @property
     def _is_first_start(self) -> bool:
         """Whether no majority has been in service. (If one has nevertheless, and its directories are lost, it refuses a first start.)"""
-        return sum(self._has_data(index) for index in range(self.config.n)) <= self.config.n // 2
+        return self.config.epoch is None and sum(map(self._has_data, range(self.config.n))) <= self.config.n // 2
 
     def _start(self, address: int, *, repair: bool = False, restore: Path | None = None) -> Start:
         kind, index = self.name(address).split()
