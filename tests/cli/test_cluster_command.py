@@ -422,6 +422,18 @@ def test_a_member_elsewhere_that_does_not_serve_is_not_called_up(grown, capsys, 
     assert "started, but not in service" in capsys.readouterr().err
 
 
+@pytest.mark.thorough
+def test_a_majority_serves_without_a_replica_whose_log_cannot_be_written(directory, capsys):
+    cluster = init(directory, capsys, "--durability", "disk")
+    store(directory, capsys, "put", "a", "1")
+    cluster.stop()
+    cluster.logs[1].unlink()
+    cluster.logs[1].mkdir()
+    assert run(["cluster", "up", str(directory)]) == 2
+    assert "replica-1.log: cannot be written" in capsys.readouterr().err
+    assert store(directory, capsys, "get", "a").strip() == "1"
+
+
 def damage(cluster: LocalCluster, index: int) -> tuple[Path, bytes]:
     """Change a byte of a replica's data. Returns the file, and what it holds now."""
     [segment] = cluster.data[index].glob("log-*")

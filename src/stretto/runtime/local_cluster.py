@@ -204,17 +204,22 @@ class LocalCluster:
             restore = self._to_restore(restore, tell)
             starts: dict[int, Start] = {}
             waiting: list[int] = []
+            refusals: dict[int, ConfigurationError] = {}
+            spare = 0 if is_first else self.config.n // 2
             try:
                 for address in addresses:
                     if address in dead and self.config.epoch is not None and not self._has_data(address):
                         tell(f"{self.name(address)} has no data here; from now on its directory is {self.data[address]}, and no other")
                     waiting.append(address)
-                    starts[address] = self._start(address, repair=address in damaged, restore=restore)
-                ended = self._wait_until_in_service(starts, waiting, self.config.n if is_first else self.config.n // 2 + 1, tell)
+                    try:
+                        starts[address] = self._start(address, repair=address in damaged, restore=restore)
+                    except ConfigurationError as error:
+                        refusals[waiting.pop()] = error
+                ended = self._wait_until_in_service(starts, waiting, spare - len(refusals.keys() & dead), tell)
             finally:
                 self._end_started_in_vain(waiting, is_first, tell)
-            if ended:
-                raise self._failure(starts, ended)
+            if ended or refusals:
+                raise refusals[min(refusals)] if refusals else self._failure(starts, ended)
             if addresses:  # they serve, so the cluster has begun
                 (self.directory / _RESTORING).unlink(missing_ok=True)
             return addresses
@@ -411,12 +416,13 @@ class LocalCluster:
         except OSError as error:
             raise ConfigurationError(f"cannot be written: {error.strerror}", file=self.logs[address]) from None
 
-    def _wait_until_in_service(self, starts: dict[int, Start], waiting: list[int], needed: int, tell: Callable[[str], None]) -> list[int]:
+    def _wait_until_in_service(self, starts: dict[int, Start], waiting: list[int], spare: int, tell: Callable[[str], None]) -> list[int]:
         """Wait until each started process is in service or has ended, and remove it from `waiting`. Returns those that have ended.
 
-        If fewer than `needed` replicas are left, returns early, with the processes started in vain in `waiting`.
+        If more than `spare` replicas end, returns early, with the processes started in vain in `waiting`.
         """
         ended: list[int] = []
+        replicas = [index for index in range(self.config.n) if index in starts or self.state(index) == "running"]
         next_line = time.monotonic() + TELL_SECONDS
         while waiting:
             awaited, without_state = [], False
@@ -433,7 +439,7 @@ class LocalCluster:
                     has_state = address < self.config.n and _holds_state(self.data[address])
                     silent = "loads its data" if has_state else "is starting"
                     awaited.append(f"{self.name(address)}, which {DOING.get(metrics['status'], metrics['status']) if metrics else silent}")
-            if ended and sum(self.state(index) == "running" for index in range(self.config.n)) < needed:
+            if spare < 0 or (ended and sum(self.state(index) != "running" for index in replicas) > spare):
                 waiting += [address for address in starts.keys() - ended - set(waiting) if address >= self.config.n]  # sequencers
                 break
             if without_state:
