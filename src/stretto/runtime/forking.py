@@ -16,7 +16,7 @@ from weakref import WeakSet
 class Inherited(Protocol):
     """Something that only the process which made it may use."""
 
-    def disown(self) -> None:
+    def _disown(self) -> None:
         """Stop in the child of a fork, without any effect on the parent."""
 
 
@@ -37,7 +37,7 @@ def sever(descriptors: Iterable[int]) -> None:
 
 def _disown_all() -> None:
     for each in list(inherited):
-        each.disown()
+        each._disown()
     inherited.clear()  # a daemon closes all descriptors and forks again, so the numbers may be of other files by then
 
 

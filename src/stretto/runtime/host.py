@@ -190,7 +190,7 @@ class NodeHost:
         self._timers.close()
         self.upkeep.close()
 
-    def disown(self) -> None:
+    def _disown(self) -> None:
         """See `stretto.runtime.forking.Inherited`."""
         self.wire.stopped, self.wire.receivers = True, ()
         self.upkeep.close()
