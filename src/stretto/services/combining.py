@@ -26,6 +26,7 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
 
     Raises TypeError if `version` is too low or must be named, and if two services have a method, a container or anything else of the same
     name. A private name, such as `__helper`, belongs to one class alone. A base class that several have exists once, with its containers.
+    The last of them initialises it, so only that one may use those in its `__init__`.
     """
 
     def init(self: Any) -> None:
