@@ -78,7 +78,6 @@ class Bank(Service):
 
 def main() -> None:
     """Try three transfers; one is possible."""
-    # As a script this module is not the module "bank" that the cluster loads, so its Overdrawn is another class: catch the base.
     with stretto.connect("cluster.toml") as cluster:
         bank = cluster.service(Bank)
         bank.open("Ada")
@@ -88,7 +87,7 @@ def main() -> None:
             try:
                 bank.transfer(source, target, amount)
                 print(f"{source} pays {target} {amount}: {bank.balances()}")
-            except ApplicationError as error:
+            except (NoAccount, Overdrawn) as error:
                 print(f"{source} pays {target} {amount}: {error}")
         print(f"at the end: {bank.balances()}")
 

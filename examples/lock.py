@@ -87,14 +87,13 @@ class Lock(Service):
 
 def main() -> None:
     """Two owners, one after the other."""
-    # As a script this module is not the module "lock" that the cluster loads, so its Held is another class: catch the base.
     with stretto.connect("cluster.toml") as cluster:
         lock = cluster.service(Lock)
         token = lock.acquire("Ada", 60)
         print(f"Ada has the lock with token {token}")
         try:
             lock.acquire("Bob", 60)
-        except ApplicationError as error:
+        except Held as error:
             print(f"Bob must wait: {error}")
         lock.release(token)
         print(f"Bob has the lock with token {lock.acquire('Bob', 60)}")

@@ -148,7 +148,7 @@ def _how_to_open(config: ClusterConfig | str | Path) -> tuple[ProtocolDefinition
     from stretto.core.config import ClusterConfig, load_config
 
     checked = config.validate() if isinstance(config, ClusterConfig) else load_config(config)
-    return catalog.protocol_for(checked), checked, lambda: catalog.service_class(checked.service)
+    return catalog.protocol_for(checked), checked, lambda: catalog.callers_class(checked.service)
 
 
 def __getattr__(name: str) -> Any:

@@ -6,7 +6,10 @@ a command that needs one protocol does not pay for the others.
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
@@ -140,6 +143,19 @@ def service_class(name: str) -> type:
             reason += f"; what it calls {class_name!r} is none, since a service is a class that inherits from stretto.Service"
         raise ConfigurationError(reason, key="service")
     return found
+
+
+def callers_class(name: str) -> type:
+    """`service_class` for a client. A script that defines the service gets its own class, unless it was also imported by name.
+
+    An import would make all of its classes again, and results would not equal the script's own enums and structs.
+    """
+    module_name, _, class_name = name.partition(":")
+    with suppress(Exception):  # `service_class` says what is wrong
+        script, spec = sys.modules["__main__"], find_spec(module_name)
+        if spec and module_name not in sys.modules and os.path.samefile(spec.origin or "", script.__file__ or ""):
+            return service_class(f"__main__:{class_name}")
+    return service_class(name)
 
 
 def service(name: str) -> Callable[[], StateMachine]:
