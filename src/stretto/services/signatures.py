@@ -61,8 +61,11 @@ class Method:
             self._refuse(call)
             raise
         if self.has_fields and (again := self.encode_call(arrived)) != encoded:
-            for field in lost_fields(msgspec.msgpack.decode(encoded), msgspec.msgpack.decode(again)):
+            given, whole = msgspec.msgpack.decode(encoded), msgspec.msgpack.decode(again)
+            for field in lost_fields(given, whole):
                 warnings.warn(f"{self.where}: the field {field!r} of an argument is lost, since the annotated type lacks it", stacklevel=1)
+            if list(lost_fields(whole, given)):  # each replica would run their default factories, such as uuid4
+                return again
         return encoded
 
     def signature(self) -> str:
