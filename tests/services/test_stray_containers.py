@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from stretto import List, Service, operation
+from stretto.services.containers import V
 from stretto.services.service import ServiceMachine
 
 HELPERS = [lambda lines: SimpleNamespace(lines=lines), lambda lines: lines.append, lambda lines: lambda: lines]
@@ -42,3 +43,19 @@ def test_helpers_of_the_services_own_containers_are_fine():
     with warnings.catch_warnings(record=True, action="always") as warned:
         ServiceMachine(Once)
     assert warned == []
+
+
+@pytest.mark.parametrize("name", ["take", "load", "restore", "past"])
+def test_a_container_that_hides_a_method_of_checkpoints_is_warned_of(name):
+    class Shelf(List[V]):
+        def take_out(self): ...
+
+    class Shop(Orders):
+        def __init__(self):
+            self.lines = Shelf[int]()
+
+    with warnings.catch_warnings(action="error"):
+        ServiceMachine(Shop)
+    setattr(Shelf, name, Shelf.take_out)
+    with pytest.warns(UserWarning, match=f"Shelf.{name} hides List.{name}"):
+        ServiceMachine(Shop)

@@ -35,11 +35,21 @@ def warn_of_instance(service: Any) -> None:
     """Warn of the pitfalls that show after `__init__`."""
     _warn_of_replaced_methods(type(service))
     context = service.__stretto_context__
+    for container in context.containers.values():
+        _warn_of_hidden_storage(type(container))
     own = {id(each) for each in (service, context, *context.containers.values())}
     for name, value in vars(service).items():
         if id(value) not in own and _leads_to_container(value, set(own)):
             reason = "which is not stored: it is of another service, or its attribute was assigned again, as by a second call of __init__"
             warnings.warn(f"{type(service).__name__}.{name} refers to a container {reason}", stacklevel=1)
+
+
+def _warn_of_hidden_storage(kind: type[Container]) -> None:
+    """Warn if a subclass of one of Stretto's containers has taken the name of a method that checkpoints use."""
+    base = next(each for each in kind.__mro__ if each.__module__.startswith("stretto."))
+    for name in vars(Container) if base is not Container else ():
+        if not name.startswith("_") and getattr(kind, name) is not getattr(base, name):
+            warnings.warn(f"{kind.__name__}.{name} hides {base.__name__}.{name}, so a restart may lose data; rename it", stacklevel=1)
 
 
 def _leads_to_container(constant: object, seen: set[int]) -> bool:
