@@ -72,6 +72,7 @@ class StateMachine(Protocol):
     """A deterministic state machine with undo: the same operations in the same order give the same results and the same state.
 
     Replication needs no more than this. Most services are written as a `stretto.Service`, which is more convenient.
+    If a configuration names a plain state machine, only these methods and `query` are used: events, versions and `restored` need a Service.
     """
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
