@@ -86,3 +86,15 @@ def test_a_cancelled_task_can_wait_while_it_cleans_up(is_cancelled_again):
 
     with pytest.raises(asyncio.CancelledError) if is_cancelled_again else nullcontext():
         assert asyncio.run(work()) is None
+
+
+def test_a_wait_of_no_time_does_not_swallow_ctrl_c():
+    async def silence():
+        yield await asyncio.Event().wait()
+
+    async def work():
+        asyncio.current_task().cancel()
+        await Expiry(0).event_async(silence())
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(work())

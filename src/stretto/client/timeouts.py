@@ -15,7 +15,8 @@ async def at_most(seconds: float) -> AsyncIterator[None]:
     """
     task, limit = asyncio.current_task(), asyncio.timeout(seconds)
     assert task is not None
-    earlier = task.cancelling()
+    if earlier := task.cancelling():
+        await asyncio.sleep(0)  # raises a cancellation that has not been delivered yet
     try:
         with suppress(TimeoutError):
             async with limit:
