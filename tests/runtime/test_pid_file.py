@@ -91,7 +91,14 @@ def test_a_python_without_functions_for_pidfds_ends_a_process(tmp_path, monkeypa
     assert process.wait() == -signal.SIGTERM
 
 
-def test_a_file_of_the_first_release_names_its_process(tmp_path, process):
-    (pid_file := PidFile(tmp_path / "pid")).write(process.pid)
-    pid_file.path.write_text(" ".join(pid_file.path.read_text().split()[:2]))
-    assert pid_file.pid() == process.pid
+def test_a_file_of_the_first_release_names_its_process_and_a_copy_does_not(tmp_path):
+    (original := tmp_path / "original").mkdir()
+    with (original / "log").open("wb") as log:
+        process = (pid_file := PidFile(original / "pid")).start(["sleep", "60"], log)
+    try:
+        pid_file.path.write_text(" ".join(pid_file.path.read_text().split()[:2]))
+        assert pid_file.pid() == process.pid
+        assert PidFile(shutil.copytree(original, tmp_path / "copy") / "pid").pid() is None
+    finally:
+        process.kill()
+        process.wait()

@@ -106,9 +106,17 @@ class PidFile:
         try:
             with self.path.open(encoding="ascii") as file:
                 pid, started, *place = map(int, file.read().split())
-                return (pid, started) if tuple(place) in ((), _place(file)) else None  # the first release wrote no inode
+                is_copy = tuple(place) != _place(file) if place else self._logs_elsewhere(pid)  # the first release wrote no inode
+                return None if is_copy else (pid, started)
         except (FileNotFoundError, ValueError):
             return None
+
+    def _logs_elsewhere(self, pid: int) -> bool:
+        """Whether the process writes its output into another directory, which has a file of this name too."""
+        try:
+            return not Path(f"/proc/{pid}/fd/1").readlink().with_name(self.path.name).samefile(self.path)
+        except OSError:
+            return False
 
 
 def _system_call(*arguments: int) -> int:
