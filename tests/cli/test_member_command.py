@@ -987,3 +987,40 @@ def test_the_first_members_leave_and_come_back_with_their_data(machines):
         machines.start(place)
     wait_for(machines.serving, "a member does not come back")
     assert machines.run("call", "add_to_counter", "calls", "0") == f"{counted[0]}\n"
+
+
+def restores_seven(machines, place):
+    """Rescue the process at `place`, and check what a new cluster finds in the copy."""
+    machines.run("backup", "rescue", place, "rescued")
+    machines.end(*machines.processes)
+    shutil.rmtree(machines.data(machines.places[0]))
+    machines.start(machines.places[0], "--restore", "rescued")
+    machines.run("begin", "--config", "first.toml")
+    assert machines.run("call", "--config", "first.toml", "add_to_counter", "calls", "0") == "7\n"
+
+
+@pytest.mark.parametrize("machines", [("memory", False), ("memory", True)], ids=["open", "sealed"], indirect=True)
+def test_an_observer_that_survives_all_members_is_rescued(machines):
+    member, observer = machines.places[:2]
+    machines.begin_alone(1)
+    machines.run("call", "add_to_counter", "calls", "7")
+    machines.run("backup", "make", "caught-up", "--from", observer)
+    machines.end(member)
+    restores_seven(machines, observer)
+
+
+@pytest.mark.parametrize("machines", [("memory", False), ("memory", True)], ids=["open", "sealed"], indirect=True)
+def test_a_removed_member_that_still_runs_is_rescued(machines):
+    staying, other, removed = machines.places[:3]
+    machines.begin_alone(2)
+    machines.member("add", other, removed)
+    machines.run("call", "add_to_counter", "calls", "7")
+    config = load_config(machines.folder / "cluster.toml")
+    position = max(fetch_metrics(config, index, 30)["last_position"] for index in range(3))
+    wait_for(lambda: fetch_metrics(config, 2, 30)["committed"] >= position, "a member stays behind")
+    machines.processes[removed].send_signal(signal.SIGSTOP)
+    machines.member("remove", other, removed)
+    machines.end(staying, other)
+    machines.processes[removed].send_signal(signal.SIGCONT)
+    fetch_metrics(config, 2, 30)
+    restores_seven(machines, removed)

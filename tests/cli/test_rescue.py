@@ -94,7 +94,7 @@ def test_a_directory_that_has_lost_its_epoch_file_is_refused(tmp_path, capsys):
 
 def test_a_replica_that_waits_with_its_data_is_not_said_to_have_none(tmp_path, monkeypatch, capsys):
     metrics = {"status": "resuming", "in_service": False, "last_position": 5, "last_normal_view": 0}
-    monkeypatch.setattr("stretto.cli.backup.load_present", lambda file: CONFIG)
+    monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: CONFIG)
     monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics)
     assert run(["backup", "rescue", "127.0.0.1:1", str(tmp_path / "rescued"), "--config", "unused"]) == 1
     assert "has its state on disk" in capsys.readouterr().err
@@ -118,7 +118,7 @@ def rescue_running(folder, monkeypatch, **metrics):
     """Rescue a replica that has these metrics, and sends nothing. Returns the exit status and its address."""
     config = loopback_config(3, "adaptive", CONFIG.service)
     metrics |= {"status": "normal", "in_service": True, "life": "aa", "view": 2, "last_normal_view": 2, "rolled_back_operations": 0}
-    monkeypatch.setattr("stretto.cli.backup.load_present", lambda file: config)
+    monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: config)
     monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics)
     address = "{}:{}".format(*config.places[1])
     return run(["backup", "rescue", address, str(folder / "rescued"), "--config", "unused", "--json"]), address

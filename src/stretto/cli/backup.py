@@ -104,13 +104,37 @@ def rescue(directory: Path, file: Path, config_file: Path, as_json: bool) -> Non
 
     host, _, port = str(directory).rpartition(":")
     if host and port.isdecimal() and not directory.exists():
-        size, position, entered = _rescue_running(load_present(config_file), (host, int(port)), file)
+        size, position, entered = _rescue_running(load_present(config_file, must_answer=False), (host, int(port)), file)
     else:
         config = load_config(config_file)
         life, position, entered, records = _records_in(directory, config)
         with ended_by_signals():
             size = write(file, _header(config, life, position), records)
     _tell(size, position, file, as_json, entered)
+
+
+def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
+    """The configuration of the member, removed member or observer at `place`. Raises ConfigurationError if it is none of these."""
+    from contextlib import suppress
+
+    from msgspec.structs import replace
+
+    from stretto.core.config import Epoch, Member
+    from stretto.core.http import host_and_port
+    from stretto.runtime.metrics import ask, metrics_or_none
+
+    if place in config.places:
+        return config
+    if metrics_or_none(config.observed_at(place), 0) is not None:
+        return config.observed_at(place)
+    with suppress(ClusterUnavailable):
+        metrics = ask(config, "the replica", place, 1.0)
+        places = [host_and_port(text, "member") for text in metrics.get("places", ())]
+        if place in places:
+            epoch = Epoch(metrics["epoch"], config.cluster_digest().hex()) if metrics["epoch"] else None
+            return replace(config, replicas=tuple(Member(*each) for each in places), epoch=epoch)
+    members = ", ".join(f"{host}:{port}" for host, port in config.places)
+    raise ConfigurationError(f"{place[0]}:{place[1]} is no directory, and no replica of this cluster has it; the members are {members}")
 
 
 def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[int, int, Entered]:
@@ -120,12 +144,10 @@ def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[in
     from stretto.runtime.metrics import fetch_metrics, is_normal, require_admin
     from stretto.storage.backup import BackupWriter
 
-    if place not in config.places:
-        members = ", ".join(f"{host}:{port}" for host, port in config.places)
-        raise ConfigurationError(f"{place[0]}:{place[1]} is neither a directory nor a member; the members are {members}")
     require_admin(config, "copy the state")
-    index = config.places.index(place)
-    before = fetch_metrics(config, index)
+    asked = _reaching(config, place)
+    index = asked.places.index(place)
+    before = fetch_metrics(asked, index)
     position = before["last_position" if "last_normal_view" in before else "committed"]  # an earlier release sends nothing else
     if before["status"] == "resuming":
         raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
@@ -133,8 +155,8 @@ def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[in
         raise StrettoError(f"replica {index} has no state to copy: its status is {before['status']}, at position {position}")
     header = _header(config, bytes.fromhex(before["life"]), position)
     with ended_by_signals(), BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
-        asyncio.run(_copy(config, protocol_for(config).message_types, index, position, writer, progress, rescues=True))
-        after = fetch_metrics(config, index)
+        asyncio.run(_copy(asked, protocol_for(config).message_types, index, position, writer, progress, rescues=True))
+        after = fetch_metrics(asked, index)
         if any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
@@ -142,7 +164,8 @@ def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[in
         reason = f"replica {index} is of an earlier release, which sends only committed entries"
         advice = "if it has a data directory, end it and rescue that instead"
         click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
-    if (began := members_in(before)) is not None and position < began.position:  # it lacks the log with which its epoch began
+    began = members_in(before)
+    if before["status"] == "observer" or (began is not None and position < began.position):  # it has the log of no view
         return writer.size, position, Entered()
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
     return writer.size, position, Entered(before.get("epoch", 0), view)

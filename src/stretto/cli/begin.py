@@ -20,9 +20,9 @@ _PAUSE_S = 0.05
 """The time between two looks at whether the replicas serve, in seconds."""
 
 _CHANGED = (
-    "nothing begins: the members of this cluster have changed since it began, and no majority of them serves. If its state is lost for"
-    " good: end all replicas, move their data directories away, name the present members in a configuration without [epoch], and start"
-    " them again"
+    "nothing begins: the members of this cluster have changed since it began, and no majority of them serves. If that is for good: copy"
+    " every survivor with stretto backup rescue, removed members too. Then end all replicas, move their data directories away, name the"
+    " present members in a configuration without [epoch], and start them again"
 )
 
 

@@ -87,7 +87,8 @@ def advice(n: int, without: Collection[Address], having: Collection[Address]) ->
         )
     return (
         "no member has any state. If this cluster is new: stretto begin. If not, restart each with its data directory, which may be on"
-        " a disk that is not mounted; else what it had is lost: begin with a backup (--restore FILE)"
+        " a disk that is not mounted. Else begin with a backup (--restore FILE); stretto backup rescue makes one of a removed member or an"
+        " observer that still runs"
     )
 
 
