@@ -33,7 +33,8 @@ def load_present(config_file: Path, *, must_answer: bool = True) -> ClusterConfi
         if not must_answer:
             return config
         reason = f"no member that {config_file} names answers: start them, or use a newer file, if the members have changed since"
-        raise ClusterUnavailable(f"{reason} ({ask_members(config)[0].get('problem', 'one answers now')})") from None
+        problem = ask_members(config)[0].get("problem")
+        raise ClusterUnavailable(f"{reason} ({problem})" if problem else "the members did not answer in time; try again") from None
     if present.epoch != config.epoch:
         click.echo(f"the members have changed since {config_file} was written; let it have them: stretto member list --write", err=True)
     elif must_answer:
