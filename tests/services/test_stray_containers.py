@@ -59,3 +59,12 @@ def test_a_container_that_hides_a_method_of_checkpoints_is_warned_of(name):
     setattr(Shelf, name, Shelf.take_out)
     with pytest.warns(UserWarning, match=f"Shelf.{name} hides List.{name}"):
         ServiceMachine(Shop)
+
+
+def test_a_constant_that_the_active_version_replaces_is_warned_of():
+    class Released(Orders):
+        def __init__(self):
+            self.version = "2.3"
+
+    with pytest.warns(UserWarning, match="Released.version is assigned"):
+        ServiceMachine(Released)

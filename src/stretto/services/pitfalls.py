@@ -37,6 +37,8 @@ def warn_of_instance(service: Any) -> None:
     context = service.__stretto_context__
     for container in context.containers.values():
         _warn_of_hidden_storage(type(container))
+    if "version" in vars(service).keys() - context.containers.keys() and type(type(service).version) is int:
+        warnings.warn(f"{type(service).__name__}.version is assigned, but operations read the active version; rename it", stacklevel=1)
     own = {id(each) for each in (service, context, *context.containers.values())}
     for name, value in vars(service).items():
         if id(value) not in own and _leads_to_container(value, set(own)):
