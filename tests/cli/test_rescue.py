@@ -100,6 +100,13 @@ def test_a_replica_that_waits_with_its_data_is_not_said_to_have_none(tmp_path, m
     assert "has its state on disk" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("source", ["a..b:7000", "127.0.0.1:65537"])
+def test_a_source_that_is_no_address_is_wrong_use(tmp_path, monkeypatch, capsys, source):
+    monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: CONFIG)
+    assert run(["backup", "rescue", source, str(tmp_path / "rescued"), "--config", "unused"]) == 2
+    assert source in capsys.readouterr().err
+
+
 def test_a_rescue_says_that_the_replica_has_distrusted_its_data(tmp_path, capsys):
     """It may have the highest view and position of the survivors, and a state that the cluster never had."""
     (tmp_path / "data").mkdir()

@@ -104,7 +104,8 @@ def rescue(directory: Path, file: Path, config_file: Path, as_json: bool) -> Non
 
     host, _, port = str(directory).rpartition(":")
     if host and port.isdecimal() and not directory.exists():
-        size, position, entered = _rescue_running(load_present(config_file, must_answer=False), (host, int(port)), file)
+        place = MemberPlace()(str(directory))
+        size, position, entered = _rescue_running(load_present(config_file, must_answer=False), place, file)
     else:
         config = load_config(config_file)
         life, position, entered, records = _records_in(directory, config)
@@ -121,20 +122,21 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
 
     from stretto.core.config import Epoch, Member
     from stretto.core.http import host_and_port
+    from stretto.runtime.addresses import endpoint_of, member_endpoint
     from stretto.runtime.metrics import ask, metrics_or_none
 
     if place in config.places:
         return config
-    if metrics_or_none(config.observed_at(place), 0) is not None:
-        return config.observed_at(place)
-    with suppress(ClusterUnavailable):
-        metrics = ask(config, "the replica", place, 1.0)
+    if metrics_or_none(observed := config.observed_at(place), 0) is not None:
+        return observed
+    with suppress(StrettoError):
+        metrics = ask(config, "the replica", endpoint_of(member_endpoint(observed, 0)), 1.0)
         places = [host_and_port(text, "member") for text in metrics.get("places", ())]
         if place in places:
             epoch = Epoch(metrics["epoch"], config.cluster_digest().hex()) if metrics["epoch"] else None
             return replace(config, replicas=tuple(Member(*each) for each in places), epoch=epoch)
     members = ", ".join(f"{host}:{port}" for host, port in config.places)
-    raise ConfigurationError(f"{place[0]}:{place[1]} is no directory, and no replica of this cluster has it; the members are {members}")
+    raise ConfigurationError(f"{place[0]}:{place[1]} is no directory, and none of the replicas answers there; the members are {members}")
 
 
 def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[int, int, Entered]:
