@@ -139,6 +139,15 @@ def test_a_new_member_outranks_former_ones_only_with_the_log_that_began_its_epoc
     assert json.loads(capsys.readouterr().out)["epoch"] == epoch
 
 
+def test_a_rescue_does_not_follow_the_members_away_from_its_source(tmp_path, monkeypatch):
+    followed = []
+    monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr("stretto.replication.copying.Copying._ask", lambda copying: copying._port.succeed(MEMBERS))
+    monkeypatch.setattr("stretto.runtime.host.NodeHost.follow", followed.append)
+    rescue_running(tmp_path, monkeypatch, last_position=5)
+    assert followed == []
+
+
 def test_a_copy_that_stalls_names_its_source(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.05)
     status, address = rescue_running(tmp_path, monkeypatch, last_position=5)

@@ -341,7 +341,8 @@ async def _copy(
             ended.set_exception(context.get("exception") or StrettoError(context["message"]))
 
     loop.set_exception_handler(fail)  # the file cannot be written any more
-    host = NodeHost(loop, config, message_types, open_client_sockets(config), member=None, report=_report)
+    succeeded = (lambda membership: None) if rescues else None  # a rescue stays with its source, even if that was removed
+    host = NodeHost(loop, config, message_types, open_client_sockets(config), member=None, report=_report, succeeded=succeeded)
 
     def add(record: Any) -> None:
         writer.add(record)
