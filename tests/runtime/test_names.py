@@ -5,12 +5,14 @@ The processes of these tests resolve names by a file, in which a name may also h
 
 from __future__ import annotations
 
+import asyncio
 import runpy
 import socket
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -19,13 +21,16 @@ import pytest
 
 import stretto
 from stretto.apps.kv import KeyValueStore
-from stretto.core.config import ClusterConfig, Member, Timeouts
+from stretto.catalog import protocol_for
+from stretto.core.config import ClusterConfig, Member, Multicast, Timeouts
 from stretto.core.errors import ConfigurationError
 from stretto.runtime import names as names_module
+from stretto.runtime.host import NodeHost
 from stretto.runtime.local_cluster import LocalCluster, in_service
 from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.names import Names
 from stretto.runtime.ports import free_ports
+from stretto.runtime.sockets import open_client_sockets
 from waiting import wait_for
 
 RESOLVER = """
@@ -246,3 +251,17 @@ def test_only_a_name_that_is_needed_is_waited_for(monkeypatch: pytest.MonkeyPatc
     threading.Timer(0.05, release.set).start()
     names.wait([1])
     assert names.known().keys() == {0, 1}
+
+
+@pytest.mark.parametrize("multicast", [None, Multicast("239.1.2.3", 1, "127.0.0.1")])
+def test_a_neighbour_in_the_group_does_not_become_a_member_whose_name_is_gone(hosts, multicast):
+    hosts.write(r2=None)
+    config = msgspec.structs.replace(config_of(*hosts.hosts), multicast=multicast)
+
+    async def is_believed():
+        loop, types = asyncio.get_running_loop(), protocol_for(config).message_types
+        with closing(NodeHost(loop, config, types, open_client_sockets(config), member=None, report=print)) as host:
+            host.upkeep.on_stranger(2, host.sockets.endpoint)
+            return 2 in host.endpoints
+
+    assert asyncio.run(is_believed()) is (multicast is None)

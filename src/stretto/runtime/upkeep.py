@@ -157,13 +157,14 @@ class Upkeep:
         """Note that a frame from the endpoint `source` claims to be from the node `sender`, which is not known to be there.
 
         A member without a known endpoint is assumed to be at `source`, until a lookup of its name says otherwise. Without keys, other
-        members move only when their names do, since they cannot prove who they are.
+        members move only when their names do, since they cannot prove who they are. With multicast and no keys, nothing is assumed:
+        another cluster may share the group and the name.
         """
         if sender >= len(self._config.members):
             return
         if sender in self._host.endpoints:
             self._strangers[sender] = source
-        elif source & 0xFFFF:  # a stream gives no port
+        elif source & 0xFFFF and (self._config.keys or self._config.multicast is None):  # a stream gives no port
             self._host.place({sender: source})
 
     def _note_moves(self) -> None:
