@@ -330,6 +330,8 @@ def test_a_directory_of_another_life_is_refused_by_a_majority_and_admitted_by_no
     other_first = copies.replicas[1].group.incarnation ^ 1
     answer(copies, 0, other_first, 0)
     assert (copies.stopped(), copies.replicas[1].group.status) == ([], Status.RESUMING)
+    answer(copies, 2, other_first ^ 2, 0)
+    assert copies.stopped() == [], "two other lives are no majority"
     answer(copies, 2, other_first, 0)
     assert "replicas [0, 2] go on without this data" in copies.stage.ports[1].stopped
 

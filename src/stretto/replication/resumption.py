@@ -42,7 +42,7 @@ class Resumption(Part):
     - `told`: the highest counter that each peer has reported, and the incarnation in which it did. `committed`: the position and hash that
       came with it.
     - `found`: while this replica asks, its directory's counter before this start. `answered`: the members that answered. `strangers`: those
-      that answered from another life of the cluster; they do not count.
+      that answered from another life of the cluster, with our incarnation there, which tells lives apart. They do not count.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -51,7 +51,7 @@ class Resumption(Part):
         self.committed: dict[Address, tuple[int, bytes]] = {}
         self.found: int | None = None
         self.answered: set[Address] = set()
-        self.strangers: set[Address] = set()
+        self.strangers: dict[Address, int] = {}
         self._nonce = 0
         self._ticks = 0
         self._resume: Callable[[], None] = ignore_event
@@ -120,10 +120,11 @@ class Resumption(Part):
         if not message.incarnation and (self.strangers or self._ticks < _PATIENT_TICKS):
             return group.ignore("answer of a replica that knows no life")
         if not group.is_of_this_life([message.incarnation if member == group.index else 0 for member in range(group.n)]):
-            self.strangers.add(source)
-            if len(self.strangers) >= group.quorums.majority and not group.epoch:  # a stop may start a repair; later epochs just wait
+            self.strangers[source] = message.incarnation
+            alike = sorted(peer for peer, known in self.strangers.items() if known == message.incarnation)
+            if len(alike) >= group.quorums.majority and not group.epoch:  # a stop may start a repair; later epochs just wait
                 advice = "if theirs is the right state, --repair sets this data aside and recovers from them"
-                return self.port.stop(f"replicas {sorted(self.strangers)} go on without this data: {OTHER_LIFE}; {advice}", distrust=True)
+                return self.port.stop(f"replicas {alike} go on without this data: {OTHER_LIFE}; {advice}", distrust=True)
             return group.ignore("answer from another life")
         if message.incarnation > group.incarnation:
             return self._refuse(f"replica {source} knows a later start of this replica with new state")
@@ -157,7 +158,7 @@ class Resumption(Part):
             sorted(self.committed.items()),
             self.found,
             sorted(self.answered),
-            sorted(self.strangers),
+            sorted(self.strangers.items()),
             self._nonce,
             self._ticks >= _PATIENT_TICKS,
         ]
