@@ -146,15 +146,19 @@ def service_class(name: str) -> type:
 
 
 def callers_class(name: str) -> type:
-    """`service_class` for a client. A script that defines the service gets its own class, unless it was also imported by name.
+    """`service_class` for a client. A script that defines the service is registered under its module's name, if that is still free.
 
     An import would make all of its classes again, and results would not equal the script's own enums and structs.
     """
     module_name, _, class_name = name.partition(":")
+    package, _, attribute = module_name.rpartition(".")
     with suppress(Exception):  # `service_class` says what is wrong
         script, spec = sys.modules["__main__"], find_spec(module_name)
         if spec and module_name not in sys.modules and os.path.samefile(spec.origin or "", script.__file__ or ""):
-            return service_class(f"__main__:{class_name}")
+            service_class(f"__main__:{class_name}")  # raises if the script has not reached the class yet
+            sys.modules[module_name] = script
+            if package:
+                setattr(sys.modules[package], attribute, script)
     return service_class(name)
 
 

@@ -25,8 +25,8 @@ class Shop(stretto.Service):
             raise SoldOut("one is left")
         return Payment.DECLINED
 
-def main():
-    with stretto.connect("cluster.toml") as cluster:
+def main(cluster):
+    with cluster:
         print(cluster.call(Shop.buy, 1) is Payment.DECLINED)
         try:
             cluster.call(Shop.buy, 2)
@@ -34,9 +34,12 @@ def main():
             print(error)
 
 if __name__ == "__main__":
+    cluster = stretto.connect("cluster.toml")
+    if "late" in sys.argv:
+        cluster.call(Shop.buy, 1)
     if "imported" in sys.argv:
         from shop import main
-    main()
+    main(cluster)
 """
 
 
@@ -48,7 +51,8 @@ def test_results_and_errors_are_of_the_callers_classes(tmp_path, monkeypatch):
     cluster = LocalCluster.create(tmp_path, loopback_config(1, "adaptive", "shop:Shop"))
     try:
         cluster.start()
-        for line in (["shop.py"], ["-m", "shop"], ["shop.py", "imported"], ["-c", "import shop; shop.main()"]):
+        program = "import shop, stretto; shop.main(stretto.connect('cluster.toml'))"
+        for line in (["shop.py"], ["-m", "shop"], ["shop.py", "imported"], ["shop.py", "imported", "late"], ["-c", program]):
             assert subprocess.check_output([sys.executable, *line], text=True) == "True\none is left\n"
     finally:
         cluster.stop()
