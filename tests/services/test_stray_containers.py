@@ -45,7 +45,7 @@ def test_helpers_of_the_services_own_containers_are_fine():
     assert warned == []
 
 
-@pytest.mark.parametrize("name", ["take", "load", "restore", "past"])
+@pytest.mark.parametrize("name", ["take", "load", "restore", "past", "_declare"])
 def test_a_container_that_hides_a_method_of_checkpoints_is_warned_of(name):
     class Shelf(List[V]):
         def take_out(self): ...
@@ -56,7 +56,7 @@ def test_a_container_that_hides_a_method_of_checkpoints_is_warned_of(name):
 
     with warnings.catch_warnings(action="error"):
         ServiceMachine(Shop)
-    setattr(Shelf, name, Shelf.take_out)
+    setattr(Shelf, name, lambda *arguments: getattr(List, name)(*arguments))
     with pytest.warns(UserWarning, match=f"Shelf.{name} hides List.{name}"):
         ServiceMachine(Shop)
 

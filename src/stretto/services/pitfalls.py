@@ -47,11 +47,12 @@ def warn_of_instance(service: Any) -> None:
 
 
 def _warn_of_hidden_storage(kind: type[Container]) -> None:
-    """Warn if a subclass of one of Stretto's containers has taken the name of a method that checkpoints use."""
+    """Warn if a subclass of one of Stretto's containers has taken the name of a method that checkpoints or undoing use."""
     base = next(each for each in kind.__mro__ if each.__module__.startswith("stretto."))
-    for name in vars(Container) if base is not Container else ():
-        if not name.startswith("_") and getattr(kind, name) is not getattr(base, name):
-            warnings.warn(f"{kind.__name__}.{name} hides {base.__name__}.{name}, so a restart may lose data; rename it", stacklevel=1)
+    for name in dir(base) if base is not Container else ():
+        is_internal = type(getattr(base, name, None)) is FunctionType if name.startswith("_") else name in vars(Container)
+        if is_internal and not name.startswith("__") and getattr(kind, name) is not getattr(base, name):
+            warnings.warn(f"{kind.__name__}.{name} hides {base.__name__}.{name}, so data may be lost; rename it", stacklevel=1)
 
 
 def _leads_to_container(constant: object, seen: set[int]) -> bool:
