@@ -550,3 +550,20 @@ def test_the_next_call_after_a_short_power_cut_is_not_stamped_with_the_time_befo
     client.submit(lambda *_: client.node.send_again())
     cluster.run(4)
     assert answered_ns[1] - answered_ns[0] < 0.3 * SECOND
+
+
+@pytest.mark.parametrize("name", all_if_thorough(PROTOCOLS, "adaptive"))
+@pytest.mark.parametrize("down_s", [1.5, 2.2, 3.0])
+def test_a_call_ends_soon_after_a_power_cut_even_if_the_announcement_is_lost(name, down_s, monkeypatch):
+    monkeypatch.setattr("stretto.replication.client.SessionClient.on_other_answer", lambda *_: None)
+    cluster = Cluster(name, durability="disk")
+    cluster.call()
+    for machine in cluster.replicas:
+        cluster.lifecycle.crash(machine)
+    client, outcomes = cluster.clients[0], []
+    client.submit(client.node.call, b"", outcomes.append)
+    cluster.run(down_s)
+    for machine in cluster.replicas:
+        cluster.lifecycle.restart(machine)
+    cluster.run(0.5)
+    assert [type(outcome) for outcome in outcomes] == [bytes]

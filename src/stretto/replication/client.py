@@ -379,16 +379,16 @@ class SessionClient(ABC):
     # A cluster that was started anew
 
     def on_other_message(self, source: int, message: Any) -> None:
-        """Handle any message but a reply to a request: a query's answer, a time, a delay, a large result, a new epoch or `OtherLife`.
-
-        The client believes `OtherLife` once f+1 replicas have sent it.
-        """
+        """Handle any message but a reply to a request. The client believes `OtherLife` once f+1 replicas have sent it."""
         if type(message) is NewEpoch and source < self.n:
             return self.port.succeed(message.membership)
         if type(message) is QueryReply and self._clock.told_n == self.n:
             return None if self._queries.on_reply(source, message) else self.ignore("answer to a finished query")
         if type(message) is TimeReply and source < self.n:
+            was_known = self._clock.is_known
             self._clock.take(source, message)
+            if self._clock.is_known and not was_known:  # the replicas are back, and the announcement of their view may be lost
+                self.send_again()
             return self._send_soon() if self._clock.is_known else None  # calls may have waited for the time
         if type(message) is Delay and source < self.n and self._bound is not None:
             return self._bound.add(source, message.delay_ns, message.sent_ns, self._clock.median_ns)
