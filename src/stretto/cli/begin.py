@@ -22,7 +22,7 @@ _PAUSE_S = 0.05
 _CHANGED = (
     "nothing begins: the members of this cluster have changed since it began, and no majority of them serves. If that is for good: copy"
     " every survivor with stretto backup rescue, removed members too. Then end all replicas, move their data directories away, name the"
-    " present members in a configuration without [epoch], and start them again"
+    " present members in a configuration without [epoch], and start them again, with --restore FILE if there is a copy"
 )
 
 
