@@ -67,19 +67,22 @@ def test_a_publish_that_waited_for_the_former_cluster_keeps_no_message_from_new_
             for _ in range(5):
                 await asyncio.sleep(0)
 
-        async def connect(commands, answer):
+        async def connect(commands, *answers):
             client, transport = Client(gateway), Transport()
             client.connection_made(transport)
             client.data_received(commands)
+            for answer in answers:
+                await settle()
+                calls.pop()(encode(answer))
             await settle()
-            calls.pop()(encode(answer))
             return transport
 
-        await connect(b"SUBSCRIBE news\r\nPING\r\n", 98)
+        await connect(b"SUBSCRIBE news\r\n", 98, News(98, False, False, [], []))
+        gateway.clients[1].data_received(b"PING\r\n")
         await connect(b"PUBLISH news old\r\n", [Answer(1, 0, 99, b":0\r\n")])
         calls.pop()(ClusterReset("the cluster was started anew"))
         await settle()
-        reader = await connect(b"SUBSCRIBE news\r\n", 0)
+        reader = await connect(b"SUBSCRIBE news\r\n", 0, News(0, False, False, [], []))
         gateway.events.note(1)
         calls.pop()(encode(News(1, False, False, [], [(1, b"news", b"fresh")])))
         await settle()

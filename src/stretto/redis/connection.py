@@ -20,6 +20,7 @@ import msgspec
 from stretto.core.errors import ApplicationError, OperationSkipped, RequestTooLarge, StrettoError
 from stretto.redis import own_commands
 from stretto.redis.commands.descriptions import may_wait
+from stretto.redis.commands.server import pong
 from stretto.redis.commands.table import find
 from stretto.redis.mixed_transactions import Answering, answers_in, check, is_own
 from stretto.redis.outlet import Outlet
@@ -52,6 +53,7 @@ _REFUSED = (ApplicationError, RequestTooLarge)
 """Errors of calls that have changed nothing."""
 _ELSEWHERE = OWN.keys() | BLOCKING | _OF_HTTP
 """Commands that do not go to the cluster as they are."""
+_SUBSCRIBING = {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"}
 _AFTER_MESSAGES = {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE", b"RESET", b"QUIT", b"PING", b"EXEC"}
 """Commands of a subscriber that wait for the messages that were published before them."""
 _FAILED_WATCH = (0, b"", -1)
@@ -97,7 +99,7 @@ class Client(Outlet):
     """
 
     __slots__ = (
-        *("_ahead", "_alone", "_asked", "_has_caught_up", "_has_ended", "_is_fenced", "_is_busy", "_is_changing", "_is_paused", "_parser"),
+        *("_ahead", "_alone", "_asked", "_catching_up", "_has_ended", "_is_fenced", "_is_busy", "_is_changing", "_is_paused", "_parser"),
         *("_queue", "_unparsed", "began", "database", "gateway", "last_name", "library", "name", "number", "subscriptions", "tracking"),
         *("transaction", "user", "waiter", "watched"),
     )
@@ -111,7 +113,7 @@ class Client(Outlet):
         self._asked: tuple[float, Sequence[Any]] = (0.0, ())
         self._is_busy = self._is_paused = self._has_ended = False
         self._is_changing = False  # whether the cluster has a call that may change something
-        self._has_caught_up = False  # whether it has the messages that were published before its next command
+        self._catching_up = 0  # the bytes of its commands that wait for earlier messages
         self._is_fenced = False  # whether it is among the gateway's unanswered
         self._ahead = 0
         self._alone = 0  # how many commands travel one by one, since they were refused together
@@ -279,17 +281,17 @@ class Client(Outlet):
 
     def go_on(self) -> None:
         """Take the next commands, until the cluster has to answer or nothing is left."""
+        if self._catching_up and self.transaction is None:
+            self._catch_up()
         while not self._is_busy and not self._is_unread and not self._is_closing and self._has_command():
             plain: list[Command] = []
             size = 0
             waiting, pause = self.gateway.waiting, self.gateway.pause
             if pause.holds(self._queue[0]):
                 return
-            if self._follows_messages(self._queue[0]) and not self._has_caught_up:
-                self.block()
-                self.gateway.events.catch_up(self._on_caught_up)
-                return
-            self._has_caught_up = False
+            if self._follows_messages(self._queue[0]):
+                self._catch_up()
+                break
             while self._queue and self._goes_to_cluster(command := self._queue[0]) and not pause.holds(command):
                 size += _size(command)
                 if plain and (size > self.gateway.largest_command or self._skips or self._alone or self._follows_messages(command)):
@@ -311,10 +313,33 @@ class Client(Outlet):
             self.read_on()
 
     def _follows_messages(self, command: Command) -> bool:
-        return bool(self.subscriptions and command) and command[0].upper() in _AFTER_MESSAGES
+        name = command[0].upper() if command and self.user is not None else b""
+        return name in _SUBSCRIBING or (bool(self.subscriptions or self._catching_up) and name in _AFTER_MESSAGES)
 
-    def _on_caught_up(self) -> None:
-        self._is_busy, self._has_caught_up = False, True
+    def _catch_up(self) -> None:
+        """Answer the next commands that follow messages, once these are delivered. They do not wait for each other's round trips."""
+        gateway, commands = self.gateway, list[Command]()
+        while self._queue and self._follows_messages(command := self._queue[0]) and not gateway.pause.holds(command):
+            if self._is_unread or self._catching_up > AHEAD_BYTES or (commands and self.transaction is not None):
+                break
+            commands.append(self._queue.popleft())
+            self._catching_up += _size(command)
+        if commands:
+            self.block()
+            if _names(commands) & _SUBSCRIBING:
+                gateway.unanswered.add_subscription()
+            gateway.unanswered.after_writes(partial(gateway.events.catch_up, partial(self._on_caught_up, commands)))
+
+    def _on_caught_up(self, commands: list[Command]) -> None:
+        self._catching_up -= sum(map(_size, commands))
+        self._is_busy = self._catching_up > 0
+        for command in commands:
+            if self.transaction is not None and self.gateway.pause.holds(command):
+                self._queue.appendleft(command)
+            elif not self._is_closing:
+                self._answer(command)
+        if _names(commands) & _SUBSCRIBING:
+            self.gateway.unanswered.remove_subscription()
         self.go_on()
 
     def _goes_to_cluster(self, command: Command) -> bool:
@@ -471,6 +496,8 @@ class Client(Outlet):
             if name not in own_commands.WITH_SUBSCRIPTIONS:
                 allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
                 raise CommandError(f"ERR Can't execute '{shown(command[0].lower())}': only {allowed}")
+        if name == b"PING":  # of a subscriber, for which the cluster has just answered
+            return pong(command[1:])
         if name in BLOCKING:
             if not may_wait(find(command), command):
                 self.submit([command])

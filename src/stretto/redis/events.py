@@ -51,22 +51,23 @@ class Events:
         self._feed: Feed | None = None
         self._retry: asyncio.TimerHandle | None = None
 
+    @property
+    def last(self) -> int | None:
+        """The last event that was told; None if none will be."""
+        return self._last
+
     def follow(self, last: int) -> None:
         """Tell of what comes after this event, if nobody wanted to know before."""
         if self._last is None:
             self._last = last
             self._begin()
 
-    def latest(self, event: int) -> int:
-        """This event, or the last one that was told if that is later."""
-        return max(event, self._last or 0)
-
     def have_passed(self, event: int) -> bool:
         """Whether later events than this one were told already."""
         return self._last is not None and self._last > event
 
     def catch_up(self, done: Callable[[], None]) -> None:
-        """Call `done` when all events so far were told, or nobody wants them any more. Somebody must want them now."""
+        """Call `done` when all events so far were told, or none will be. Callers are served in order."""
         self._catching_up.append(done)
         self._ask()
 
@@ -99,25 +100,42 @@ class Events:
             self._feed = None
 
     def _begin(self) -> None:
-        self._feed = self._subscribe(self._ask, self._on_events, self._on_end)  # what came before the subscription is asked for too
+        try:
+            self._feed = self._subscribe(self._ask, self._on_events, self._on_end)  # what came before the subscription is asked for too
+        except (OSError, StrettoError) as error:  # no socket could be opened
+            self._on_end(error)
+
+    def _begin_again(self) -> None:
+        self._begin()
+        self._ask()  # those who catch up need no feed
 
     def _on_events(self, events: list[Event]) -> bool:
         self.note(max(event.value for event in events))
         return True
 
-    def _on_end(self, error: StrettoError) -> None:
+    def _on_end(self, error: Exception) -> None:
         logger.warning("no news from the cluster: %s", error)
         self._stop()
-        self._retry = asyncio.get_running_loop().call_later(_RETRY_SECONDS, self._begin)
+        self._retry = asyncio.get_running_loop().call_later(_RETRY_SECONDS, self._begin_again)
 
     def _ask(self) -> None:
-        if self._last is None:
-            return
         if self._is_asking:
             self._asks_again = True
-        else:
+        elif self._last is not None:
             self._is_asking = True
             self._call(("news", self._last), partial(self._on_news, len(self._catching_up)))
+        elif self._catching_up:
+            self._is_asking = True
+            self._call(("latest",), self._on_latest)
+
+    def _on_latest(self, outcome: bytes | StrettoError) -> None:
+        self._is_asking = self._asks_again = False
+        if isinstance(outcome, bytes) and self._catching_up:
+            self.follow(msgspec.msgpack.decode(outcome))
+        if self._last is None:
+            self.close()
+        else:
+            self._ask()
 
     def _on_news(self, earlier: int, outcome: bytes | StrettoError) -> None:
         """`earlier`: how many were catching up when the question was sent."""

@@ -98,7 +98,7 @@ class Gateway:
         self.refusals = Refusals()
         self.monitors: set[Client] = set()
         self.subscriptions = Subscriptions()
-        self.events = Events(self.call, self._on_news, lambda: bool(self.waiting.count or self.subscriptions), self._subscribe)
+        self.events = Events(self.call, self._on_news, self._wants_news, self._subscribe)
         self._together = {
             method: Together(method, self._submit, config.limits.max_request_bytes - _CALL_BYTES) for method in ("run", "read")
         }
@@ -277,6 +277,9 @@ class Gateway:
 
         source = source_of(self._definition, self._host, None)
         return Feed(asyncio.get_running_loop(), source, open_client_sockets(source.config), (NEWS,), None, begun, take, end)
+
+    def _wants_news(self) -> bool:
+        return bool(self.waiting.count or self.subscriptions or self.unanswered.has_subscriptions)
 
     def _on_news(self, news: News) -> None:
         self.waiting.wake(news.places)

@@ -50,14 +50,19 @@ def spublish(client: Client, channel: bytes, message: bytes) -> Reply:
 
 
 def _subscribe(client: Client, names: tuple[bytes, ...], kind: bytes) -> Reply:
-    """Whatever is published after the answer will come."""
+    """Whatever is published after the answer will come. The client has caught up, but not with its transaction's messages."""
+    events = client.gateway.events
 
-    def begin(result: bytes) -> None:
-        event = client.gateway.events.latest(_decode_number(result))
-        client.gateway.subscriptions.add(client, names, event, kind)
-        client.gateway.events.follow(event)
+    def begin(event: int) -> None:
+        client.gateway.subscriptions.add(client, names, max(event, events.last or 0), kind)
+        events.follow(event)
 
-    client.ask(("latest",), begin)
+    if client.collect is not None:
+        client.ask(("latest",), lambda result: begin(_decode_number(result)))
+    elif events.last is not None:
+        begin(events.last)
+    else:
+        client.drop("it cannot subscribe, since the cluster has not told its last event")
     return LATER
 
 

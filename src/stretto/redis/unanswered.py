@@ -3,12 +3,16 @@
 Most of them send the command again on a new connection, though it is not lost: the gateway goes on with the same request, which takes
 effect once. So until its end is known, no other command leaves, as a Redis that hangs executes none either. A command that has waited here
 for a client that has gone too is never sent. The writes of killed and paused clients are awaited in the same way.
+
+Many libraries do not wait for the answer to SUBSCRIBE either. They publish or read on another connection at once, and Redis takes commands
+as they arrive. So a call also waits for the subscriptions that have arrived before it.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from time import monotonic
 
 
@@ -19,14 +23,38 @@ class Unanswered:
         self._count = 0
         self._waiting: deque[Callable[[], None]] = deque()
         self._since: float | None = None
+        self._subscribing: deque[tuple[float, list[Callable[[], None]]]] = deque()  # since when, and the calls that came next
 
     @property
     def held_seconds(self) -> float:
         """For how long calls have had to wait here; 0 once they have all left."""
-        return 0.0 if self._since is None else monotonic() - self._since
+        now = monotonic()
+        return now - min(self._since or now, self._subscribing[0][0] if self._subscribing else now)
+
+    @property
+    def has_subscriptions(self) -> bool:
+        """Whether a subscription is about to begin."""
+        return bool(self._subscribing)
 
     def when_known(self, send: Callable[[], None]) -> None:
         """Call `send` as soon as all these commands are answered: mostly now."""
+        if self._subscribing:
+            self._subscribing[-1][1].append(partial(self.after_writes, send))
+        else:
+            self.after_writes(send)
+
+    def add_subscription(self) -> None:
+        """A client wants to subscribe."""
+        self._subscribing.append((monotonic(), []))
+
+    def remove_subscription(self) -> None:
+        """The oldest subscription has begun, or has failed."""
+        for send in self._subscribing[0][1]:  # it stays meanwhile, for `held_seconds`
+            send()
+        self._subscribing.popleft()
+
+    def after_writes(self, send: Callable[[], None]) -> None:
+        """Like `when_known`, but do not wait for subscriptions."""
         if self._count:
             self._waiting.append(send)
         else:

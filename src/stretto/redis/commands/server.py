@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from stretto.redis.commands.arguments import fail
 from stretto.redis.commands.keys import numbered
 from stretto.redis.commands.table import SyntaxFailure, command, wrong_number
@@ -12,6 +14,11 @@ from stretto.redis.replies import OK, SHARD, Reply, Status
 @command("PING [message]", "connection", "fast", keys=None)
 def ping(database: Database, *message: bytes) -> Reply:
     """Answers, which shows that the cluster does."""
+    return pong(message)
+
+
+def pong(message: Sequence[bytes]) -> Reply:
+    """The answer to PING with these arguments."""
     if len(message) > 1:
         fail(wrong_number(b"ping"))
     return message[0] if message else Status(b"PONG")
