@@ -62,7 +62,17 @@ def test_a_client_of_resp2_hears_of_keys_only_as_a_subscriber(server, connection
 @pytest.mark.parametrize("commands", ["MULTI | CLIENT ID | XLEN s | EXEC", "XREAD BLOCK 1 STREAMS s 0"])
 def test_a_cache_forgets_whatever_was_read(connection, commands):
     answers(connection, "HELLO 3 | XADD s * field value | CLIENT TRACKING ON")
-    assert answers(connection, commands)[-1] == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])
+    *_, answer = (connection.call(command.encode().split()) for command in commands.split(" | "))
+    assert answer[0] != ">"
+    assert connection.answer() == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])
+
+
+def test_a_cache_that_stores_an_answer_after_its_notice_is_told_again(server, connection):
+    with closing(Connection(server.port)) as other:
+        connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
+        other.call([b"SUBSCRIBE", b"__redis__:invalidate"])
+        connection.call([b"GET", b"key"])
+        assert [other.answer()[1][-1] for _ in range(4)] == [("*", [("$", b"key")])] * 4
 
 
 @pytest.mark.parametrize("options", ["BCAST", "PREFIX a bcast NOLOOP"])

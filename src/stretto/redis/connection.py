@@ -28,7 +28,7 @@ from stretto.redis.own_table import LATER, OWN
 from stretto.redis.protocol import Command, Parser, TooLarge
 from stretto.redis.replies import CommandError, Failure, Reply, Status, shown
 from stretto.redis.store import BLOCKING, QUERIES, READING, Answer
-from stretto.redis.tracking import CHANNEL, Tracking, keys_read
+from stretto.redis.tracking import CHANNEL, Notices, Tracking, keys_read
 from stretto.redis.users import READER, User
 from stretto.redis.waiting import Waiter
 
@@ -101,7 +101,7 @@ class Client(Outlet):
     __slots__ = (
         *("_ahead", "_alone", "_asked", "_catching_up", "_has_ended", "_is_fenced", "_is_busy", "_is_changing", "_is_paused", "_parser"),
         *("_queue", "_unparsed", "began", "database", "gateway", "last_name", "library", "name", "number", "subscriptions", "tracking"),
-        *("transaction", "user", "waiter", "watched"),
+        *("_notices", "transaction", "user", "waiter", "watched"),
     )
 
     def __init__(self, gateway: Gateway) -> None:
@@ -117,6 +117,7 @@ class Client(Outlet):
         self._is_fenced = False  # whether it is among the gateway's unanswered
         self._ahead = 0
         self._alone = 0  # how many commands travel one by one, since they were refused together
+        self._notices: Notices | None = None
         self.waiter: Waiter | None = None
         self.subscriptions = 0
         self.number: int = gateway.next_number()
@@ -378,7 +379,12 @@ class Client(Outlet):
 
     def _forget(self, commands: list[Command]) -> None:
         """Let the client, or the one that it has named, forget what it keeps of the keys that these commands have read."""
-        if self.tracking is None or not (keys := keys_read(commands)):
+        if self.tracking is not None and (keys := keys_read(commands)):
+            self._notices = self._notices or Notices(self._invalidate)
+            self._notices.add(keys)
+
+    def _invalidate(self, keys: list[bytes]) -> None:
+        if self.tracking is None:
             return
         told = self.gateway.clients.get(self.tracking.redirect) if self.tracking.redirect else self
         if told is not None and (told.protocol == 3 or told.subscriptions):  # others would take it for an answer

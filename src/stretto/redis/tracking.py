@@ -2,12 +2,14 @@
 
 A client that keeps what it has read is told when a key may have changed. The gateway says so behind each answer already, which the protocol
 allows at any time. So such clients work, and no read is older than its call; a cache that lasted would have to miss the writes of others.
+Some clients handle that notice before they store the answer, in another thread or from another connection. So it is repeated.
 BCAST is refused: its clients also keep what they have read elsewhere, and rely on hearing of every write.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from stretto.redis.commands.arguments import fail, natural
@@ -17,6 +19,9 @@ from stretto.redis.protocol import Command
 
 CHANNEL = b"__redis__:invalidate"
 """Where clients of RESP2 hear of it."""
+
+REPEAT_SECONDS = (0.01, 0.1, 1.0, 10.0)
+"""The times between the notices about a key that was read, in seconds. The first one may be shorter."""
 
 
 class Tracking(NamedTuple):
@@ -51,6 +56,30 @@ class Tracking(NamedTuple):
     def is_asked_for(self, answer: bytes) -> bool:
         """Whether CLIENT CACHING may say this."""
         return (b"optin" if answer == b"YES" else b"optout") in self.flags
+
+
+class Notices:
+    """Calls `tell` with the keys that a client has read: at once, and again after each of `REPEAT_SECONDS`."""
+
+    def __init__(self, tell: Callable[[list[bytes]], None]) -> None:
+        self._tell = tell
+        self._recent: dict[bytes, None] = {}  # their notices are repeated together
+
+    def add(self, keys: list[bytes]) -> None:
+        """These keys were read."""
+        self._tell(keys)
+        if not self._recent:
+            asyncio.get_running_loop().call_later(REPEAT_SECONDS[0], self._repeat_recent)
+        self._recent.update(dict.fromkeys(keys))
+
+    def _repeat_recent(self) -> None:
+        keys, self._recent = list(self._recent), {}
+        self._repeat(keys, REPEAT_SECONDS[1:])
+
+    def _repeat(self, keys: list[bytes], later: Sequence[float]) -> None:
+        self._tell(keys)
+        if later:
+            asyncio.get_running_loop().call_later(later[0], self._repeat, keys, later[1:])
 
 
 def keys_read(commands: Sequence[Command]) -> list[bytes]:
