@@ -14,6 +14,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import EPOCH_NS
+from stretto.replication.timekeeping import Timekeeper
 from stretto.services.service import ServiceMachine
 
 SECOND = 1_000_000_000
@@ -224,6 +225,21 @@ def test_a_time_that_fell_behind_unnoticed_does_not_jump_when_a_witness_returns(
     witness.release(life)
     cluster.run(3)
     assert cluster.ahead_s() == about(behind_s + 0.15)
+
+
+def test_a_time_that_only_the_leader_has_stamps_no_call(monkeypatch):
+    """The next leader need not hear of that time, and would jump to the witness's."""
+    cluster = Cluster(durability="disk")
+    leader, restarted, witness = cluster.replicas
+    witness.hold()
+    cluster.lifecycle.crash(restarted)
+    cluster.suspend(leader, 8, notices=False)
+    hear = Timekeeper.hear
+    monkeypatch.setattr(Timekeeper, "hear", lambda keeper, source, *told: source == leader.address or hear(keeper, source, *told))
+    cluster.lifecycle.restart(restarted)
+    assert isinstance(cluster.call(), RequestTimeout)
+    monkeypatch.undo()
+    assert cluster.ahead_s() < -7
 
 
 def test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it_ahead():

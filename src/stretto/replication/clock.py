@@ -164,6 +164,9 @@ class ClusterClock(Part):
     def _is_stale(self) -> bool:
         return self.keeper.quality(self.port.boot_ns) is TimeQuality.STALE
 
+    def _serves_clients(self) -> bool:
+        return not self._is_stale() and self.keeper.is_shared
+
     def _notice_pause(self) -> None:
         """Ask the others for the time at once if this machine may have been paused."""
         if self._pauses.notice():
@@ -190,7 +193,7 @@ class ClusterClock(Part):
         log_times_ns = self.state.time_at(self.state.committed), self.state.time_ns
         self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
         self.limit_ns = -_NEVER  # the time may have gone back
-        if self._waiting and not self._is_stale():
+        if self._waiting and self._serves_clients():
             for client, sent_ns in self._waiting.items():
                 self._tell(client, sent_ns)
             self._waiting.clear()
@@ -206,7 +209,7 @@ class ClusterClock(Part):
             follows = source == group.leader and group.in_service and group.last_normal_view == group.view  # else both might ask for ever
             if not self._round_trips_ns[source] or (follows and self._is_stale()):
                 self.port.send(source, GetTime(self.port.boot_ns))
-        elif self._is_stale():
+        elif not self._serves_clients():
             if len(self._waiting) < _MOST_WAITING:
                 self._waiting[source] = message.sent_ns
             self._ask_now()
@@ -223,7 +226,8 @@ class ClusterClock(Part):
         offset_ns = self.keeper.offset_ns
         cluster_ns, age_ns = (0, 0) if offset_ns is None else (now_ns + offset_ns, self.keeper.age_ns(now_ns))
         median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0
-        times = min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, self.keeper.quality(now_ns), median_ns
+        quality = self.keeper.quality(now_ns) if self.keeper.is_shared or asker in self.group.peers else TimeQuality.STALE
+        times = min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, quality, median_ns
         self.port.send(asker, TimeReply(sent_ns, *times, self.group.life, self.state.committed, self.keeper.era, age_ns, self.group.n))
 
     def on_time_reply(self, source: Address, message: TimeReply) -> None:

@@ -11,7 +11,8 @@ leader may have steered since.
 
 A leader that hears no fresh time may go on with one that is behind. Then a replica that was away has a higher time, which would end all
 leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and everybody
-counts only the times with the origin of the latest era that it hears of.
+counts only the times with the origin of the latest era that it hears of. The leader gives such a time to clients only when f others have
+it too, so that the next leader hears of it.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -122,6 +123,7 @@ class Timekeeper:
         self._confirmed_ns = -_NEVER
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
         self._kept_view = -1  # the last view in which we have taken the time over
+        self._unshared: Era | None = None  # an origin that we have drawn, until f others have it
         self._led_view = -1  # the last view that we led
         self._since_ns = -_NEVER  # answers to earlier questions do not count
         self._readings = {peer: Reading() for peer in group.peers}
@@ -136,6 +138,11 @@ class Timekeeper:
     def is_median(self) -> bool:
         """Whether the time is the median of the wall clocks: a member of an earlier release tells that, and all must tell the same."""
         return any(answer.cluster_ns and answer.quality is TimeQuality.MEDIAN for answer in self._answers.values())
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether the next leader will hear of our time's origin."""
+        return self._unshared != origin_of(self.era) or self.is_median
 
     def age_ns(self, now_ns: int) -> int:
         """How long ago the leader, or at the leader a majority, has confirmed our time."""
@@ -173,6 +180,8 @@ class Timekeeper:
         if message.sent_ns < self._since_ns or not reading.take(message, now_ns):
             return
         self._answers[source] = message
+        if sum(origin_of(answer.era) == self._unshared for answer in self._answers.values()) >= self._group.quorums.f:
+            self._unshared = None
         if message.quality is TimeQuality.KEPT and source == self._group.leader:
             is_another = self._is_another(reading.era)
             if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
@@ -244,7 +253,9 @@ class Timekeeper:
         group = self._group
         is_deposed = latest[:2] > (group.epoch, group.view)  # then an origin of ours could outrank that of the real leader
         if may_be_behind and not is_deposed:
-            return (sum(origin_of(latest)) + group.port.random.randrange(1, _ORIGINS),)  # higher, since the rest of the era may stay
+            step = group.port.random.randrange(1, _ORIGINS)
+            self._unshared = (sum(origin_of(latest)) + step,)  # higher, since the rest of the era may stay
+            return self._unshared
         return origin_of(latest)
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
@@ -271,5 +282,5 @@ class Timekeeper:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
         answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
-        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns]
+        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns, self._unshared]
         return [*own, self._kept_view, self._led_view, self._since_ns, readings, answers]

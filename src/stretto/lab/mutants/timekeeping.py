@@ -86,6 +86,14 @@ MUTANTS = (
         scenario("test_time_under_long_faults.py::test_short_pauses_of_the_leaders_machine_do_not_add_up"),
     ),
     Mutant(
+        "new-origin-told-at-once",
+        "A leader gives a time of a new origin to clients only when f others have it",
+        _TIMEKEEPING,
+        "return self._unshared != origin_of(self.era) or self.is_median",
+        "return True",
+        scenario("test_time.py::test_a_time_that_only_the_leader_has_stamps_no_call"),
+    ),
+    Mutant(
         "time-in-doubt-keeps-its-origin",
         "A leader that goes on with a time that may be behind gives it a new origin",
         _TIMEKEEPING,
