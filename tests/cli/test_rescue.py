@@ -133,7 +133,7 @@ def rescue_running(folder, monkeypatch, **metrics):
 
 @pytest.mark.parametrize(("position", "epoch"), [(19, None), (20, 1)])
 def test_a_new_member_outranks_former_ones_only_with_the_log_that_began_its_epoch(tmp_path, monkeypatch, capsys, position, epoch):
-    monkeypatch.setattr("stretto.cli.backup._copy", AsyncMock())
+    monkeypatch.setattr("stretto.cli.rescuing.copy_state", AsyncMock())
     members = msgspec.to_builtins(msgspec.structs.replace(MEMBERS, position=20))
     rescue_running(tmp_path, monkeypatch, last_position=position, epoch=1, membership=members)
     assert json.loads(capsys.readouterr().out)["epoch"] == epoch
@@ -141,7 +141,7 @@ def test_a_new_member_outranks_former_ones_only_with_the_log_that_began_its_epoc
 
 def test_a_rescue_does_not_follow_the_members_away_from_its_source(tmp_path, monkeypatch):
     followed = []
-    monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)
     monkeypatch.setattr("stretto.replication.copying.Copying._ask", lambda copying: copying._port.succeed(MEMBERS))
     monkeypatch.setattr("stretto.runtime.host.NodeHost.follow", followed.append)
     rescue_running(tmp_path, monkeypatch, last_position=5)
@@ -149,7 +149,7 @@ def test_a_rescue_does_not_follow_the_members_away_from_its_source(tmp_path, mon
 
 
 def test_a_copy_that_stalls_names_its_source(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)
     status, address = rescue_running(tmp_path, monkeypatch, last_position=5)
     assert (status, list(tmp_path.iterdir())) == (1, [])
     assert f"no data has come from {address} for" in capsys.readouterr().err

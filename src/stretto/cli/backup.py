@@ -11,27 +11,28 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from stretto.cli.asking import load_present
+from stretto.cli.copying import copy_state, header_for
 from stretto.cli.interrupts import ended_by_signals
-from stretto.cli.log import Entered, check_epoch_file, last_entered, read_directory
+from stretto.cli.log import Entered
 from stretto.cli.options import MemberPlace, config_option, json_option
 from stretto.cli.output import print_json, progress_line
+from stretto.cli.rescuing import records_in, rescue_running
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable
 
     from stretto.core.config import ClusterConfig
     from stretto.core.membership import Place
     from stretto.core.node import Message
     from stretto.core.protocol import Backup
-    from stretto.storage.backup import BackupWriter, Header
 
 file_argument = click.argument("file", type=click.Path(path_type=Path))
 
 _PAUSE_SECONDS = 0.02
 """The time between two looks at what the replicas have committed, in seconds."""
 _PATIENCE_SECONDS = 30.0
-"""The longest time without progress, in seconds."""
+"""The longest wait for a replica that has committed enough, in seconds."""
 
 
 @click.group()
@@ -62,8 +63,8 @@ def make(file: Path, observer: Place | None, config_file: Path, as_json: bool) -
         config = load_present(config_file)
         source, target, life = _wait_until_committed(config, observer)
     asked = config if observer is None else config.observed_at(observer)
-    with ended_by_signals(), BackupWriter(file, _header(config, life, target)) as writer, progress_line(start="copying") as progress:
-        asyncio.run(_copy(asked, protocol_for(config).message_types, source, target, writer, progress))
+    with ended_by_signals(), BackupWriter(file, header_for(config, life, target)) as writer, progress_line(start="copying") as progress:
+        asyncio.run(copy_state(asked, protocol_for(config).message_types, source, target, writer, progress))
         _require_life(asked, source, life)
         writer.finish()
     _tell(writer.size, target, file, as_json)
@@ -105,129 +106,13 @@ def rescue(directory: Path, file: Path, config_file: Path, as_json: bool) -> Non
     host, _, port = str(directory).rpartition(":")
     if host and port.isdecimal() and not directory.exists():
         place = MemberPlace()(str(directory))
-        size, position, entered = _rescue_running(load_present(config_file, must_answer=False), place, file)
+        size, position, entered = rescue_running(load_present(config_file, must_answer=False), place, file)
     else:
         config = load_config(config_file)
-        life, position, entered, records = _records_in(directory, config)
+        life, position, entered, records = records_in(directory, config)
         with ended_by_signals():
-            size = write(file, _header(config, life, position), records)
+            size = write(file, header_for(config, life, position), records)
     _tell(size, position, file, as_json, entered)
-
-
-def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
-    """The configuration of the member, removed member or observer at `place`. Raises ConfigurationError if it is none of these."""
-    from contextlib import suppress
-
-    from msgspec.structs import replace
-
-    from stretto.core.config import Epoch, Member
-    from stretto.core.http import host_and_port
-    from stretto.runtime.addresses import endpoint_of, member_endpoint
-    from stretto.runtime.metrics import ask, metrics_or_none
-
-    if place in config.places:
-        return config
-    if metrics_or_none(observed := config.observed_at(place), 0) is not None:
-        return observed
-    with suppress(StrettoError):
-        metrics = ask(config, "the replica", endpoint_of(member_endpoint(observed, 0)), 1.0)
-        places = [host_and_port(text, "member") for text in metrics.get("places", ())]
-        if place in places:
-            epoch = Epoch(metrics["epoch"], config.cluster_digest().hex()) if metrics["epoch"] else None
-            return replace(config, replicas=tuple(Member(*each) for each in places), epoch=epoch)
-    members = ", ".join(f"{host}:{port}" for host, port in config.places)
-    raise ConfigurationError(f"{place[0]}:{place[1]} is no directory, and none of the replicas answers there; the members are {members}")
-
-
-def _rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[int, int, Entered]:
-    """Copy all that the replica at `place` has into `file`. Returns the size in bytes, the position, and its last view."""
-    from stretto.catalog import protocol_for
-    from stretto.runtime.inquiry import members_in
-    from stretto.runtime.metrics import fetch_metrics, is_normal, require_admin
-    from stretto.storage.backup import BackupWriter
-
-    require_admin(config, "copy the state")
-    asked = _reaching(config, place)
-    index = asked.places.index(place)
-    before = fetch_metrics(asked, index)
-    position = before["last_position" if "last_normal_view" in before else "committed"]  # an earlier release sends nothing else
-    if before["status"] == "resuming":
-        raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
-    if not before["in_service"] or not position:
-        raise StrettoError(f"replica {index} has no state to copy: its status is {before['status']}, at position {position}")
-    header = _header(config, bytes.fromhex(before["life"]), position)
-    with ended_by_signals(), BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
-        asyncio.run(_copy(asked, protocol_for(config).message_types, index, position, writer, progress, rescues=True))
-        after = fetch_metrics(asked, index)
-        if any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
-            raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
-        writer.finish()
-    if missing := before["last_position"] - position:
-        reason = f"replica {index} is of an earlier release, which sends only committed entries"
-        advice = "if it has a data directory, end it and rescue that instead"
-        click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
-    began = members_in(before)
-    if before["status"] == "observer" or (began is not None and position < began.position):  # it has the log of no view
-        return writer.size, position, Entered()
-    view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
-    return writer.size, position, Entered(before.get("epoch", 0), view)
-
-
-def _records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Entered, list[Message]]:
-    """What a data directory says of the replicated state: the life of the cluster, the last position and view, and the records.
-
-    Raises ConfigurationError if a replica uses it, or if it belongs to another cluster than this configuration.
-    """
-    from stretto.cli.old_data import former_digests, records_of_today
-    from stretto.replication.group import life_of
-    from stretto.replication.messages import CheckpointChunk, Request
-    from stretto.replication.records import Committed, EpochBegan, Known, RolledBack
-    from stretto.runtime.disk import check_trust
-    from stretto.runtime.epochs import check_same_cluster, read_epoch
-    from stretto.runtime.files import is_in_use
-    from stretto.storage.files import Corrupt
-
-    epoch = read_epoch(directory)
-    if epoch is not None:
-        check_same_cluster(config.with_members(epoch.membership))
-    owner = None if epoch is None or epoch.owner is None else epoch.owner[0]
-    files, contents = read_directory(directory)
-    if is_in_use(directory):
-        raise ConfigurationError("is in use by a running replica; name its HOST:PORT instead, or use stretto backup make", file=directory)
-    if contents[0].header.identity.cluster not in {config.data_digest(), config.former_data_digest(), owner, *former_digests(config)}:
-        raise ConfigurationError(
-            "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's", file=directory
-        )
-    try:
-        check_trust(files)
-    except Corrupt as mark:
-        click.echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
-    records = records_of_today(files, contents, config)
-    check_epoch_file(directory, records)
-    life, position = b"", 0
-    kept: list[Message] = []
-    for record in records:
-        if isinstance(record, Known) and all(record.first):
-            life = life_of(record.first)
-        elif isinstance(record, EpochBegan) and not record.has_state:
-            kept, position = [], 0
-        elif isinstance(record, Request | RolledBack | Committed | CheckpointChunk):
-            kept.append(record)
-            if isinstance(record, Request):
-                position += 1
-            elif isinstance(record, RolledBack) or (isinstance(record, CheckpointChunk) and record.following is None):
-                position = record.position
-    if epoch is not None:
-        life = epoch.membership.life
-    if not life:
-        raise ConfigurationError("is the directory of a replica that has never been in service", file=directory)
-    return life, position, last_entered(records), kept
-
-
-def _header(config: ClusterConfig, life: bytes, position: int) -> Header:
-    from stretto.storage.backup import Header
-
-    return Header(config.name, config.service, config.protocol, life.hex(), position, int(time.time()))
 
 
 def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered | None = None) -> None:
@@ -318,52 +203,6 @@ def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:
     told = ((metrics_or_none(config, (source + step) % config.n) or {}).get("life") for step in range(config.n))
     if next(filter(None, told), life.hex()) != life.hex():
         raise StrettoError("the cluster was started anew during the copy; nothing was written")
-
-
-async def _copy(
-    config: ClusterConfig,
-    message_types: Sequence[type[Message]],
-    source: int,
-    target: int,
-    writer: BackupWriter,
-    progress: Any,
-    rescues: bool = False,
-) -> None:
-    from stretto.replication.copying import Copying
-    from stretto.runtime.host import NodeHost
-    from stretto.runtime.sockets import open_client_sockets
-
-    loop = asyncio.get_running_loop()
-    ended: asyncio.Future[None] = loop.create_future()
-
-    def fail(_: object, context: dict[str, Any]) -> None:
-        if not ended.done():
-            ended.set_exception(context.get("exception") or StrettoError(context["message"]))
-
-    loop.set_exception_handler(fail)  # the file cannot be written any more
-    succeeded = (lambda membership: None) if rescues else None  # a rescue stays with its source, even if that was removed
-    host = NodeHost(loop, config, message_types, open_client_sockets(config), member=None, report=_report, succeeded=succeeded)
-
-    def add(record: Any) -> None:
-        writer.add(record)
-        progress(f"copying, {writer.size / 1e6:,.0f} MB", None)
-
-    try:
-        host.start(Copying(host, config, source, target, writer.begin, add, lambda: ended.set_result(None), rescues))
-        size = -1
-        while not ended.done():
-            if writer.size == size:
-                asked = ", ".join(f"{name}:{port}" for name, port in ([config.places[source]] if rescues else config.places))
-                raise ClusterUnavailable(f"no data has come from {asked} for {_PATIENCE_SECONDS:g} seconds; nothing was written")
-            size = writer.size
-            await asyncio.wait({ended}, timeout=_PATIENCE_SECONDS)
-        ended.result()
-    finally:
-        host.close()
-
-
-def _report(event: str, details: dict[str, Any]) -> None:
-    """Nothing: errors are raised."""
 
 
 def backup_reader(config: ClusterConfig, file: Path) -> Callable[[], Backup]:
