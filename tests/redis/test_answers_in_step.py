@@ -72,7 +72,7 @@ def test_a_cache_that_stores_an_answer_after_its_notice_is_told_again(server, co
         connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
         other.call([b"SUBSCRIBE", b"__redis__:invalidate"])
         connection.call([b"GET", b"key"])
-        assert [other.answer()[1][-1] for _ in range(4)] == [("*", [("$", b"key")])] * 4
+        assert [other.answer()[1][-1] for _ in range(3)] == [("*", [("$", b"key")])] * 3
 
 
 @pytest.mark.parametrize("options", ["BCAST", "PREFIX a bcast NOLOOP"])

@@ -28,7 +28,7 @@ from stretto.redis.own_table import LATER, OWN
 from stretto.redis.protocol import Command, Parser, TooLarge
 from stretto.redis.replies import CommandError, Failure, Reply, Status, shown
 from stretto.redis.store import BLOCKING, QUERIES, READING, Answer
-from stretto.redis.tracking import CHANNEL, Notices, Tracking, keys_read
+from stretto.redis.tracking import CHANNEL, REPEAT_SECONDS, Repeater, Tracking, keys_read
 from stretto.redis.users import READER, User
 from stretto.redis.waiting import Waiter
 
@@ -101,7 +101,7 @@ class Client(Outlet):
     __slots__ = (
         *("_ahead", "_alone", "_asked", "_catching_up", "_has_ended", "_is_fenced", "_is_busy", "_is_changing", "_is_paused", "_parser"),
         *("_queue", "_unparsed", "began", "database", "gateway", "last_name", "library", "name", "number", "subscriptions", "tracking"),
-        *("_notices", "transaction", "user", "waiter", "watched"),
+        *("_repeaters", "transaction", "user", "waiter", "watched"),
     )
 
     def __init__(self, gateway: Gateway) -> None:
@@ -117,7 +117,7 @@ class Client(Outlet):
         self._is_fenced = False  # whether it is among the gateway's unanswered
         self._ahead = 0
         self._alone = 0  # how many commands travel one by one, since they were refused together
-        self._notices: Notices | None = None
+        self._repeaters: list[Repeater] = []
         self.waiter: Waiter | None = None
         self.subscriptions = 0
         self.number: int = gateway.next_number()
@@ -380,8 +380,10 @@ class Client(Outlet):
     def _forget(self, commands: list[Command]) -> None:
         """Let the client, or the one that it has named, forget what it keeps of the keys that these commands have read."""
         if self.tracking is not None and (keys := keys_read(commands)):
-            self._notices = self._notices or Notices(self._invalidate)
-            self._notices.add(keys)
+            self._invalidate(keys)
+            self._repeaters = self._repeaters or [Repeater(seconds, self._invalidate) for seconds in REPEAT_SECONDS]
+            for repeater in self._repeaters:
+                repeater.add(keys)
 
     def _invalidate(self, keys: list[bytes]) -> None:
         if self.tracking is None:

@@ -20,8 +20,8 @@ from stretto.redis.protocol import Command
 CHANNEL = b"__redis__:invalidate"
 """Where clients of RESP2 hear of it."""
 
-REPEAT_SECONDS = (0.01, 0.1, 1.0, 10.0)
-"""The times between the notices about a key that was read, in seconds. The first one may be shorter."""
+REPEAT_SECONDS = (0.01, 0.2, 4.0)
+"""The least times from a read to the repetitions of its notice, in seconds."""
 
 
 class Tracking(NamedTuple):
@@ -58,28 +58,30 @@ class Tracking(NamedTuple):
         return (b"optin" if answer == b"YES" else b"optout") in self.flags
 
 
-class Notices:
-    """Calls `tell` with the keys that a client has read: at once, and again after each of `REPEAT_SECONDS`."""
+class Repeater:
+    """Calls `tell` with the keys that it is given, once or twice `seconds` later.
 
-    def __init__(self, tell: Callable[[list[bytes]], None]) -> None:
+    Keys share their notices, so an idle connection gets two at most: some clients recurse for each one that precedes an answer.
+    """
+
+    def __init__(self, seconds: float, tell: Callable[[list[bytes]], None]) -> None:
+        self._seconds = seconds
         self._tell = tell
-        self._recent: dict[bytes, None] = {}  # their notices are repeated together
+        self._due: list[bytes] = []
+        self._later: dict[bytes, None] = {}
 
     def add(self, keys: list[bytes]) -> None:
         """These keys were read."""
-        self._tell(keys)
-        if not self._recent:
-            asyncio.get_running_loop().call_later(REPEAT_SECONDS[0], self._repeat_recent)
-        self._recent.update(dict.fromkeys(keys))
+        self._later.update(dict.fromkeys(keys))
+        if not self._due:
+            self._go_on()
 
-    def _repeat_recent(self) -> None:
-        keys, self._recent = list(self._recent), {}
-        self._repeat(keys, REPEAT_SECONDS[1:])
-
-    def _repeat(self, keys: list[bytes], later: Sequence[float]) -> None:
-        self._tell(keys)
-        if later:
-            asyncio.get_running_loop().call_later(later[0], self._repeat, keys, later[1:])
+    def _go_on(self) -> None:
+        if self._due:
+            self._tell(self._due)
+        self._due, self._later = list(self._later), {}
+        if self._due:
+            asyncio.get_running_loop().call_later(self._seconds, self._go_on)
 
 
 def keys_read(commands: Sequence[Command]) -> list[bytes]:
