@@ -66,6 +66,21 @@ def test_a_write_that_waits_behind_one_fence_is_awaited_at_the_next():
     assert asyncio.run(scenario()) == [False], "the read must not leave before the write is answered"
 
 
+def test_a_transaction_does_not_leave_before_an_earlier_write():
+    async def scenario():
+        calls = []
+        host = SimpleNamespace(call=lambda operation, done, reads: calls.append(b"old" in operation))
+        gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
+        for commands in (b"SET key old\r\n", b"MULTI\r\nSET key new\r\nEXEC\r\n"):
+            client = Client(gateway)
+            client.connection_made(Transport())
+            client.data_received(commands)
+        await asyncio.sleep(0)
+        return calls
+
+    assert asyncio.run(scenario()) == [True, False]
+
+
 def test_a_blocking_pop_that_has_not_left_waits_for_the_end_of_a_pause(client, connect):
     worker, admin = connect(), connect()
     client.rpush("jobs", "job")

@@ -193,6 +193,8 @@ class Gateway:
         """
         together = self._together.get(call[0])
         if together is None:
+            if call[0] not in QUERIES:  # writes leave in order: an earlier one may be of the same program, which has given it up
+                self._together["run"].send()
             return self._submit(call, done)
         if self.waiting.count and call[0] == "run" and (waiters := self.waiting.next_for(call[1], call[3][-1])):
             size = len(_encode(call)) + sum(waiter.size for waiter in waiters)

@@ -40,15 +40,16 @@ class Together:
         """Let the store take this turn. `done` is called with its answer."""
         encoded = _encode(turn)
         if self._turns and self._bytes + len(encoded) > self._most_bytes:
-            self._send()
+            self.send()
         if not self._turns:
-            asyncio.get_running_loop().call_soon(self._send)
+            asyncio.get_running_loop().call_soon(self.send)
         self._turns.append((msgspec.Raw(encoded), done))
         self._bytes += len(encoded)
 
-    def _send(self) -> None:
+    def send(self) -> None:
+        """Send the turns so far."""
         turns, self._turns, self._bytes = self._turns, [], 0
-        if turns:  # else they were too many, and have left already
+        if turns:  # else they have left already
             self._submit((self._method, [turn for turn, _ in turns]), partial(self._on_outcome, turns))
 
     def _on_outcome(self, turns: list[tuple[msgspec.Raw, Done]], outcome: bytes | StrettoError) -> None:
