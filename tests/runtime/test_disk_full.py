@@ -234,6 +234,19 @@ def test_a_start_waits_for_room_for_a_copy_of_the_data(small_disks):
     assert before == set()  # while it waited, nothing had changed
 
 
+def test_a_start_does_not_wait_for_the_room_that_its_torn_end_takes(small_disks, monkeypatch):
+    directory = small_disks("data", 4)
+    with closing(asyncio.new_event_loop()) as loop, closing(opened(directory)) as disk:
+        disk.persist(Note(1, bytes(100_000)))
+        disk.sync(loop)
+        disk.ballast.end()
+        disk.persist(Note(2, bytes(5_000_000)))
+        with pytest.raises(NoRoom):
+            disk.sync(loop)
+    monkeypatch.setattr("stretto.runtime.disk.sleep", lambda _: pytest.fail("it waits"))
+    assert records_in(directory) == [1]
+
+
 def test_a_ballast_is_taken_again_when_there_is_room(small_disks, monkeypatch):
     monkeypatch.setattr("stretto.runtime.ballast._LOOKS", 2)
     directory = small_disks("data", 20)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from datetime import datetime
@@ -162,11 +163,22 @@ class Disk:
             try:
                 return open_store()
             except NoRoom as error:
+                if self._cut_torn_end():
+                    continue
                 _logger.error("the disk is full: waits for room for a copy of the data", extra={"details": {"directory": self.place}})
                 for _ in range(_TRIES):
                     sleep(_AGAIN_S)
                     if self._has_room_for(error.written_bytes):
                         break
+
+    def _cut_torn_end(self) -> bool:
+        """Free the room of a write that was never completed: it may have filled the disk. Returns whether that has worked."""
+        for file in read_contents(self.files):
+            if file.torn_bytes:
+                with suppress(OSError):
+                    os.truncate(Path(self.place, file.name), file.end)
+                    return True
+        return False
 
     def _has_room_for(self, too_little: int) -> bool:
         """Whether the free space is clearly more than `too_little`, the bytes that a failed attempt had written."""
