@@ -32,7 +32,7 @@ class Cluster:
     def __init__(self) -> None:
         self.waiting = Waiting()
         self.unanswered = Unanswered()
-        self.liveness = Liveness(lambda size: self.liveness.note(size), 1_000)
+        self.liveness = Liveness(lambda size: complete(self.liveness, size), 1_000, 4)
         self.pause = Pause(lambda: None)
         self.events = Events(self.call, lambda news: self.waiting.wake(news.places), lambda: self.waiting.count > 0, lambda *_: NoFeed())  # type: ignore[arg-type]
         self.calls: list[tuple[str, Callable[[bytes], None]]] = []
@@ -48,6 +48,11 @@ class Cluster:
 
     def names(self) -> list[str]:
         return [name for name, _ in self.calls]
+
+
+def complete(liveness, size):
+    liveness.expect(size)
+    liveness.note(size)
 
 
 def vain(event: int) -> Answer:
@@ -149,11 +154,24 @@ def test_a_client_whose_time_is_up_gets_what_no_event_has_told_of() -> None:
 def test_nothing_leaves_that_nearly_full_disks_would_let_wait(room: int, sizes: list[int], leaves: bool) -> None:
     probes: list[int] = []
     sent: list[None] = []
-    liveness = Liveness(probes.append, 1_000)
+    liveness = Liveness(probes.append, 1_000, 4)
     for size in sizes:
         liveness.when_alive(size, lambda: sent.append(None))
-    liveness.note(6)  # a tick
+    complete(liveness, 6)  # a tick
     for size in probes:
         if size <= room:
-            liveness.note(size)
+            complete(liveness, size)
     assert len(sent) == len(sizes) * leaves
+
+
+@pytest.mark.parametrize(("large", "leaves"), [(3, True), (4, False), (9, False)])
+def test_nothing_leaves_while_larger_operations_may_take_all_sessions(large, leaves):
+    sent, liveness = [], Liveness(lambda size: None, 1_000, 4)
+    for _ in range(large):
+        liveness.expect(900)
+    liveness.when_alive(50, lambda: sent.append(None))
+    complete(liveness, 50)
+    assert len(sent) == leaves
+    for _ in range(large):
+        liveness.note(900)
+    assert len(sent) == 1

@@ -93,7 +93,7 @@ class Gateway:
         self.most_clients = allow_connections(MOST_CLIENTS)
         self.waiting = Waiting()
         self.unanswered = Unanswered()
-        self.liveness = Liveness(self._probe, self.largest_command)
+        self.liveness = Liveness(self._probe, self.largest_command, config.limits.client_sessions)
         self.pause = Pause(self._go_on)
         self.refusals = Refusals()
         self.monitors: set[Client] = set()
@@ -236,6 +236,8 @@ class Gateway:
         reads = call[0] in QUERIES
         self._calls += 1
         operation = _encode(call)
+        if not reads:
+            self.liveness.expect(len(operation))
         self._host.call(operation, partial(self._judge, reads, len(operation), done), reads=reads)
 
     def _judge(self, reads: bool, size: int, done: Callable[[bytes | StrettoError], None], outcome: bytes | StrettoError) -> None:

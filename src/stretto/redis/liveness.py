@@ -4,19 +4,23 @@ A blocking pop that was sent cannot be taken back. If it were sent to a cluster 
 be lost when the cluster goes on. So it leaves only when the next operation is answered, and only if its client is still there then.
 
 Replicas with nearly full disks execute small requests and let large ones wait. So that operation must be as large as all that leaves then.
+And the larger ones that are still unanswered must not be enough to take all sessions of the gateway.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right, insort
 from collections.abc import Callable
 
 
 class Liveness:
     """The calls that wait for an answer to an operation. `probe(size)` sends one of that size, which is at most `most_bytes`."""
 
-    def __init__(self, probe: Callable[[int], None], most_bytes: int) -> None:
+    def __init__(self, probe: Callable[[int], None], most_bytes: int, sessions: int) -> None:
         self._probe = probe
         self._most_bytes = most_bytes
+        self._sessions = sessions
+        self._unanswered: list[int] = []  # their sizes, in ascending order
         self._waiting: list[Callable[[], None]] = []
         self._bytes = self._probed_bytes = 0
 
@@ -27,8 +31,16 @@ class Liveness:
         if len(self._waiting) == 1:
             self._ask(self._bytes)
 
+    def expect(self, size: int) -> None:
+        """An operation of `size` bytes was submitted."""
+        insort(self._unanswered, size)
+
     def note(self, size: int) -> None:
         """An operation of `size` bytes was answered."""
+        index = bisect_right(self._unanswered, size) - 1
+        del self._unanswered[index]
+        if len(self._unanswered) - index >= self._sessions:
+            return  # the answers to the larger ones will count instead
         if size >= self._bytes:
             waiting, self._waiting, self._bytes = self._waiting, [], 0
             for send in waiting:
