@@ -97,6 +97,9 @@ def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_spl
         _check_all_owned(planned)
     by_hash = _is_by_hash(places, found, by_hash, has_splits)
     generation, places = yield from call(first, Directory.freeze_places, least)
+    if added := sorted(_named_by(places) - {"", *groups}):  # any time may have passed since the inspection
+        raise StrettoError(f"the group {added[0]!r} was added meanwhile. No key was changed, but the map is frozen: mend again with it")
+    by_hash = places.by_hash if places.ranges else by_hash
     holdings: dict[str, Holdings] = {}
     for group in groups:
         holdings[group] = yield from call(group, Participant.freeze_items, generation)
@@ -127,8 +130,7 @@ def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]
             raise StrettoError(f"the group {group!r} has replicas of an earlier release: update them first; nothing was changed") from None
         if places.ranges and group != groups[0]:
             raise ConfigurationError(f"the group {group!r} has the map of the store: name it first")
-        named |= {owner for _, owner in places.ranges} | {holder.decides for holder in holdings.prepared}
-        named |= {places.move.target} if places.move is not None else set()
+        named |= _named_by(places) | {holder.decides for holder in holdings.prepared}
         found[group] = holdings
         maps.append((places, moves_begun))
     if unknown := sorted(named - {"", *groups}):
@@ -137,6 +139,11 @@ def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]
     if not found[groups[0]].is_restored:
         _check_names(found, *maps[0])
     return found, maps[0][0]
+
+
+def _named_by(places: Places) -> set[str]:
+    """The groups that have keys by this map, or are getting some."""
+    return {owner for _, owner in places.ranges} | ({places.move.target} if places.move is not None else set())
 
 
 def _inspect_between_moves(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]:
