@@ -123,7 +123,7 @@ def test_no_change_begins_while_a_replica_runs_with_addresses_from_before_an_edi
         member_command._begin_change(config, config.places[2:], member_command._Patience(0))
 
 
-SILENCE = "no member (that .* )?answers|no process waits at|nothing is heard of|no follower is ready"
+SILENCE = "no member (that .* )?answers|no process waits at|nothing is heard of|hears no majority|no follower is ready"
 
 
 class Machines:

@@ -62,3 +62,13 @@ def test_a_refusal_is_not_final_while_a_former_leader_has_the_question():
     (answer,) = answers
     assert answer.reason.startswith("no process waits")
     assert answer.reason.endswith("may have obeyed or obey yet")
+
+
+def test_a_former_leader_that_is_cut_off_names_that_as_its_reason():
+    stage = Epochs(protocol("adaptive"), 3, lambda: newest(KeyValueStore)).last
+    stage.run(100 * MS)
+    stage.run(3_000 * MS, lambda flight: 0 not in (flight.source, flight.destination))
+    answers = ask(stage, PLACES[1:4])
+    stage.run(10 * MS, lambda flight: {flight.source, flight.destination} == {0, OPERATOR})
+    (answer,) = answers
+    assert answer.reason.startswith("127.0.0.1:7000 answers as the leader, but hears no majority")

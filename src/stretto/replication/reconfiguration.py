@@ -158,6 +158,9 @@ class Reconfiguration(Part):
         needed = needed_to_stay(group.n, n)
         if len(staying) < needed:
             return f"{len(staying)} of these are members now; at least {needed} must stay, so change the others one after the other"
+        if sum(map(self._is_heard, range(group.n))) < group.quorums.majority:
+            own = _text(self._config.places[group.index])
+            return f"{own} answers as the leader, but hears no majority: start the other members. If they run, it is cut off: end it first"
         absent = [_text(place) for place in wanted if place not in self._config.places and not self._is_joining(place)]
         if absent:
             return (
