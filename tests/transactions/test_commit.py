@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import field, make_dataclass
 from itertools import count, permutations
 from typing import Any
 
@@ -155,6 +156,13 @@ def test_what_is_no_key_is_refused(key: Any) -> None:
         draft[key] = 1
     with pytest.raises(BadTransaction):
         list(draft._read([key]))
+
+
+def test_a_dataclass_is_stored_with_the_defaults_that_only_its_class_has():
+    refund = make_dataclass("Refund", [("amount", int), ("kind", str, field(default="refund", init=False))])
+    draft = Draft(World().coordinator(1))
+    draft["key"] = [refund(5)]
+    assert draft._known("key", None) == [{"amount": 5, "kind": "refund"}]
 
 
 def test_several_clients_may_begin_a_new_store_and_one_may_die() -> None:

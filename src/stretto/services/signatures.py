@@ -13,7 +13,16 @@ from typing import Any, get_type_hints
 import msgspec
 
 from stretto.core.state_machine import encode
-from stretto.services.values import check_replicable, encode_any, encode_any_result, has_fields, has_other_keys, lost_fields
+from stretto.services.values import (
+    check_replicable,
+    encode_any,
+    encode_any_result,
+    fill_dataclasses,
+    has_dataclasses,
+    has_fields,
+    has_other_keys,
+    lost_fields,
+)
 from stretto.services.versions import tag_of, written
 
 RUN = "<method of a service>"
@@ -55,6 +64,8 @@ class Method:
         except TypeError as error:
             raise TypeError(f"{self.where}: {error}") from None
         try:
+            if self.has_fields and self._has_dataclasses:
+                fill_dataclasses(call)
             encoded = self.encode_call(call)
             arrived = self.decode_call(encoded)
         except (TypeError, ValueError, OverflowError, RecursionError):
@@ -67,6 +78,10 @@ class Method:
             if list(lost_fields(whole, given)):  # each replica would run their default factories, such as uuid4
                 return again
         return encoded
+
+    @cached_property
+    def _has_dataclasses(self) -> bool:
+        return has_dataclasses(self.call_type)
 
     def signature(self) -> str:
         """Return the text that must be equal on all replicas: the method's kind, name, parameters and result type."""

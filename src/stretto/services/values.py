@@ -7,6 +7,7 @@ exactly as a restored snapshot would contain it, so that equal states give equal
 
 from __future__ import annotations
 
+import dataclasses
 import warnings
 from collections.abc import Iterator
 from datetime import datetime
@@ -187,6 +188,32 @@ def lost_fields(sent: Any, arrived: Any) -> Iterator[Any]:
     if isinstance(sent, dict) and isinstance(arrived, dict):
         for key, value in sent.items():
             yield from lost_fields(value, arrived[key]) if key in arrived else [key]
+
+
+def has_dataclasses(declared: Any) -> bool:
+    """Whether values of this type may hold dataclasses."""
+    return any(isinstance(part, inspect.DataclassType) for part in _parts(inspect.type_info(declared)))
+
+
+def fill_dataclasses(value: Any) -> None:
+    """Copy into each dataclass in `value` the fields that only its class has.
+
+    The default of a field with `init=False` stays on the class, and msgspec encodes only what the instance has.
+    """
+    if isinstance(value, dict):
+        value = value.values()
+    elif isinstance(value, msgspec.Struct):
+        value = msgspec.structs.astuple(value)
+    elif hasattr(type(value), "__dataclass_fields__"):
+        fields = {field.name: getattr(value, field.name) for field in dataclasses.fields(value) if hasattr(value, field.name)}
+        if hasattr(value, "__dict__"):
+            vars(value).update({name: held for name, held in fields.items() if getattr(type(value), name, None) is held})
+        value = fields.values()
+    elif not isinstance(value, list | tuple | set | frozenset):
+        return
+    for part in value:
+        if type(part) not in _PLAIN:
+            fill_dataclasses(part)
 
 
 def encode_any(value: Any) -> bytes:

@@ -9,6 +9,7 @@ import msgspec
 
 from stretto.core.errors import OutcomeUnknown, StrettoError
 from stretto.core.state_machine import encode
+from stretto.services.values import fill_dataclasses
 from stretto.transactions.coordinator import Coordinator
 from stretto.transactions.participant import LONGEST_KEY, MOST_VALUE_BYTES, Conflict, Seen
 from stretto.transactions.steps import GroupUnavailable, Steps
@@ -38,6 +39,7 @@ class Draft:
         """Write a value at the end of the transaction. Raises BadTransaction if it cannot be stored."""
         self._check(key)
         try:
+            fill_dataclasses(value)
             encoded = encode(value)
         except (TypeError, ValueError, OverflowError, RecursionError, BufferError) as error:
             raise BadTransaction(f"the value of {key!r} is no plain data: {error}") from None
