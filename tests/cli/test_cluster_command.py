@@ -480,7 +480,7 @@ def test_no_more_is_set_aside_than_a_majority_can_replace(directory: Path, capsy
     assert run(["cluster", "up", "--repair", str(directory)]) == 1
     error = capsys.readouterr().err
     assert "the data of replicas 0, 2 is damaged, and no majority would be left" in error
-    assert "To begin a new cluster with what one of them has: stretto backup rescue" in error
+    assert "To save what is intact: stretto backup rescue /" in error
     assert list(directory.glob("*.damaged-*")) == []
     assert "running" not in states(cluster)
 

@@ -17,8 +17,9 @@ from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.replication.group import life_of
-from stretto.replication.messages import OPEN_SESSION, CheckpointChunk, Request
-from stretto.replication.records import EpochBegan, Known
+from stretto.replication.log import chain
+from stretto.replication.messages import OPEN_SESSION, CheckpointChunk, Request, StartView
+from stretto.replication.records import Committed, EpochBegan, Known, Matched, RolledBack
 from stretto.replication.sessions import session_from_results
 from stretto.replication.state import ReplicatedState
 from stretto.runtime.epochs import LastEpoch, write_epoch
@@ -50,18 +51,26 @@ def after_appends(count):
     return state
 
 
-def rescue(folder, records, membership=None):
-    """Rescue a directory with these records. Returns the exit status."""
+def store_in(folder, name, records, membership=None):
     (folder / "cluster.toml").write_text(CONFIG.to_toml())
     definition = protocol_for(CONFIG)
-    with closing(DirectoryFiles(folder / "data")) as files:
+    with closing(DirectoryFiles(folder / name)) as files:
         store = Store(files, Identity(CONFIG.data_digest(), 0, definition.data_name), definition.record_types)
         for record in records:
             store.append(record)
         store.sync()
         if membership is not None:
-            write_epoch(files, LastEpoch(membership, 8))
-    return run(["backup", "rescue", str(folder / "data"), str(folder / "rescued"), "--config", str(folder / "cluster.toml")])
+            write_epoch(files, LastEpoch(membership, 8, place=(name, 1)))
+
+
+def rescue_all(folder, *names):
+    return run(["backup", "rescue", *(str(folder / name) for name in (*names, "rescued")), "--config", str(folder / "cluster.toml")])
+
+
+def rescue(folder, records, membership=None):
+    """Rescue a directory with these records. Returns the exit status."""
+    store_in(folder, "data", records, membership)
+    return rescue_all(folder, "data")
 
 
 def restored(folder):
@@ -78,7 +87,6 @@ def test_the_state_that_a_member_had_before_it_joined_again_is_left_out(tmp_path
 
 
 def test_a_checkpoint_that_has_come_in_part_does_not_count(tmp_path):
-    """The position decides which of several survivors is restored."""
     state = after_appends(2)
     assert rescue(tmp_path, [FIRST, *state.records(), CheckpointChunk(900, b"", 0, b"", b"more", 0, b"")]) == 0
     assert read_header(tmp_path / "rescued").position == 3
@@ -121,9 +129,66 @@ def test_the_directory_of_another_cluster_is_not_rescued_under_our_name(tmp_path
     assert "another name" in capsys.readouterr().err
 
 
+def entries(letters):
+    return [Request(ord(letter), OPEN_SESSION, 1, 0, 0, ()) for letter in letters]
+
+
+def log(letters, *records, view=0):
+    return [EpochBegan(1, False), StartView((8,), view, 0, MEMBERS.life, (), (8,)), *entries(letters), *records]
+
+
+AFTER_A = CheckpointChunk(1, chain(MEMBERS.life, *entries("a")), 0, b"", None, 0, b"")
+CHOICES = {
+    "committed entries before a longer log": (log("abc", Committed(3)), log("axyzw", Committed(1))),
+    "a log that continues the committed one": (log("abcd", Committed(1)), log("abc", Committed(3))),
+    "a later view": (log("ab", view=3), log("axyz")),
+    "committed entries before a view": ([*entries("abc"), Committed(3)], log("axyz", view=3)),
+    "matched entries": (log("ab", Matched(2)), log("axyz", Matched(1))),
+    "what was matched in a former view is not": (log("ab", Matched(2), view=3), log("axy", Matched(3), *log("", view=3)[1:])),
+    "the leader's log": (log("ab", view=1), log("axyz", view=1)),
+    "a checkpoint is committed": (log("", AFTER_A), log("xyz")),
+    "a log that continues a checkpoint": (log("ax", RolledBack(1), *entries("bc")), log("", AFTER_A, *entries("b"), Committed(2))),
+}
+
+
+@pytest.mark.parametrize("order", [("good", "bad"), ("bad", "good")])
+@pytest.mark.parametrize("choice", CHOICES)
+def test_a_rescue_keeps_the_best_of_several_survivors(tmp_path, choice, order):
+    members = msgspec.structs.replace(MEMBERS, replicas=(("lost", 1), ("good", 1), ("bad", 1)), incarnations=(8, 8, 8))
+    for name, records in zip(("good", "bad"), CHOICES[choice], strict=True):
+        store_in(tmp_path, name, records, members)
+    assert rescue_all(tmp_path, "good") == 0
+    wanted = list(backup_for(CONFIG, (tmp_path / "rescued").rename(tmp_path / "wanted")).records)
+    assert rescue_all(tmp_path, *order) == 0
+    assert list(backup_for(CONFIG, tmp_path / "rescued").records) == wanted
+
+
+def test_a_survivor_that_distrusts_its_data_is_the_last_choice(tmp_path):
+    store_in(tmp_path, "good", [FIRST, *entries("a")])
+    store_in(tmp_path, "bad", [FIRST, *entries("ab")])
+    (tmp_path / "bad" / "distrusted").write_text("its results differ")
+    assert rescue_all(tmp_path, "bad", "good") == 0
+    assert read_header(tmp_path / "rescued").position == 1
+
+
+def test_survivors_of_two_lives_are_refused_and_nothing_stays_behind(tmp_path, capsys):
+    store_in(tmp_path, "former", [FIRST, *entries("abc")])
+    store_in(tmp_path, "present", [LATER, *entries("x")])
+    assert rescue_all(tmp_path, "former", "present") == 2
+    assert "different lives" in capsys.readouterr().err
+    assert {path.name for path in tmp_path.iterdir()} == {"former", "present", "cluster.toml"}
+
+
+def test_the_last_survivor_is_not_taken_for_a_forgotten_file(tmp_path, monkeypatch):
+    store_in(tmp_path, "data", [FIRST, *entries("a")])
+    monkeypatch.chdir(tmp_path)
+    assert run(["backup", "rescue", "data", "127.0.0.1:1", "--config", "cluster.toml"]) == 2
+
+
 def rescue_running(folder, monkeypatch, **metrics):
     """Rescue a replica that has these metrics, and sends nothing. Returns the exit status and its address."""
     config = loopback_config(3, "adaptive", CONFIG.service)
+    metrics["committed"] = 0
     metrics |= {"status": "normal", "in_service": True, "life": "aa", "view": 2, "last_normal_view": 2, "rolled_back_operations": 0}
     monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: config)
     monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics)

@@ -97,6 +97,8 @@ def missing_options(promised):
                 yield f"{path}: {option['written']} is gone"
                 continue
             where = f"{path} {option['written'][0]}"
+            if (option["values"], same["values"]) == (1, -1):  # any number of values includes one
+                same["values"] = 1
             yield from (
                 f"{where}: {what} was {option[what]}, and is {same[what]}" for what in ("values", "repeated") if same[what] != option[what]
             )

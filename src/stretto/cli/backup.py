@@ -16,7 +16,7 @@ from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.log import Entered
 from stretto.cli.options import MemberPlace, config_option, json_option
 from stretto.cli.output import print_json, progress_line
-from stretto.cli.rescuing import records_in, rescue_running
+from stretto.cli.rescuing import Rescued, rescue_best, rescue_directory, rescue_running
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
 
 if TYPE_CHECKING:
@@ -88,31 +88,37 @@ def verify(file: Path, as_json: bool) -> None:
 
 
 @command.command()
-@click.argument("directory", metavar="SOURCE", type=click.Path(path_type=Path))
+@click.argument("sources", metavar="SOURCE...", nargs=-1, required=True, type=click.Path(path_type=Path))
 @file_argument
 @config_option
 @json_option
-def rescue(directory: Path, file: Path, config_file: Path, as_json: bool) -> None:
-    """Write what one replica has into FILE, when a majority of the replicas is gone for good.
+def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bool) -> None:
+    """Write what the best survivor has into FILE, when a majority of the replicas is gone for good.
 
-    SOURCE is the HOST:PORT of a replica that runs, or the data directory of one that does not. Rescue every survivor, and restore the one
-    with the highest epoch, then the highest view, and only then the highest position: a longer log of an older view may lack answered
-    calls. Even the best of the backups may lack some. Entries that were not known to be committed are kept, since their callers
-    may have got answers.
+    A SOURCE is the HOST:PORT of a replica or observer that runs, or the data directory of a replica that does not. Name every survivor:
+    the command compares their logs. Even the best one may lack answered calls. Entries that were not known to be committed are kept,
+    since their callers may have got answers.
     """
     from stretto.core.config import load_config
-    from stretto.storage.backup import write
 
-    host, _, port = str(directory).rpartition(":")
-    if host and port.isdecimal() and not directory.exists():
-        place = MemberPlace()(str(directory))
-        size, position, entered = rescue_running(load_present(config_file, must_answer=False), place, file)
-    else:
-        config = load_config(config_file)
-        life, position, entered, records = records_in(directory, config)
-        with ended_by_signals():
-            size = write(file, header_for(config, life, position), records)
-    _tell(size, position, file, as_json, entered)
+    def copy(source: Path, target: Path) -> Rescued:
+        if not _is_address(source):
+            return rescue_directory(load_config(config_file), source, target)
+        place = MemberPlace()(str(source))
+        return rescue_running(load_present(config_file, must_answer=False), place, target)
+
+    if _is_address(file) and str(file) in [f"{host}:{port}" for host, port in load_config(config_file).places]:
+        raise click.UsageError(f"{file} is a member; the last argument names the FILE to write")
+    with ended_by_signals():
+        rescued = rescue_best(sources, file, copy)
+    _tell(rescued.size, rescued.position, file, as_json, rescued.entered)
+    if len(sources) == 1 and not as_json:
+        click.echo("if other replicas or observers have survived, name them all in one rescue: a longer log may lack answered calls")
+
+
+def _is_address(source: Path) -> bool:
+    host, _, port = str(source).rpartition(":")
+    return bool(host) and port.isdecimal() and not source.exists()
 
 
 def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered | None = None) -> None:
@@ -120,8 +126,8 @@ def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered 
     if as_json:
         print_json({"file": str(file), "position": position, "bytes": size, **({} if entered is None else entered._asdict())})
     else:
-        choice = "" if entered is None else f"; {entered}\nof several survivors, restore the highest epoch, then view, then position"
-        click.echo(f"{file} written: {size:,} bytes, the state at position {position:,}{choice}")
+        view = "" if entered is None else f"; {entered}"
+        click.echo(f"{file} written: {size:,} bytes, the state at position {position:,}{view}")
 
 
 class _MembersChanged(ClusterUnavailable):
@@ -165,7 +171,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
     from stretto.runtime.metrics import fetch_metrics, is_normal, metrics_or_none
 
     target: int | None = None
-    problem = "no majority of the replicas is in service; to copy what one of them has: stretto backup rescue"
+    problem = "no majority of the replicas is in service; to copy what is left: stretto backup rescue"
     deadline = time.monotonic() + _PATIENCE_SECONDS
     while time.monotonic() < deadline:
         known = {index: metrics for index in range(config.n) if (metrics := metrics_or_none(config, index)) and metrics["in_service"]}

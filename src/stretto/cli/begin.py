@@ -20,8 +20,8 @@ _PAUSE_S = 0.05
 """The time between two looks at whether the replicas serve, in seconds."""
 
 _CHANGED = (
-    "nothing begins: the members of this cluster have changed since it began, and no majority of them serves. If that is for good: copy"
-    " every survivor with stretto backup rescue, removed members too. Then end all replicas, move their data directories away, name the"
+    "nothing begins: the members of this cluster have changed since it began, and no majority of them serves. If that is for good: name"
+    " every survivor in one stretto backup rescue, removed members too. Then end all replicas, move their data directories away, name the"
     " present members in a configuration without [epoch], and start them again, with --restore FILE if there is a copy"
 )
 
@@ -75,7 +75,7 @@ def _runs(config: ClusterConfig) -> bool:
     if serving:
         raise StrettoError(
             f"nothing begins: no majority of the members serves, but {serving[0]} has state. Keep it running, and start the others. If"
-            f" their state is lost, copy each that has state before you end it: stretto backup rescue {serving[0]} FILE"
+            f" their state is lost, copy what is left before you end it: stretto backup rescue {' '.join(serving)} FILE"
         )
     raise StrettoError(_CHANGED)
 

@@ -40,7 +40,7 @@ command.add_command(skip)
 def inspect(directory: Path, as_json: bool) -> None:
     """Show the current files, the oldest first: frames, records by type, and the log positions after each file.
 
-    The first line names the last view that the replica entered; see stretto backup rescue.
+    The first line names the last view that the replica entered.
     """
     from stretto.cli.old_data import codec_for
 

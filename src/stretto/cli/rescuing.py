@@ -1,23 +1,67 @@
-"""What `stretto backup rescue` takes from one replica: from its process, or from its data directory."""
+"""What `stretto backup rescue` takes from the survivors: from their processes, or from their data directories."""
 
 from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import TYPE_CHECKING
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
 from stretto.cli.copying import copy_state, header_for
-from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.log import Entered, check_epoch_file, last_entered, read_directory
 from stretto.cli.output import progress_line
 from stretto.core.errors import ConfigurationError, StrettoError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
     from stretto.core.config import ClusterConfig
     from stretto.core.membership import Place
     from stretto.core.node import Message
+    from stretto.runtime.epochs import LastEpoch
+
+
+class Rescued(NamedTuple):
+    """The size of a survivor's backup in bytes, its last position, and what the survivor knew of that log; see `Survivor`."""
+
+    size: int
+    position: int
+    entered: Entered
+    committed: int
+    matched: int
+    is_trusted: bool = True
+
+
+def rescue_best(sources: Sequence[Path], file: Path, rescue: Callable[[Path, Path], Rescued]) -> Rescued:
+    """Copy each source by `rescue`, and keep the best copy as `file`. Raises ConfigurationError if their logs cannot be compared."""
+    from stretto.replication.messages import CheckpointChunk, Request
+    from stretto.replication.records import Committed, RolledBack
+    from stretto.replication.survivors import Survivor, best, hashes_of
+    from stretto.storage.backup import read_header, read_records, write
+
+    if len(sources) == 1:
+        return rescue(sources[0], file)
+    if file.exists() or not file.parent.is_dir():
+        raise ConfigurationError("cannot be the backup; the last argument must name a new file in a directory that exists", file=file)
+    types = Request | RolledBack | Committed | CheckpointChunk
+    found, lives = {}, set()
+    with TemporaryDirectory(dir=file.parent, prefix=".rescue-") as folder:
+        for number, source in enumerate(sources):
+            rescued = rescue(source, copy := Path(folder, str(number)))
+            lives.add(life := read_header(copy).life)
+            click.echo(f"{source}: life {life[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
+            view = () if rescued.entered.view is None else (rescued.entered.epoch or 0, rescued.entered.view)
+            hashes = hashes_of(bytes.fromhex(life), read_records(copy, types))
+            found[Survivor(view, rescued.committed, rescued.matched, hashes)] = source, copy, rescued
+        if len(lives) > 1:
+            raise ConfigurationError("these survivors are of different lives, as before and after a restore; name only those of one")
+        trusted = [survivor for survivor, (_, _, rescued) in found.items() if rescued.is_trusted]
+        source, copy, rescued = found[best(trusted or list(found))]
+        write(file, read_header(copy), read_records(copy, types))
+    click.echo(f"the backup has the log of {source}", err=True)
+    return rescued
 
 
 def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
@@ -45,8 +89,8 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
     raise ConfigurationError(f"{place[0]}:{place[1]} is no directory, and none of the replicas answers there; the members are {members}")
 
 
-def rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[int, int, Entered]:
-    """Copy all that the replica at `place` has into `file`. Returns the size in bytes, the position, and its last view."""
+def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
+    """Copy all that the replica at `place` has into `file`."""
     from stretto.catalog import protocol_for
     from stretto.runtime.inquiry import members_in
     from stretto.runtime.metrics import fetch_metrics, is_normal, require_admin
@@ -62,7 +106,7 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[int
     if not before["in_service"] or not position:
         raise StrettoError(f"replica {index} has no state to copy: its status is {before['status']}, at position {position}")
     header = header_for(config, bytes.fromhex(before["life"]), position)
-    with ended_by_signals(), BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
+    with BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
         asyncio.run(copy_state(asked, protocol_for(config).message_types, index, position, writer, progress, rescues=True))
         after = fetch_metrics(asked, index)
         if any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
@@ -74,23 +118,23 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> tuple[int
         click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
     began = members_in(before)
     if before["status"] == "observer" or (began is not None and position < began.position):  # it has the log of no view
-        return writer.size, position, Entered()
+        return Rescued(writer.size, position, Entered(), before["committed"], 0)
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
-    return writer.size, position, Entered(before.get("epoch", 0), view)
+    return Rescued(writer.size, position, Entered(before.get("epoch", 0), view), before["committed"], before.get("matched", 0))
 
 
-def records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Entered, list[Message]]:
-    """What a data directory says of the replicated state: the life of the cluster, the last position and view, and the records.
+def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Rescued:
+    """Copy the replicated state in a data directory into `file`.
 
     Raises ConfigurationError if a replica uses it, or if it belongs to another cluster than this configuration.
     """
     from stretto.cli.old_data import former_digests, records_of_today
     from stretto.replication.group import life_of
-    from stretto.replication.messages import CheckpointChunk, Request
-    from stretto.replication.records import Committed, EpochBegan, Known, RolledBack
+    from stretto.replication.records import Known
     from stretto.runtime.disk import check_trust
     from stretto.runtime.epochs import check_same_cluster, read_epoch
     from stretto.runtime.files import is_in_use
+    from stretto.storage.backup import write
     from stretto.storage.files import Corrupt
 
     epoch = read_epoch(directory)
@@ -104,27 +148,56 @@ def records_in(directory: Path, config: ClusterConfig) -> tuple[bytes, int, Ente
         raise ConfigurationError(
             "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's", file=directory
         )
+    is_trusted = True
     try:
         check_trust(files)
     except Corrupt as mark:
         click.echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
+        is_trusted = False
     records = records_of_today(files, contents, config)
     check_epoch_file(directory, records)
-    life, position = b"", 0
-    kept: list[Message] = []
-    for record in records:
-        if isinstance(record, Known) and all(record.first):
-            life = life_of(record.first)
-        elif isinstance(record, EpochBegan) and not record.has_state:
-            kept, position = [], 0
-        elif isinstance(record, Request | RolledBack | Committed | CheckpointChunk):
-            kept.append(record)
-            if isinstance(record, Request):
-                position += 1
-            elif isinstance(record, RolledBack) or (isinstance(record, CheckpointChunk) and record.following is None):
-                position = record.position
-    if epoch is not None:
-        life = epoch.membership.life
-    if not life:
+    lives = [life_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]
+    if epoch is None and not lives:
         raise ConfigurationError("is the directory of a replica that has never been in service", file=directory)
-    return life, position, last_entered(records), kept
+    kept, position, committed, matched = _log_in(records)
+    entered = last_entered(records)
+    if _has_led(entered, epoch, contents[0].header.identity.index, config.n):
+        matched = position
+    size = write(file, header_for(config, lives[-1] if epoch is None else epoch.membership.life, position), kept)
+    return Rescued(size, position, entered, committed, matched, is_trusted)
+
+
+def _has_led(entered: Entered, epoch: LastEpoch | None, index: int, n: int) -> bool:
+    """Whether a directory is known to be that of its last view's leader. `index` and `n` hold if the members have never changed."""
+    if entered.view is None:
+        return False
+    if epoch is None:
+        return entered.view % n == index
+    members = epoch.membership.replicas
+    return entered.epoch == epoch.membership.epoch and members[entered.view % len(members)] == epoch.place
+
+
+def _log_in(records: Sequence[Message]) -> tuple[list[Message], int, int, int]:
+    """The records of the replicated state, and the last, the committed and the matched position of its log."""
+    from stretto.replication.messages import CheckpointChunk, Request, StartView
+    from stretto.replication.records import Committed, EpochBegan, Matched, RolledBack
+
+    kept: list[Message] = []
+    last = committed = matched = 0
+    for record in records:
+        if isinstance(record, Request | RolledBack | Committed | CheckpointChunk):
+            kept.append(record)
+        match record:
+            case EpochBegan(has_state=False):
+                kept, last, committed, matched = [], 0, 0, 0
+            case Request():
+                last += 1
+            case RolledBack() | CheckpointChunk(following=None):
+                last, matched = record.position, min(matched, record.position)
+            case Committed():
+                committed = record.position
+            case Matched():
+                matched = record.position
+            case StartView():
+                matched = 0  # all survivors of that view have the log with which it began
+    return kept, last, committed, matched

@@ -76,10 +76,7 @@ def advice(n: int, without: Collection[Address], having: Collection[Address]) ->
         lost = f"{_names(sorted(without))} have lost their state, and only {_names(sorted(having))}"
         if len(having) == 1:
             return f"{lost} has it: do not end that one; copy it with stretto backup rescue"
-        return (
-            f"{lost} have it: do not end those; copy each with stretto backup rescue, and restore the copy with the highest epoch, then"
-            " view, then position"
-        )
+        return f"{lost} have it: do not end those; name them all in one stretto backup rescue"
     if silent := [member for member in range(n) if member not in without]:
         return (
             f"{_names(sorted(without))} have no state, and {_names(silent)} may have it. If this cluster is new: start all replicas, then"

@@ -80,6 +80,7 @@ What operators do
     reconfiguration    changes of members
     skipping           giving up an operation that does not end
     copying            the node of a backup
+    survivors          which log to keep when a majority is lost
 
 The client
 

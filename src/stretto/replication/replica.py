@@ -418,6 +418,7 @@ class Replica(ABC):
             "life": group.life.hex(),
             "last_position": state.log.last,
             "committed": state.committed,
+            "matched": self.matched_in_last_view(),
             "awaited_s": (last_ns - first_ns) / 1e9 if self.port.now_ns - last_ns <= _ASKED_AGAIN_NS else 0.0,
             "operations": state.operations,
             "log_start": state.log.start,

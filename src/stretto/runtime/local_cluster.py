@@ -514,10 +514,10 @@ class LocalCluster:
             raise outdated(self.file, present)
         who = f"replica {dead[0]} has" if len(dead) == 1 else f"replicas {', '.join(map(str, dead))} have"
         down = f"stretto cluster down {self.directory}, then up"
-        advice = f"the stored data is lost. To start again with an empty cluster: {down}"
+        advice = f"the stored data is lost, unless stretto backup rescue copies it from an observer. To start again empty: {down}"
         if left := [f"{host}:{port}" for index, (host, port) in enumerate(self.config.places) if index not in dead]:
-            rescue = f"stretto backup rescue {left[0]} FILE --config {self.file}"
-            advice = f"first save the state of what still runs ({', '.join(left)}): {rescue}. Then {down} --restore FILE"
+            rescue = f"stretto backup rescue {' '.join(left)} FILE --config {self.file}"
+            advice = f"first save the state of what still runs, and name any observer too: {rescue}. Then {down} --restore FILE"
         raise ClusterFailure(
             f'{who} died, and no majority is left to recover from: {advice}. With durability "disk" the data would survive. '
             f"The log of replica {dead[0]} ends: {self.last_line(dead[0])}"
@@ -530,9 +530,12 @@ class LocalCluster:
         left = [index for index in range(n) if damaged and index not in damaged and self._may_have_state(index)]
         if damaged and len(left) <= n // 2:
             which = f"replica{'s' * (len(damaged) > 1)} {', '.join(map(str, damaged))}"
+            places = [f"{host}:{port}" for host, port in self.config.places]
+            intact = " ".join(places[index] if self.state(index) == "running" else str(self.data[index]) for index in left)
+            advice = f"To save what is intact: stretto backup rescue {intact} FILE" if left else "Only a backup can begin a new cluster"
             raise ClusterFailure(
                 f"the data of {which} is damaged, and no majority would be left to recover from: nothing was set aside. To see the damage: "
-                f"stretto log verify {self.data[damaged[0]]}. To begin a new cluster with what one of them has: stretto backup rescue"
+                f"stretto log verify {self.data[damaged[0]]}. {advice}"
             )
         return damaged
 
