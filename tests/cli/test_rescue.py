@@ -192,7 +192,8 @@ def test_survivors_of_two_lives_are_refused_and_nothing_stays_behind(tmp_path, c
 def test_the_last_survivor_is_not_taken_for_a_forgotten_file(tmp_path, monkeypatch):
     store_in(tmp_path, "data", [FIRST, *entries("a")])
     monkeypatch.chdir(tmp_path)
-    assert run(["backup", "rescue", "data", "127.0.0.1:1", "--config", "cluster.toml"]) == 2
+    assert run(["backup", "rescue", "data", "127.0.0.2:7", "--config", "cluster.toml"]) == 2
+    assert run(["backup", "rescue", "data", "at-12:30", "--config", "cluster.toml"]) == 0
 
 
 def rescue_running(folder, monkeypatch, **metrics):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from functools import lru_cache
 from pathlib import Path
@@ -107,8 +108,9 @@ def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bo
         place = MemberPlace()(str(source))
         return rescue_running(load_present(config_file, must_answer=False), place, target)
 
-    if _is_address(file) and str(file) in [f"{host}:{port}" for host, port in load_config(config_file).places]:
-        raise click.UsageError(f"{file} is a member; the last argument names the FILE to write")
+    host = str(file).rpartition(":")[0]  # a file may have a time in its name
+    if _is_address(file) and (re.fullmatch(r"\d+(\.\d+){3}", host) or host in dict(load_config(config_file).places)):
+        raise click.UsageError(f"{file} is an address; the last argument names the FILE to write")
     with ended_by_signals():
         rescued = rescue_best(sources, file, copy)
     _tell(rescued.size, rescued.position, file, as_json, rescued.entered)
