@@ -148,7 +148,9 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
         raise ConfigurationError("is in use by a running replica; name its HOST:PORT instead, or use stretto backup make", file=directory)
     if contents[0].header.identity.cluster not in {config.data_digest(), config.former_data_digest(), owner, *former_digests(config)}:
         raise ConfigurationError(
-            "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's", file=directory
+            "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's. If it has"
+            " missed a change of the members, use the former file",
+            file=directory,
         )
     is_trusted = True
     try:
