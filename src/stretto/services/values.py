@@ -42,6 +42,7 @@ _UNKNOWN = (inspect.AnyType, inspect.CustomType, inspect.RawType, inspect.ExtTyp
 _EXACT = (bytes, bool, float)
 _LEAST = {inspect.BoolType: False, inspect.IntType: 0, inspect.StrType: "", inspect.BytesType: b""}
 _PLAIN = frozenset((bool, int, str, bytes))
+_SCALARS = _PLAIN | {float, type(None)}
 _MOST_PARTS = 8
 _encode_as_is = msgspec.msgpack.Encoder().encode
 
@@ -200,6 +201,8 @@ def fill_dataclasses(value: Any) -> None:
 
     The default of a field with `init=False` stays on the class, and msgspec encodes only what the instance has.
     """
+    if type(value) in _SCALARS:
+        return
     if isinstance(value, dict):
         value = value.values()
     elif isinstance(value, msgspec.Struct):
@@ -212,7 +215,7 @@ def fill_dataclasses(value: Any) -> None:
     elif not isinstance(value, list | tuple | set | frozenset):
         return
     for part in value:
-        if type(part) not in _PLAIN:
+        if type(part) not in _SCALARS:
             fill_dataclasses(part)
 
 
