@@ -51,8 +51,13 @@ def after_appends(count):
     return state
 
 
-def store_in(folder, name, records, membership=None):
+def config_in(folder):
     (folder / "cluster.toml").write_text(CONFIG.to_toml())
+    return str(folder / "cluster.toml")
+
+
+def store_in(folder, name, records, membership=None):
+    config_in(folder)
     definition = protocol_for(CONFIG)
     with closing(DirectoryFiles(folder / name)) as files:
         store = Store(files, Identity(CONFIG.data_digest(), 0, definition.data_name), definition.record_types)
@@ -104,14 +109,14 @@ def test_a_replica_that_waits_with_its_data_is_not_said_to_have_none(tmp_path, m
     metrics = {"status": "resuming", "in_service": False, "last_position": 5, "last_normal_view": 0}
     monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: CONFIG)
     monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics)
-    assert run(["backup", "rescue", "127.0.0.1:1", str(tmp_path / "rescued"), "--config", "unused"]) == 1
+    assert run(["backup", "rescue", "127.0.0.1:1", str(tmp_path / "rescued"), "--config", config_in(tmp_path)]) == 1
     assert "has its state on disk" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("source", ["a..b:7000", "127.0.0.1:65537"])
 def test_a_source_that_is_no_address_is_wrong_use(tmp_path, monkeypatch, capsys, source):
     monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: CONFIG)
-    assert run(["backup", "rescue", source, str(tmp_path / "rescued"), "--config", "unused"]) == 2
+    assert run(["backup", "rescue", source, str(tmp_path / "rescued"), "--config", config_in(tmp_path)]) == 2
     assert source in capsys.readouterr().err
 
 
@@ -204,7 +209,7 @@ def rescue_running(folder, monkeypatch, **metrics):
     monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: config)
     monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics)
     address = "{}:{}".format(*config.places[1])
-    return run(["backup", "rescue", address, str(folder / "rescued"), "--config", "unused", "--json"]), address
+    return run(["backup", "rescue", address, str(folder / "rescued"), "--config", config_in(folder), "--json"]), address
 
 
 @pytest.mark.parametrize(("position", "epoch"), [(19, None), (20, 1)])
@@ -227,7 +232,7 @@ def test_a_rescue_does_not_follow_the_members_away_from_its_source(tmp_path, mon
 def test_a_copy_that_stalls_names_its_source(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)
     status, address = rescue_running(tmp_path, monkeypatch, last_position=5)
-    assert (status, list(tmp_path.iterdir())) == (1, [])
+    assert (status, list(tmp_path.iterdir())) == (1, [tmp_path / "cluster.toml"])
     assert f"no data has come from {address} for" in capsys.readouterr().err
 
 

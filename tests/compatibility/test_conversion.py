@@ -117,6 +117,16 @@ def test_what_one_replica_had_begins_a_new_cluster(tmp_path):
         cluster.stop()
 
 
+@pytest.mark.parametrize("were_started", [False, True])
+def test_a_rescue_compares_directories_with_different_checkpoints(tmp_path, capsys, were_started):
+    folder = unpacked("e079fa5-behind.tar.xz", tmp_path)
+    data = {index: folder / f"replica-{index}.data" for index in (2, 1)}
+    for index in data if were_started else ():
+        assert convert(data[index], load_config(folder / "cluster.toml"), index)
+    assert run(["backup", "rescue", *map(str, data.values()), str(folder / "backup"), "--config", str(folder / "cluster.toml")]) == 0
+    assert f"has the log of {data[1]}" in capsys.readouterr().err
+
+
 def test_a_single_replica_is_not_repaired_from_others(tmp_path, capsys):
     cluster = LocalCluster(unpacked("a670420-unreplicated.tar.xz", tmp_path))
     assert run(["replica", "--config", str(cluster.file), "--index", "0", "--data", str(cluster.data[0]), "--repair"]) == 2

@@ -1,5 +1,7 @@
 """Records of the first format as those of today: what a single replica had in the end, whatever it had done before."""
 
+from functools import reduce
+
 import pytest
 from msgspec.msgpack import decode, encode
 
@@ -13,6 +15,7 @@ from stretto.replication.messages import Bootstrap, CheckpointChunk, Request, St
 from stretto.replication.records import Committed, Known, Matched, RolledBack
 from stretto.replication.sessions import session_name
 from stretto.replication.state import ReplicatedState
+from stretto.replication.survivors import Survivor, best, log_of
 from stretto.services.service import ServiceMachine
 
 CLUSTER = FirstCluster(b"cluster!", 3, 100, is_service=False)
@@ -102,6 +105,22 @@ def test_a_checkpoint_replaces_the_log_before_it(is_service, machine):
     assert [entry.number for entry in of(Request, records)] == [6]
     assert (view.commit_base, view.commit_base_hash) == (5, checkpoint.hash)
     assert [*of(Committed, records), *of(Matched, records)] == [Committed(5), Matched(5)]
+
+
+def survivor(entries, checkpoint, committed):
+    summary = reduce(chain, entries[:checkpoint], bytes(16))
+    start = [FirstCheckpoint(checkpoint, summary, encode([[], b""]))] if checkpoint else []
+    records = converted([FirstKnown((1, 2, 3)), ENTERED, *start, *entries[checkpoint:], Committed(committed)], CLUSTER, 1)
+    life = life_of(records[0].first)
+    return Survivor((), of(Committed, records)[0].position, 0, log_of(life, records)).before_conversion(life)
+
+
+@pytest.mark.parametrize("checkpoint", [0, 1, 2])
+def test_a_log_with_an_earlier_checkpoint_is_rescued_only_if_it_continues_the_later_one(checkpoint):
+    log = [request(0, 98, b""), request(0, 99, b""), request(1, 1), request(2, 1), request(2, 2)]
+    later, continues, strayed = survivor(log[:4], 3, 4), survivor(log, checkpoint, 2), survivor(log[:3] + log[4:] * 3, checkpoint, 3)
+    assert best([later, continues, strayed]) is continues
+    assert best([strayed, later]) is later
 
 
 class Exports(Service):

@@ -112,7 +112,7 @@ def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bo
     if _is_address(file) and (re.fullmatch(r"\d+(\.\d+){3}", host) or host in dict(load_config(config_file).places)):
         raise click.UsageError(f"{file} is an address; the last argument names the FILE to write")
     with ended_by_signals():
-        rescued = rescue_best(sources, file, copy)
+        rescued = rescue_best(load_config(config_file), sources, file, copy)
     _tell(rescued.size, rescued.position, file, as_json, rescued.entered)
     if len(sources) == 1 and not as_json:
         click.echo("if other replicas or observers have survived, name them all in one rescue: a longer log may lack answered calls")

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
     from stretto.core.membership import Place
     from stretto.core.node import Message
+    from stretto.replication.survivors import Survivor
     from stretto.runtime.epochs import LastEpoch
 
 
@@ -34,11 +35,11 @@ class Rescued(NamedTuple):
     is_trusted: bool = True
 
 
-def rescue_best(sources: Sequence[Path], file: Path, rescue: Callable[[Path, Path], Rescued]) -> Rescued:
+def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, rescue: Callable[[Path, Path], Rescued]) -> Rescued:
     """Copy each source by `rescue`, and keep the best copy as `file`. Raises ConfigurationError if their logs cannot be compared."""
     from stretto.replication.messages import CheckpointChunk, Request
     from stretto.replication.records import Committed, RolledBack
-    from stretto.replication.survivors import Survivor, best, hashes_of
+    from stretto.replication.survivors import Survivor, best, log_of
     from stretto.storage.backup import read_header, read_records, write
 
     if len(sources) == 1:
@@ -46,22 +47,33 @@ def rescue_best(sources: Sequence[Path], file: Path, rescue: Callable[[Path, Pat
     if file.exists() or not file.parent.is_dir():
         raise ConfigurationError("cannot be the backup; the last argument must name a new file in a directory that exists", file=file)
     types = Request | RolledBack | Committed | CheckpointChunk
-    found, lives = {}, set()
+    copies, logs = [], []
     with TemporaryDirectory(dir=file.parent, prefix=".rescue-") as folder:
         for number, source in enumerate(sources):
             rescued = rescue(source, copy := Path(folder, str(number)))
-            lives.add(life := read_header(copy).life)
-            click.echo(f"{source}: life {life[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
+            life = bytes.fromhex(read_header(copy).life)
+            click.echo(f"{source}: life {life.hex()[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
             view = () if rescued.entered.view is None else (rescued.entered.epoch or 0, rescued.entered.view)
-            hashes = hashes_of(bytes.fromhex(life), read_records(copy, types))
-            found[Survivor(view, rescued.committed, rescued.matched, hashes)] = source, copy, rescued
-        if len(lives) > 1:
-            raise ConfigurationError("these survivors are of different lives, as before and after a restore; name only those of one")
+            copies.append((source, copy, rescued))
+            logs.append((life, Survivor(view, rescued.committed, rescued.matched, log_of(life, read_records(copy, types)))))
+        found = dict(zip(_comparable(config, logs), copies, strict=True))
         trusted = [survivor for survivor, (_, _, rescued) in found.items() if rescued.is_trusted]
         source, copy, rescued = found[best(trusted or list(found))]
         write(file, read_header(copy), read_records(copy, types))
     click.echo(f"the backup has the log of {source}", err=True)
     return rescued
+
+
+def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -> list[Survivor]:
+    """These survivors, each given with its life, in one history. Raises ConfigurationError if they have none in common."""
+    from stretto.cli.old_data import former_digests
+    from stretto.replication.first_format import is_converted
+
+    if len({life for life, _ in logs}) == 1:
+        return [survivor for _, survivor in logs]
+    if all(any(is_converted(survivor.log, life, digest, config.n) for digest in former_digests(config)) for life, survivor in logs):
+        return [survivor.before_conversion(life) for life, survivor in logs]
+    raise ConfigurationError("these survivors are of different lives, as before and after a restore; name only those of the last one")
 
 
 def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import NamedTuple, cast
 from zlib import crc32
 
 import msgspec
@@ -28,7 +28,7 @@ import msgspec
 from stretto.core.node import Message
 from stretto.replication.checkpoint import Head, Piece
 from stretto.replication.group import FIRST, RANDOM_BITS, life_of, new_incarnation
-from stretto.replication.log import chain
+from stretto.replication.log import EMPTY_HASH, Log, chain
 from stretto.replication.messages import OPEN_SESSION, Bootstrap, CheckpointChunk, Configuration, Request, StartView, StartViewChange
 from stretto.replication.records import Committed, Known, Matched, RolledBack
 from stretto.replication.sessions import Opening, SessionRecord, session_name
@@ -173,9 +173,8 @@ def converted(records: Sequence[Message], cluster: FirstCluster, index: int) -> 
     checkpoint, shift = replica.checkpoint, 0
     if checkpoint is None:
         machine = _encode({}) if cluster.is_service else cluster.initial
-        checkpoint, shift = FirstCheckpoint(1, bytes(16), _encode(_Image([], machine))), 1
-    common = cluster.digest + _encode((checkpoint.position, checkpoint.hash))
-    first = tuple(new_incarnation(FIRST, b"", _random_bits(common, member)) for member in range(cluster.n))
+        checkpoint, shift = FirstCheckpoint(1, EMPTY_HASH, _encode(_Image([], machine))), 1
+    first = _incarnations(cluster.digest, cluster.n, checkpoint.position, checkpoint.hash)
     return [
         Known(first, first),
         _converted_checkpoint(checkpoint, cluster),
@@ -187,6 +186,25 @@ def converted(records: Sequence[Message], cluster: FirstCluster, index: int) -> 
     ]
 
 
+def is_converted(log: Log, life: bytes, digest: bytes, n: int) -> bool:
+    """Whether `life` began when this log was converted, in a cluster with this digest and `n` replicas."""
+    return life == life_of(_incarnations(digest, n, log.start, log.hash_at(log.start)))
+
+
+def unconverted(log: Log, life: bytes) -> Log:
+    """A converted log with its former positions and hashes. Only these can be compared if the replicas had different checkpoints."""
+    summary = log.hash_at(log.start)
+    former = Log(0 if summary == EMPTY_HASH else log.start, summary)
+    names: dict[int, int] = {}
+    for position, entry in enumerate(log.entries(log.start + 1), log.start + 1):
+        session = names.get(entry.session, entry.session)
+        request = FirstRequest(entry.client, session, entry.number, entry.time_ns, entry.entropy, b"".join(entry.operations))
+        former.append(cast("Request", request))  # a log only encodes its entries
+        if entry.session == OPEN_SESSION:
+            names[session_name(life, log.hash_at(position))] = former.last
+    return former
+
+
 def _converted_first_start(replica: _Replica, index: int) -> list[Message]:
     """The records of a replica that was not in service. Its first start continues, unless it has lost its state since."""
     if not replica.known or replica.known[index] != replica.first_incarnation:
@@ -194,6 +212,11 @@ def _converted_first_start(replica: _Replica, index: int) -> list[Message]:
     own = new_incarnation(FIRST, b"", replica.first_incarnation & (1 << RANDOM_BITS) - 1)
     first = tuple(own if member == index else 0 for member in range(len(replica.known)))
     return [Known(first, first), Bootstrap(0)]
+
+
+def _incarnations(digest: bytes, n: int, position: int, summary: bytes) -> tuple[int, ...]:
+    common = digest + _encode((position, summary))
+    return tuple(new_incarnation(FIRST, b"", _random_bits(common, member)) for member in range(n))
 
 
 def _random_bits(common: bytes, member: int) -> int:

@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from stretto.core.node import Message
-from stretto.replication.log import chain
+from stretto.replication.first_format import unconverted
+from stretto.replication.log import Log
 from stretto.replication.messages import CheckpointChunk, Request
 from stretto.replication.records import RolledBack
 
@@ -20,27 +21,32 @@ class Survivor:
     """The log of a replica or an observer.
 
     - `view`: the epoch and the view that it entered last; empty if it has the log of no view;
-    - `committed`, `matched`: the positions up to which it knows its log to be committed, and to be that of the view's leader;
-    - `hashes`: the summary hashes by position, from its checkpoint on.
+    - `committed`, `matched`: the positions up to which it knows its log to be committed, and to be that of the view's leader.
     """
 
     view: tuple[int, ...]
     committed: int
     matched: int
-    hashes: dict[int, bytes]
+    log: Log
+
+    def before_conversion(self, life: bytes) -> Survivor:
+        """This survivor in the first format, from which it was converted to `life`."""
+        log = unconverted(self.log, life)
+        shift = self.log.start - log.start
+        return Survivor(self.view, self.committed - shift, self.matched - shift, log)
 
 
-def hashes_of(life: bytes, records: Iterable[Message]) -> dict[int, bytes]:
-    """The `hashes` of the log that these records leave."""
-    start, hashes = 0, [life]
+def log_of(life: bytes, records: Iterable[Message]) -> Log:
+    """The log that these records leave."""
+    log = Log(0, life)
     for record in records:
         if isinstance(record, Request):
-            hashes.append(chain(hashes[-1], record))
+            log.append(record)
         elif isinstance(record, RolledBack):
-            del hashes[record.position - start + 1 :]
+            log.truncate(record.position)
         elif isinstance(record, CheckpointChunk) and record.following is None:
-            start, hashes = record.position, [record.hash]
-    return dict(enumerate(hashes, start))
+            log = Log(record.position, record.hash)
+    return log
 
 
 def best(survivors: Sequence[Survivor]) -> Survivor:
@@ -48,11 +54,11 @@ def best(survivors: Sequence[Survivor]) -> Survivor:
     survivors = _with_longest_prefix(survivors, lambda each: each.committed)
     view = max(each.view for each in survivors)
     survivors = _with_longest_prefix([each for each in survivors if each.view == view], lambda each: each.matched)
-    return max(survivors, key=lambda each: max(each.hashes))
+    return max(survivors, key=lambda each: each.log.last)
 
 
 def _with_longest_prefix(survivors: Sequence[Survivor], known: Callable[[Survivor], int]) -> list[Survivor]:
     """Those whose log begins with the longest prefix that is `known` to any of them. A checkpoint is committed, so it is always known."""
-    ends = [(min(max(known(each), min(each.hashes)), max(each.hashes)), each) for each in survivors]
-    position, summary = max((end, each.hashes[end]) for end, each in ends)
-    return [each for each in survivors if each.hashes.get(position) == summary]
+    ends = [(min(max(known(each), each.log.start), each.log.last), each) for each in survivors]
+    position, summary = max((end, each.log.hash_at(end)) for end, each in ends)
+    return [each for each in survivors if each.log.matches(position, summary)]
