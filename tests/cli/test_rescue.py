@@ -168,14 +168,16 @@ def test_a_rescue_keeps_the_best_of_several_survivors(tmp_path, choice, order):
     assert list(backup_for(CONFIG, tmp_path / "rescued").records) == wanted
 
 
-def test_the_leader_is_not_preferred_where_followers_answer_without_it(tmp_path, monkeypatch):
-    monkeypatch.setitem(globals(), "CONFIG", msgspec.structs.replace(CONFIG, protocol="speculative"))
+@pytest.mark.parametrize(("protocol", "position"), [("speculative", 4), ("nopaxos", 2), ("fastpaxos", 2)])
+def test_the_leader_is_preferred_unless_followers_answer_without_it(tmp_path, monkeypatch, protocol, position):
+    sequencers = (Member("127.0.0.1", 2),) * (protocol == "nopaxos")
+    monkeypatch.setitem(globals(), "CONFIG", msgspec.structs.replace(CONFIG, protocol=protocol, sequencers=sequencers))
     places = (("leader", 1), ("follower", 1), ("lost", 1))
     members = msgspec.structs.replace(MEMBERS, cluster=CONFIG.cluster_digest(), replicas=places, incarnations=(8, 8, 8))
     store_in(tmp_path, "leader", log("ax"), members)
     store_in(tmp_path, "follower", log("abcd"), members)
     assert rescue_all(tmp_path, "leader", "follower") == 0
-    assert read_header(tmp_path / "rescued").position == 4
+    assert read_header(tmp_path / "rescued").position == position
 
 
 def test_a_survivor_that_distrusts_its_data_is_the_last_choice(tmp_path):

@@ -47,3 +47,9 @@ def test_stamps_are_the_signs_of_life_of_a_sequencer():
         stage.call(client, b"x")
         stage.run(10 * MS, lambda flight: not isinstance(flight.message, SequencerAlive))
     assert {replica.view for replica in stage.replicas} == {0}
+
+
+def test_only_the_leader_tells_a_rescue_that_its_uncommitted_entries_are_matched():
+    stage, position = with_gap()
+    leader, _, follower = (replica.metrics() for replica in stage.replicas)
+    assert leader["committed"] < leader["matched"] == position + 1 == follower["last_position"] > follower["matched"]

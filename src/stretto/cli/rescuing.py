@@ -143,7 +143,6 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     from stretto.catalog import protocol_for
     from stretto.cli.old_data import former_digests, records_of_today
     from stretto.replication.group import life_of
-    from stretto.replication.messages import Prepare
     from stretto.replication.records import Known
     from stretto.runtime.disk import check_trust
     from stretto.runtime.epochs import check_same_cluster, read_epoch
@@ -177,8 +176,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
         raise ConfigurationError("is the directory of a replica that has never been in service", file=directory)
     kept, position, committed, matched = _log_in(records)
     entered = last_entered(records)
-    has_leader_log = Prepare in protocol_for(config).message_types  # otherwise followers may answer calls without their leader
-    if has_leader_log and _has_led(entered, epoch, contents[0].header.identity.index, config.n):
+    if protocol_for(config).needs_leader and _has_led(entered, epoch, contents[0].header.identity.index, config.n):
         matched = position
     size = write(file, header_for(config, lives[-1] if epoch is None else epoch.membership.life, position), kept)
     return Rescued(size, position, entered, committed, matched, is_trusted)

@@ -97,6 +97,7 @@ class ProtocolDefinition:
     - `has_deadlines`: whether its replicas can take requests in the order of deadlines.
     - `sequencer(port, config, index)` builds a node that numbers requests; None if the protocol has no such nodes.
     - `observer`: how observers follow the cluster, and wait to become members; None if the members cannot change.
+    - `needs_leader`: whether every quorum that answers a call includes the leader.
     """
 
     name: str
@@ -108,6 +109,7 @@ class ProtocolDefinition:
     sequencer: SequencerFactory | None = None
     observer: ObserverDefinition | None = None
     has_deadlines: bool = False
+    needs_leader: bool = True
 
     @property
     def usual_sequencers(self) -> int:

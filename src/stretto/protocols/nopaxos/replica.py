@@ -134,6 +134,10 @@ class NoPaxosReplica(PeerReplica):
 
     # Views
 
+    def matched_in_last_view(self) -> int:
+        """See `Replica`. A follower may have a request where the leader has a no-op."""
+        return self.state.log.last if self.group.led_last_view else self.state.committed
+
     def merge(self, votes: Mapping[int, DoViewChange]) -> list[Request]:
         """See `merging.merge`."""
         return merge(votes)

@@ -9,5 +9,5 @@ from stretto.replication.observing import OBSERVER
 from stretto.replication.records import RECORDS
 
 SPECULATIVE = ProtocolDefinition(
-    "speculative", MESSAGES, RECORDS, SpeculativeReplica, SpeculativeClient, observer=OBSERVER, has_deadlines=True
+    "speculative", MESSAGES, RECORDS, SpeculativeReplica, SpeculativeClient, observer=OBSERVER, has_deadlines=True, needs_leader=False
 )
