@@ -159,26 +159,48 @@ def last_entered(records: list[Any]) -> Entered:
     return entered
 
 
+class Positions(NamedTuple):
+    """Where a log ends, and up to where it is known to be committed, and to be the leader's."""
+
+    last: int = 0
+    committed: int = 0
+    matched: int = 0
+
+    def after(self, records: list[Any]) -> Positions:
+        """The positions once these records, of any format, have followed."""
+        from stretto.replication.first_format import FirstCheckpoint, FirstRequest
+        from stretto.replication.messages import CheckpointChunk, Request, StartView
+        from stretto.replication.records import Committed, EpochBegan, Matched, RolledBack
+
+        last, committed, matched = self
+        for record in records:
+            match record:
+                case Request() | FirstRequest():
+                    last += 1
+                case EpochBegan(has_state=False):
+                    last = committed = matched = 0
+                case CheckpointChunk(following=None) | FirstCheckpoint():
+                    last = committed = record.position
+                case RolledBack():
+                    last = record.position
+                case Committed():
+                    committed = record.position
+                case Matched():
+                    matched = record.position
+                case StartView():
+                    matched = 0  # all survivors of that view have the log with which it began
+            matched = min(matched, last)
+        return Positions(last, committed, matched)
+
+
 def _rows(files: ReadableFiles, contents: list[File], codec: Codec) -> list[dict[str, Any]]:
-    from stretto.replication.first_format import FirstCheckpoint, FirstRequest
-    from stretto.replication.messages import CheckpointChunk, Request
-    from stretto.replication.records import Committed, RolledBack
     from stretto.storage.format import KINDS
     from stretto.storage.store import decode_records
 
-    rows = []
-    last = committed = 0
+    rows, positions = [], Positions()
     for file in contents:
         records = decode_records(codec, files, [file])
-        for record in records:
-            if isinstance(record, Request | FirstRequest):
-                last += 1
-            elif isinstance(record, RolledBack):
-                last = record.position
-            elif isinstance(record, Committed):
-                committed = record.position
-            elif isinstance(record, FirstCheckpoint) or (isinstance(record, CheckpointChunk) and record.following is None):
-                last = committed = record.position
+        positions = positions.after(records)
         rows.append(
             {
                 "name": file.name,
@@ -188,8 +210,8 @@ def _rows(files: ReadableFiles, contents: list[File], codec: Codec) -> list[dict
                 "torn_bytes": file.torn_bytes,
                 "frames": sum(1 for frame in file.frames if frame.payload),
                 "records": dict(sorted(Counter(type(record).__name__.removeprefix("First") for record in records).items())),
-                "committed": committed,
-                "last": last,
+                "committed": positions.committed,
+                "last": positions.last,
             }
         )
     return rows

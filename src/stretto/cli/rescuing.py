@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 
 from stretto.cli.copying import copy_state, header_for
-from stretto.cli.log import Entered, check_epoch_file, last_entered, read_directory
+from stretto.cli.log import Entered, Positions, check_epoch_file, last_entered, read_directory
 from stretto.cli.output import progress_line
 from stretto.core.errors import ConfigurationError, StrettoError
 
@@ -174,11 +174,11 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     lives = [life_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]
     if epoch is None and not lives:
         raise ConfigurationError("is the directory of a replica that has never been in service", file=directory)
-    kept, position, committed, matched = _log_in(records)
+    position, committed, matched = Positions().after(records)
     entered = last_entered(records)
     if protocol_for(config).needs_leader and _has_led(entered, epoch, contents[0].header.identity.index, config.n):
         matched = position
-    size = write(file, header_for(config, lives[-1] if epoch is None else epoch.membership.life, position), kept)
+    size = write(file, header_for(config, lives[-1] if epoch is None else epoch.membership.life, position), _of_state(records))
     return Rescued(size, position, entered, committed, matched, is_trusted)
 
 
@@ -192,27 +192,15 @@ def _has_led(entered: Entered, epoch: LastEpoch | None, index: int, n: int) -> b
     return entered.epoch == epoch.membership.epoch and members[entered.view % len(members)] == epoch.place
 
 
-def _log_in(records: Sequence[Message]) -> tuple[list[Message], int, int, int]:
-    """The records of the replicated state, and the last, the committed and the matched position of its log."""
-    from stretto.replication.messages import CheckpointChunk, Request, StartView
-    from stretto.replication.records import Committed, EpochBegan, Matched, RolledBack
+def _of_state(records: Sequence[Message]) -> list[Message]:
+    """The records of the replicated state, since the replica last began without one."""
+    from stretto.replication.messages import CheckpointChunk, Request
+    from stretto.replication.records import Committed, EpochBegan, RolledBack
 
     kept: list[Message] = []
-    last = committed = matched = 0
     for record in records:
         if isinstance(record, Request | RolledBack | Committed | CheckpointChunk):
             kept.append(record)
-        match record:
-            case EpochBegan(has_state=False):
-                kept, last, committed, matched = [], 0, 0, 0
-            case Request():
-                last += 1
-            case RolledBack() | CheckpointChunk(following=None):
-                last, matched = record.position, min(matched, record.position)
-            case Committed():
-                committed = record.position
-            case Matched():
-                matched = record.position
-            case StartView():
-                matched = 0  # all survivors of that view have the log with which it began
-    return kept, last, committed, matched
+        elif isinstance(record, EpochBegan) and not record.has_state:
+            kept.clear()
+    return kept
