@@ -227,15 +227,18 @@ def test_wrong_use_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], p
 def test_the_service_is_watched_in_each_weather(capsys: pytest.CaptureFixture[str], place: Path) -> None:
     """Whether it goes on in time depends on this machine; that it is said does not."""
     names = ("slow_operations", "cpu_quota", "slow_disks")
-    status = run([*TORTURE, "--seconds", "8", "--seed", "1", "--weather", ",".join(names), "--json"])
-    report = json.loads(capsys.readouterr().out)
+    for seconds in (8, 24, 80):  # on a busy machine, one spell may take the whole of a short run
+        status = run([*TORTURE, "--seconds", str(seconds), "--seed", "1", "--weather", ",".join(names), "--json"])
+        report = json.loads(capsys.readouterr().out)
+        assert (report["verdict"], report["lost"], report["died"]) == ("ok", 0, {})
+        if len(report["weather"]) > 1:
+            break
     assert report["faults"] == {}
     assert set(report["weather"]) == {"slow_operations", "cpu_quota"}
     assert "no disk" in report["skipped"]["slow_disks"]
-    assert (report["verdict"], report["lost"], report["died"]) == ("ok", 0, {})
     assert all(spells["spells"] and spells["gone_ms"] > 0 and spells["gone_after_ms"] > 0 for spells in report["weather"].values())
     assert status == int(any(spells["is_bad"] for spells in report["weather"].values()) or report["back_in_service_ms"] is None)
-    assert report["command"].endswith(f"--seconds 8 --seed 1 --durability memory --rate 2000 --weather {','.join(names)}")
+    assert report["command"].endswith(f"--seconds {seconds} --seed 1 --durability memory --rate 2000 --weather {','.join(names)}")
     check_nothing_is_left(place)
 
 
