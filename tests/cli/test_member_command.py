@@ -1010,6 +1010,7 @@ def test_an_observer_that_survives_all_members_is_rescued(machines):
 
 
 @pytest.mark.parametrize("machines", [("memory", False), ("memory", True)], ids=["open", "sealed"], indirect=True)
+@pytest.mark.thorough
 def test_a_removed_member_that_still_runs_is_rescued(machines):
     staying, other, removed = machines.places[:3]
     machines.begin_alone(2)

@@ -66,6 +66,7 @@ def searched(replica, bounds):
     return search
 
 
+@pytest.mark.thorough
 def test_every_order_of_a_small_world_is_right():
     search = searched(SmallReplica, Bounds(clients=1, operations=1, views=1, timers=1, crashes=1))
     assert (search.exhausted, search.found) == (True, None)

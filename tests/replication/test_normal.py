@@ -10,6 +10,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from kinds import all_if_thorough
 from stretto import catalog
 from stretto.core.config import Limits
 from stretto.core.results import LARGE
@@ -116,7 +117,7 @@ def held_by(replica):
 
 
 @pytest.mark.parametrize("protocol", ["speculative", "adaptive"])
-@pytest.mark.parametrize("seed", range(SEED, SEED + 2))
+@pytest.mark.parametrize("seed", all_if_thorough(range(SEED, SEED + 2), SEED))
 def test_both_ways_change_a_replica_alike(protocol, seed, monkeypatch):
     expected, general = history(protocol, seed, None, monkeypatch)
     for kind in KINDS:

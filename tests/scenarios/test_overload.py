@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from kinds import all_if_thorough
 from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.lab.simulation.run import Simulation
@@ -46,7 +45,8 @@ def completed_a_second(name: str, sessions: int) -> float:
     return (run.load.completed - before) / 10
 
 
-@pytest.mark.parametrize("name", all_if_thorough(PROTOCOLS, "adaptive"))
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", PROTOCOLS)
 def test_more_callers_than_a_cluster_can_carry_do_not_make_it_slower(name: str) -> None:
     """They see long round trips, and wait for them. If they sent again, the cluster would do little else than answer twice."""
     assert completed_a_second(name, 300) >= 0.8 * completed_a_second(name, 20)

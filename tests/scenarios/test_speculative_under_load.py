@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
@@ -11,6 +13,7 @@ MS = 1_000_000
 COSTS = Costs(receive_datagram_ns=15_000, receive_message_ns=20_000, send_datagram_ns=15_000, send_message_ns=5_000)
 
 
+@pytest.mark.thorough
 def test_a_paused_replica_of_three_catches_up_while_the_load_goes_on() -> None:
     """Without it, every commit needs a reconciliation, every few ms. It must catch up nevertheless, and the fast path must return."""
     spec = SimulationSpec("speculative", sessions=32, clients=2, operations=1_000_000, checks=False, costs=COSTS, fault_ns=1_000 * MS)
