@@ -10,6 +10,7 @@ import socket
 import sys
 import weakref
 from contextlib import contextmanager
+from unittest.mock import Mock
 
 import pytest
 from test_bad_datagrams import Hostile
@@ -171,6 +172,24 @@ def test_sealed_frames_are_heard_refused_and_answered_alike(tmp_path):
     assert len(rig.node.got) > 100
     assert {source for source, _ in rig.node.got} == {1}
     assert {"sender does not match its key", "sealed frame that came before", "sealed frame that was changed"} <= set(rig.host.refused)
+
+
+@pytest.mark.parametrize("kind", [PlainWire, Wire])
+@pytest.mark.parametrize("fate", ["lost", "refused", "failed", "waits"])
+def test_a_message_arrives_only_if_the_departures_have_changed(tmp_path, kind, fate):
+    """A challenge makes a host send its last burst again. A client may have said by then that the operation was not sent."""
+    write_keys(tmp_path / "ring", new_ring())
+    config = local_config(3, keys=str(tmp_path / "ring"))
+    with rigged(kind, config) as rig:
+        peer, before, pass_on = Peer(config, 1, rig.host.endpoints[1], rig), rig.host.departures, rig.wire.pass_on
+        rig.host.send(1, Note(7))
+        if fate != "waits":
+            rig.wire.pass_on = Mock(side_effect=[{"lost": 1, "refused": 0, "failed": OSError()}[fate]])
+            rig.turn()
+        rig.wire.pass_on, may_leave = pass_on, rig.host.departures != before
+        rig.sent[:] = [(peer.at, *rig.host.sealing.seals.seal(1, [b"a probe"], again=False))]
+        peer.listen()
+    assert bool(peer.heard) == may_leave == (fate != "refused")
 
 
 def test_the_usual_case_runs_no_python_but_the_node(tmp_path):

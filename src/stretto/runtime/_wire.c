@@ -424,6 +424,16 @@ pack_all(Wire *self, PyObject *datagrams)
 }
 
 static int
+forget_sealed(Wire *self)
+{
+    PyObject *seals = PyObject_GetAttr(self->sealing, NAME(seals));
+    int status = seals == NULL ? -1 : forget(PyObject_CallMethodNoArgs(seals, NAME(begin_burst)));
+
+    Py_XDECREF(seals);
+    return status;
+}
+
+static int
 flush(Wire *self)
 {
     PyObject *datagrams, *taken = NULL;
@@ -443,6 +453,8 @@ flush(Wire *self)
             self->datagrams_dropped += PyList_GET_SIZE(datagrams) - count;
         }
         status = PyErr_Occurred() ? -1 : 0;
+        if (count == 0 && self->sealing != Py_None)
+            status = forget_sealed(self);
         Py_XDECREF(taken);
         Py_DECREF(arguments[0]);
         Py_DECREF(pass_on);

@@ -32,7 +32,7 @@ typedef struct {
 
 #define NAMES(X)                                                                                                                          \
     X(ask_for_turn) X(end_burst) X(fail) X(max_datagram_bytes) X(node) X(on_datagram) X(on_message) X(on_opened) X(on_receive_error)       \
-    X(on_send_error) X(open) X(openers) X(pack) X(parts) X(place) X(seal) X(seals) X(sync)
+    X(on_send_error) X(open) X(openers) X(pack) X(parts) X(place) X(seal) X(seals) X(sync) X(begin_burst)
 #define NAME(name) names.name
 #define MOST_BOUNDS 32
 

@@ -343,9 +343,15 @@ class NodeHost:
         return self._timers.late_ns
 
     @property
-    def departures(self) -> int:
-        """See `Port.departures`. Frames that were sent and then dropped count too, or they could cancel out others."""
-        return self.wire.datagrams_sent + self.streams.counters["sent"] + self.streams.counters["dropped"]
+    def departures(self) -> int | None:
+        """See `Port.departures`. It is not known while messages wait for the end of the burst.
+
+        Frames that were sent and then dropped count too, or they could cancel out others. A burst that has failed may have left in part.
+        """
+        if self.wire.outbox or self.wire.group_outbox:
+            return None
+        streamed = self.streams.counters
+        return self.wire.datagrams_sent + streamed["sent"] + streamed["dropped"] + self.failures.counts["sending"]
 
     @property
     def multicasts(self) -> int | None:

@@ -210,6 +210,8 @@ class PlainWire:
         taken = self.pass_on(self.socket, datagrams)
         self.datagrams_sent += taken
         self.datagrams_dropped += len(datagrams) - taken
+        if not taken and self._sealing is not None:
+            self._sealing.seals.begin_burst()  # no challenge may send later what a client reports as not sent
 
     def _drop_messages(self) -> None:
         self.outbox.clear()
