@@ -46,9 +46,7 @@ def test_disk_needs_a_directory(config: ClusterConfig, tmp_path: Path, capsys: p
 
 
 def test_there_is_nothing_to_repair_at_a_first_start(config: ClusterConfig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert "--repair: a replica that starts for the first time" in refusal(
-        config, tmp_path, capsys, "--index", "0", "--bootstrap", "--repair"
-    )
+    assert "leave --bootstrap out" in refusal(config, tmp_path, capsys, "--index", "0", "--bootstrap", "--repair")
 
 
 def test_a_data_directory_that_cannot_be_made(config: ClusterConfig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -205,6 +205,8 @@ def test_a_member_that_waits_with_the_data_of_another_life_is_named():
     waiting = {"metrics": {"status": "resuming", "in_service": False, "life": "aa"}}
     serving = {"metrics": {"status": "normal", "in_service": True, "life": "bb"}}
     assert "replica 0; replicas 1, 2." in "".join(kind.find(Seen(config, [waiting, serving, serving])))
+    all_wait = [{"metrics": waiting["metrics"] | {"life": life}} for life in ("aa", "bb", "cc")]
+    assert "stretto backup rescue" in "".join(kind.find(Seen(config, all_wait)))
 
 
 @pytest.mark.parametrize(

@@ -280,6 +280,11 @@ def several_lives(seen: Seen) -> Iterator[str]:
             lives.setdefault(metrics["life"], []).append(address)
     if seen.other_life is not None:
         yield f"{seen.other_life[1]}. While a majority of those serves too, clients call neither cluster"
+    elif len(lives) > 1 and not any(metrics.get("in_service") for metrics in seen.replicas.values()):
+        yield (
+            f"the members wait with data of different lives: {'; '.join(map(seen.names, lives.values()))}. If no life has a majority"
+            " once all members run, end them and name their data directories in one stretto backup rescue"
+        )
     elif len(lives) > 1:
         yield (
             f"the members serve different data, because they have begun separately: {'; '.join(map(seen.names, lives.values()))}. End"
