@@ -89,7 +89,7 @@ def revoke(name: str, unknown: bool, ring: Path) -> None:
             known = f"there are {', '.join(members.made)}" if members.made else "there are none"
             raise ConfigurationError(f"no key was made for {name!r} with it; {known}. If another copy of it made one: --unknown", file=ring)
         write_keys(ring, revoked(members, name))
-    click.echo(f"{name!r} is revoked in {ring}; copy that to all members")
+    click.echo(f"{name!r} is revoked in {ring}; copy that to all members, sequencers and observers")
 
 
 @command.command()
