@@ -2,7 +2,7 @@
 
 A replica converts them once, when it starts. Replaying them unconverted would keep the former rules in the log, the sessions and the state
 for ever: an entry had one operation, a session was named by its position, and a checkpoint was one value. Converted records look like those
-of a cluster that was stopped, so no other module knows the first format.
+of a cluster that was stopped, so the protocols do not know the first format.
 
 Each replica converts alone, so equal logs must convert to equal logs:
 
