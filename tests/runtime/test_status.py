@@ -15,7 +15,7 @@ from stretto.core.config import Epoch
 from stretto.runtime.files import DirectoryFiles
 from stretto.runtime.local_cluster import loopback_config
 from stretto.runtime.status import ask_members, described
-from stretto.runtime.warnings import warned, warnings
+from stretto.runtime.warnings import observer_warnings, warned, warnings
 
 CONFIG = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
 HEALTHY = {"status": "normal", "in_service": True, "view": 4, "leader": 1, "committed": 90, "version": 1}
@@ -149,3 +149,12 @@ def test_a_disk_without_inodes_says_so(tmp_path, monkeypatch):
     monkeypatch.setattr("os.statvfs", lambda path: SimpleNamespace(f_files=40, f_favail=0))
     (warning,) = warnings(CONFIG, members({"disk_full": ballast.metrics()}, {}, {}))
     assert warning == "the disk of replica 0 is full: remove files; no inodes are left (df -i); no requests"
+
+
+def test_an_observer_with_other_keys_is_named():
+    observers = [
+        {"index": index, "address": "127.0.0.1:9", "state": "running", "metrics": {"status": "observer", "in_service": True, "ring": ring}}
+        for index, ring in enumerate("ab")
+    ]
+    [line] = observer_warnings(CONFIG, members({"ring": "a"}, {"ring": "a"}, None), observers)
+    assert line.startswith("observer 1 has other keys than the members")

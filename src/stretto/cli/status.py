@@ -75,18 +75,18 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
 
 def _as_json(config_file: Path, config: ClusterConfig, members: Members) -> dict[str, Any]:
     from stretto.runtime.status import ask_observers, described
-    from stretto.runtime.warnings import completes_calls, warned
+    from stretto.runtime.warnings import completes_calls, observer_warnings, warned
 
-    shown, found = described(config, members), warned(config, members)
+    shown, found, observers = described(config, members), warned(config, members), ask_observers(config, members)
     return {
         "config": str(config_file),
         **{key: getattr(config, key) for key in ("protocol", "service", "durability")},
         "security": "keys" if config.keys else "none",
         "calls_complete": completes_calls(found),
-        "warnings": [text for _, text in found],
+        "warnings": [*(text for _, text in found), *observer_warnings(config, members, observers)],
         "replicas": shown[: config.n],
         "sequencers": shown[config.n :],
-        "observers": ask_observers(config, members),
+        "observers": observers,
     }
 
 
@@ -96,10 +96,9 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
     from rich.table import Table
     from rich.text import Text
 
-    from stretto.core.http import host_and_port
     from stretto.runtime.metrics import spoken_name
     from stretto.runtime.status import ask_observers, described
-    from stretto.runtime.warnings import warned
+    from stretto.runtime.warnings import observer_warnings, warned
 
     table = Table(box=None, header_style="bold", pad_edge=False)
     for title in ("member", where, "role"):
@@ -108,10 +107,9 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
         table.add_column(title, justify="right", no_wrap=True)
     named = [(spoken_name(config, address), member) for address, member in enumerate(described(config, members))]
     lines = [Text(text, "bold red" if kind.severity == "critical" else "") for kind, text in warned(config, members)]
-    for observer in ask_observers(config, members):
-        named.append((name := f"observer {observer['index']}", observer))
-        own = config.observed_at(host_and_port(observer["address"], "observer"))
-        lines += [Text(text.replace(spoken_name(own, 0), name, 1)) for _, text in warned(own, [observer])]
+    observers = ask_observers(config, members)
+    named += [(f"observer {observer['index']}", observer) for observer in observers]
+    lines += map(Text, observer_warnings(config, members, observers))
     for name, member in named:
         role = member["role"] or member["state"]
         figures = (member[key] for key in ("view", "committed", "lag", "clock_ms", "clock_error_ms", "durability", "version"))

@@ -14,6 +14,7 @@ from typing import Any, Literal, NamedTuple
 
 from stretto.core.beginning import advice
 from stretto.core.config import OBSERVER, ClusterConfig
+from stretto.core.http import host_and_port
 from stretto.core.leases import STEERING
 from stretto.runtime.inquiry import other_life
 from stretto.runtime.inspection import WAITING_FOR_DISK, WAITING_FOR_ROOM
@@ -109,6 +110,16 @@ def warned(config: ClusterConfig, members: Sequence[dict[str, Any]]) -> list[War
     """Everything that is wrong, the worst first. `members`: see `Seen`."""
     seen = Seen(config, members)
     return [Warned(kind, text) for kind in KINDS for text in kind.find(seen)]
+
+
+def observer_warnings(config: ClusterConfig, members: Sequence[dict[str, Any]], observers: Sequence[dict[str, Any]]) -> Iterator[str]:
+    """What is wrong at the `observers` of these members, as `stretto.runtime.status.ask_observers` returns them."""
+    rings = {member["metrics"].get("ring") for member in members if member["metrics"]}
+    for observer in observers:
+        name, own = f"observer {observer['index']}", config.observed_at(host_and_port(observer["address"], "observer"))
+        yield from (text.replace(spoken_name(own, 0), name, 1) for text in warnings(own, [observer]))
+        if (ring := observer["metrics"].get("ring")) and ring not in rings:
+            yield f"{name} has other keys than the members, so revoked clients may still read there: copy the newest ring to all"
 
 
 def warnings(config: ClusterConfig, members: Sequence[dict[str, Any]]) -> list[str]:
