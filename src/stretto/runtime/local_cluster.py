@@ -34,7 +34,7 @@ from stretto.runtime.addresses import endpoint_of, member_endpoint
 from stretto.runtime.disk import has_records, is_damaged
 from stretto.runtime.epochs import EPOCH
 from stretto.runtime.identity import IDENTITY
-from stretto.runtime.local_members import any_member_runs, file_names, outdated, with_latest_members
+from stretto.runtime.local_members import any_member_runs, file_names, is_of_removed_member, outdated, with_latest_members
 from stretto.runtime.metrics import metrics_or_none, spoken_name
 from stretto.runtime.pid_file import PidFile
 from stretto.runtime.ports import free_ports, user_of
@@ -479,7 +479,7 @@ class LocalCluster:
         """Raise ConfigurationError or ClusterFailure if replicas would wait for ever, because others are the members now."""
         if any(self.config.places[index] not in present.places for index in dead):
             raise outdated(self.file, present)
-        elsewhere = [index for index in dead if not self._has_data(index)]
+        elsewhere = [index for index in dead if not self._has_data(index) or is_of_removed_member(self.data[index])]
         if self.config.epoch is not None and len(elsewhere) > self.config.n // 2:
             places = ", ".join(f"{host}:{port}" for host, port in (self.config.places[index] for index in elsewhere))
             what = "became a member elsewhere, and does" if len(elsewhere) == 1 else "became members elsewhere, and do"

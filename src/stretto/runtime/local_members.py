@@ -31,6 +31,12 @@ def file_names(directory: Path, config: ClusterConfig) -> list[str]:
     return names + [f"sequencer-{index}" for index in range(len(config.sequencers))]
 
 
+def is_of_removed_member(data: Path) -> bool:
+    """Whether the replica of this directory has left the cluster. Raises ConfigurationError for damage."""
+    epoch = read_epoch(data)
+    return epoch is not None and epoch.place is not None and epoch.place not in epoch.membership.replicas
+
+
 def with_latest_members(config: ClusterConfig, data: Iterable[Path], answers: Iterable[dict[str, Any]] = ()) -> ClusterConfig:
     """The configuration with the latest members that these directories or metrics name. Raises ConfigurationError for damage."""
     recorded = (epoch.membership for epoch in map(read_epoch, data) if epoch is not None)

@@ -39,12 +39,13 @@ def ask_life(config: ClusterConfig) -> str:
 
 
 def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: Path | None) -> ClusterConfig:
-    """The configuration of the replica at `place` in the epoch that its directory knows. Edited addresses count if they include `place`.
+    """The configuration of the replica at `place` in the epoch that its directory knows.
 
-    Raises ConfigurationError if the directory is that of another member.
+    Edited addresses count, unless they leave out this member. Raises ConfigurationError if the directory is that of another member.
     """
     named = known.membership.replicas
-    config = (config if place in config.places else msgspec.structs.replace(config, epoch=None)).with_members(known.membership)
+    is_left_out = place in named and place not in config.places
+    config = (msgspec.structs.replace(config, epoch=None) if is_left_out else config).with_members(known.membership)
     if place in config.places and known.place in named and (index := config.places.index(place)) != (owner := named.index(known.place)):
         host, port = config.places[owner]
         raise ConfigurationError(f"has the data of replica {owner}, at {host}:{port}, and this is replica {index}", file=data)
