@@ -25,7 +25,7 @@ from stretto.cli.backup import _lacking_methods, _wait_until_committed, backup_f
 from stretto.cli.main import run
 from stretto.core.config import Durability
 from stretto.core.membership import Membership
-from stretto.replication.messages import CheckpointChunk, Request
+from stretto.replication.messages import Request, StoredChunk
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.ports import free_ports
@@ -360,7 +360,7 @@ def test_the_only_data_is_not_set_aside_for_directories_that_a_failed_start_has_
 def test_calls_before_a_whole_checkpoint_are_not_named_as_missing(following, lacking):
     """The directory of a replica that has fetched a checkpoint still has its earlier entries."""
     call = Request(9, 1, 1, 0, 0, (msgspec.msgpack.encode(["removed", 1]),))
-    piece = CheckpointChunk(position=5, hash=b"", outcome=0, place=b"", following=following, data=b"", checksum=0)
+    piece = StoredChunk(position=5, hash=b"", outcome=0, place=b"", following=following, data=b"", checksum=0)
     assert _lacking_methods(SERVICE, [call, piece]) == lacking
 
 

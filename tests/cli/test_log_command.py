@@ -11,7 +11,7 @@ import pytest
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member
 from stretto.protocols.speculative import SPECULATIVE
-from stretto.replication.messages import CheckpointChunk, Request, StartView, StartViewChange
+from stretto.replication.messages import Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, EpochBegan, RolledBack
 from stretto.runtime.disk import Disk
 from stretto.runtime.files import DirectoryFiles
@@ -30,7 +30,7 @@ def data(tmp_path: Path) -> Path:
     """A checkpoint at 100 with two entries behind it, then three entries of which one was rolled back, and a commit."""
     files = DirectoryFiles(tmp_path / "data")
     store = Store(files, Identity(CONFIG.data_digest(), 2, "speculative"), SPECULATIVE.record_types)
-    store.compact([CheckpointChunk(100, bytes(16), 0, b"", None, 0, b"state"), *requests(2), Committed(101)])
+    store.compact([StoredChunk(100, bytes(16), 0, b"", None, 0, b"state"), *requests(2), Committed(101)])
     compaction = store.sync()
     assert compaction is not None
     compaction.run()

@@ -18,7 +18,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.replication.group import life_of
 from stretto.replication.log import chain
-from stretto.replication.messages import OPEN_SESSION, CheckpointChunk, Request, StartView
+from stretto.replication.messages import OPEN_SESSION, Request, StartView, StoredChunk
 from stretto.replication.records import Committed, EpochBegan, Known, Matched, RolledBack
 from stretto.replication.sessions import session_from_results
 from stretto.replication.state import ReplicatedState
@@ -93,7 +93,7 @@ def test_the_state_that_a_member_had_before_it_joined_again_is_left_out(tmp_path
 
 def test_a_checkpoint_that_has_come_in_part_does_not_count(tmp_path):
     state = after_appends(2)
-    assert rescue(tmp_path, [FIRST, *state.records(), CheckpointChunk(900, b"", 0, b"", b"more", 0, b"")]) == 0
+    assert rescue(tmp_path, [FIRST, *state.records(), StoredChunk(900, b"", 0, b"", b"more", 0, b"")]) == 0
     assert read_header(tmp_path / "rescued").position == 3
 
 
@@ -142,7 +142,7 @@ def log(letters, *records, view=0):
     return [EpochBegan(1, False), StartView((8,), view, 0, MEMBERS.life, (), (8,)), *entries(letters), *records]
 
 
-AFTER_A = CheckpointChunk(1, chain(MEMBERS.life, *entries("a")), 0, b"", None, 0, b"")
+AFTER_A = StoredChunk(1, chain(MEMBERS.life, *entries("a")), 0, b"", None, 0, b"")
 CHOICES = {
     "committed entries before a longer log": (log("abc", Committed(3)), log("axyzw", Committed(1))),
     "a log that continues the committed one": (log("abcd", Committed(1)), log("abc", Committed(3))),

@@ -16,6 +16,9 @@ from stretto.storage import backup, format
 
 VERSIONS = {"data on disk": format.VERSION, "backups": int(backup.MAGIC.split()[-1])}
 
+FORMER_NAMES = {"StoredChunk": "CheckpointChunk"}
+"""The names that structures have in the recorded layouts. A disk has only their tags."""
+
 
 def stored():
     """By what has a version: each structure in it, with its fields."""
@@ -29,7 +32,7 @@ def layouts(types):
     _, found = msgspec.json.schema_components(sorted(types, key=lambda kind: kind.__name__))
     for layout in found.values():
         layout.pop("description", None)
-    return dict(sorted(found.items()))
+    return dict(sorted((FORMER_NAMES.get(name, name), layout) for name, layout in found.items()))
 
 
 def main():

@@ -11,7 +11,7 @@ from stretto.core.config import Limits
 from stretto.core.node import Message
 from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.replication.copying import Copying
-from stretto.replication.messages import CheckpointChunk, Entries, Fetch, GetTime, Request
+from stretto.replication.messages import CheckpointChunk, Entries, Fetch, GetTime, Request, StoredChunk
 from stretto.replication.replica import Replica
 from stretto.replication.state import ReplicatedState
 from stretto.services.service import ServiceCodec, ServiceMachine
@@ -55,7 +55,7 @@ class Backup:
         assert isinstance(leader, Replica)
         port = self.stage._port(BACKUP)
         self.stage.nodes[BACKUP] = Copying(
-            port, self.stage.config, source, leader.state.committed, self.begin, self.records.append, self.done
+            port, self.stage.config, source, leader.state.committed, self.begin, self.records.append, self.done, life=leader.group.life
         )
         return leader
 
@@ -79,7 +79,7 @@ def test_a_backup_is_the_state_at_its_position() -> None:
     backup.stage.crash(2)
     wanted = backup.copy(2).state.snapshot()
     assert backup.finish() == wanted
-    assert {type(record) for record in backup.records} >= {CheckpointChunk}
+    assert {type(record) for record in backup.records} >= {StoredChunk}
 
 
 def test_a_backup_begins_again_if_its_checkpoint_is_gone() -> None:

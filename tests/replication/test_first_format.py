@@ -11,7 +11,7 @@ from stretto.replication.checkpoint import Piece
 from stretto.replication.first_format import FirstCheckpoint, FirstCluster, FirstKnown, FirstRequest, FirstStartView, converted
 from stretto.replication.group import FIRST, RANDOM_BITS, life_of, new_incarnation, start_number
 from stretto.replication.log import chain
-from stretto.replication.messages import Bootstrap, CheckpointChunk, Request, StartView, StartViewChange
+from stretto.replication.messages import Bootstrap, Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, Known, Matched, RolledBack
 from stretto.replication.sessions import session_name
 from stretto.replication.state import ReplicatedState
@@ -100,7 +100,7 @@ def test_a_checkpoint_replaces_the_log_before_it(is_service, machine):
     checkpoint = FirstCheckpoint(5, b"h" * 16, encode([[], encode({"counter": 3})]))
     before = [FirstKnown((1, 2, 3)), ENTERED, request(0, 99, b"")]
     records = converted([*before, checkpoint, request(1, 6)], CLUSTER._replace(is_service=is_service), 1)
-    [chunk], [view] = of(CheckpointChunk, records), of(StartView, records)
+    [chunk], [view] = of(StoredChunk, records), of(StartView, records)
     assert (chunk.position, chunk.hash, decode(decode(chunk.data, type=Piece).machine)) == (5, checkpoint.hash, machine)
     assert [entry.number for entry in of(Request, records)] == [6]
     assert (view.commit_base, view.commit_base_hash) == (5, checkpoint.hash)
@@ -140,14 +140,14 @@ def test_a_write_with_a_large_result_is_kept(start):
     records = converted([FirstKnown((1, 2, 3)), ENTERED, *log], CLUSTER._replace(is_service=True), 1)
     state = ReplicatedState.at_first(ServiceMachine(Exports), Limits())
     state.begin_life(life_of(records[0].first))
-    for record in of(CheckpointChunk | Request | Committed, records):
+    for record in of(StoredChunk | Request | Committed, records):
         state.replay(record)
     assert (state.machine.service.made.value, state.committed) == (8, state.log.last)
     assert of(Matched, records) == [Matched(state.log.last)]
 
 
 def test_a_plain_state_machine_replays_its_log_with_the_limits_that_it_had():
-    [chunk] = of(CheckpointChunk, converted([FirstKnown((1, 2, 3)), ENTERED], CLUSTER._replace(initial=b"at first"), 1))
+    [chunk] = of(StoredChunk, converted([FirstKnown((1, 2, 3)), ENTERED], CLUSTER._replace(initial=b"at first"), 1))
     piece = decode(chunk.data, type=Piece)
     assert (piece.machine, piece.head.configuration.max_sessions) == (b"at first", 100)
     assert piece.head.configuration.max_result_bytes > 1 << 32

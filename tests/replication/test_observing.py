@@ -19,6 +19,7 @@ from stretto.replication.late_reads import LateReader
 from stretto.replication.messages import (
     CONFIGURATION,
     OPEN_SESSION,
+    CheckpointChunk,
     Entries,
     FetchCheckpoint,
     Follow,
@@ -187,7 +188,7 @@ def test_an_observer_learns_of_other_members_from_a_checkpoint(later):
     port.succeed = told.append
     node = following(port)
     for piece in source.state.pieces():
-        node.on_message(0, piece)
+        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(piece)))
     assert (node.state.committed > 1, told) == (True, [later] if later else [])
 
 
@@ -246,7 +247,7 @@ def test_an_observer_tells_its_subscribers_that_a_checkpoint_has_no_events():
     node = following(RecordingPort(OWN))
     node.reads.on_message(OWN + 3, Subscribe(1, 0, ("orders",)))
     for piece in source.state.pieces():
-        node.on_message(0, piece)
+        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(piece)))
     assert [message.last for _, message in node.reads._port.sent] == [0, None]
 
 

@@ -17,6 +17,7 @@ from stretto.core.node import Message
 from stretto.core.results import LARGE, REFERENCE_BYTES, is_too_large
 from stretto.core.roles import FIRST_READER, NOT_PERMITTED
 from stretto.core.state_machine import FAILURE, Interrupted, Past, Refill, SingleVersion, StateMachine, Undo
+from stretto.replication.checkpoint import as_record
 from stretto.replication.checkpoints import LOG_BYTES
 from stretto.replication.effects import digest_results
 from stretto.replication.log import chain
@@ -694,7 +695,7 @@ def test_a_state_that_came_as_a_checkpoint_goes_on_as_if_it_had_been_executed() 
     for number in (3, 4):
         state.append(request(session, number))
         state.commit_up_to(state.log.last)
-    assert first == pieces[0]
+    assert as_record(first) == pieces[0]
     state.check_invariants()
 
 

@@ -85,7 +85,9 @@ def test_a_replica_recovers(stage, chunks):
 @pytest.mark.parametrize("chunks", CHUNKS)
 def test_a_backup_can_be_restored(stage, chunks):
     records, leader = [], stage.replicas[0]
-    stage.nodes[BACKUP] = Copying(stage._port(BACKUP), stage.config, 1, leader.state.committed, records.clear, records.append, lambda: None)
+    stage.nodes[BACKUP] = Copying(
+        stage._port(BACKUP), stage.config, 1, leader.state.committed, records.clear, records.append, lambda: None, life=leader.state.life
+    )
     stage.run(5_000 * MS, silent_after(chunks))
     assert all(len(msgspec.msgpack.decode(record.place)) == 3 for record in records if getattr(record, "place", b"")), "no marks"
     state = ReplicatedState(ServiceMachine(Page), 10, 10)
@@ -125,11 +127,13 @@ def test_a_piece_whose_middle_comes_from_the_other_release_is_refused(stage):
 def test_a_backup_joins_no_piece_from_two_replicas_of_the_earlier_release(stage):
     """One may have copied its state from this release, and so lack the texts. Neither checks what the other has given."""
     state, records = stage.replicas[0].state, []
-    copying = Copying(port := RecordingPort(0), stage.config, 0, state.committed, records.clear, records.append, lambda: None)
+    copying = Copying(
+        port := RecordingPort(0), stage.config, 0, state.committed, records.clear, records.append, lambda: None, life=state.life
+    )
     place = b""
     for source in (0, 0, 1):
         while (chunk := state.checkpoints.read(BACKUP, state.checkpoint, place, 5)) is None:
             pass
-        copying.on_message(source, as_record(chunk))
+        copying.on_message(source, CheckpointChunk(*msgspec.structs.astuple(as_record(chunk))))
         place = chunk.following
     assert [(to, bool(question.place)) for to, question in port.sent[1:]] == [(0, True), (0, True), (1, False)]

@@ -290,5 +290,7 @@ def test_views_of_an_earlier_life_are_forgotten() -> None:
     client.call(b"third", lambda outcome: ended.update(third=outcome))
     for replica in (0, 1):
         answer(opening, msgspec.msgpack.encode((1 << 62) + 6), 0, replica, MATCHED)
+    assert last_request() != opening, "it is decided; since its answers might be of either life, another session is opened"
+    answer(last_request(), msgspec.msgpack.encode((1 << 62) + 7), 0, 0, COMMITTED)
     answer(last_request(), b"done", 0, 0, COMMITTED)
     assert ended["third"] == b"done"

@@ -10,7 +10,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.replication import reader
 from stretto.replication.checkpoint import Arrival
-from stretto.replication.messages import CONFIGURATION, CheckpointChunk, Request
+from stretto.replication.messages import CONFIGURATION, Request, StoredChunk
 from stretto.testing.stage import Stage
 
 
@@ -25,7 +25,7 @@ class Asked:
         self.stage.ports[0].compact = self._compact
 
     def _compact(self, records):
-        self.compactions.append(next(record.position for record in records if isinstance(record, CheckpointChunk)))
+        self.compactions.append(next(record.position for record in records if isinstance(record, StoredChunk)))
 
     def ask(self):
         self.stage.replicas[0].on_timer(COMPACT_NOW)

@@ -18,7 +18,6 @@ from stretto.replication.group import Status, start_number
 from stretto.replication.messages import (
     Bootstrap,
     BootstrapReply,
-    CheckpointChunk,
     DoViewChange,
     GetIncarnations,
     IncarnationsReply,
@@ -26,6 +25,7 @@ from stretto.replication.messages import (
     Request,
     StartView,
     StartViewChange,
+    StoredChunk,
 )
 from stretto.replication.records import Known, RolledBack
 from stretto.testing.stage import Stage
@@ -163,7 +163,7 @@ def test_records_stay_few() -> None:
     for index, replica in enumerate(replicas):
         records = stage.ports[index].records
         assert len(records) < 40
-        assert [type(record) for record in records[:2]] == [Known, CheckpointChunk]
+        assert [type(record) for record in records[:2]] == [Known, StoredChunk]
         stage.crash(index)
         again = restart(stage, index)
         assert (again.state.log.last, again.view, again.state.snapshot()) == (

@@ -21,7 +21,6 @@ from stretto.replication.group import Status, life_of, new_incarnation, start_nu
 from stretto.replication.messages import (
     Bootstrap,
     BootstrapReply,
-    CheckpointChunk,
     GetIncarnations,
     IncarnationsReply,
     Prepare,
@@ -29,6 +28,7 @@ from stretto.replication.messages import (
     Request,
     StartView,
     StartViewChange,
+    StoredChunk,
 )
 from stretto.replication.startup import Startup
 from stretto.services.service import ServiceCodec, ServiceMachine
@@ -703,7 +703,7 @@ def test_a_replica_that_has_copied_the_restored_state_does_not_load_the_backup()
     stage, backup = restoring((2,))
     stage.run(500 * MS, lambda flight: not isinstance(flight.message, BootstrapReply))
     records = stage.ports[2].records
-    del records[max(place for place, record in enumerate(records) if isinstance(record, CheckpointChunk)) + 1 :]
+    del records[max(place for place, record in enumerate(records) if isinstance(record, StoredChunk)) + 1 :]
     assert not any(isinstance(record, StartView) for record in records)
     start_again(stage, 2, backup)
     stage.run(500 * MS)

@@ -85,7 +85,9 @@ def test_an_observer_catches_up(stage):
 
 def test_a_backup_is_made(stage):
     done, target = [], stage.replicas[1].state.committed
-    stage.nodes[OUTSIDE] = Copying(stage._port(OUTSIDE), stage.config, 1, target, list, id, lambda: done.append(True))
+    stage.nodes[OUTSIDE] = Copying(
+        stage._port(OUTSIDE), stage.config, 1, target, list, id, lambda: done.append(True), life=stage.replicas[0].group.life
+    )
     fetch(stage, OUTSIDE)
     assert done
 

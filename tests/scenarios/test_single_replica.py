@@ -9,7 +9,7 @@ from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive.messages import AdaptiveReply
-from stretto.replication.messages import CheckpointChunk, Request
+from stretto.replication.messages import Request, StoredChunk
 from stretto.testing.stage import Stage
 
 
@@ -49,4 +49,4 @@ def test_a_request_that_comes_again_is_answered_again() -> None:
 def test_a_single_server_compacts_its_disk():
     stage = Stage(protocol("unreplicated"), 1, NullMachine, durable=True, limits=Limits(checkpoint_operations=2))
     open_sessions(stage, 4)
-    assert any(isinstance(record, CheckpointChunk) for record in stage.ports[0].records)
+    assert any(isinstance(record, StoredChunk) for record in stage.ports[0].records)

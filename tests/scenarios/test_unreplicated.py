@@ -8,7 +8,7 @@ from stretto.core.beginning import Beginning
 from stretto.core.config import Limits
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.unreplicated import UNREPLICATED
-from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, CheckpointChunk, Request
+from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Request, StoredChunk
 from stretto.testing.stage import CLIENT_BASE, Stage, StagePort
 
 
@@ -66,4 +66,4 @@ def test_a_restarted_server_compacts_its_disk_if_it_had_not_come_to_that(monkeyp
     stage.crash(0)
     stage.restart(0)
     stage.run(10 * MS)
-    assert any(isinstance(record, CheckpointChunk) for record in stage.ports[0].records)
+    assert any(isinstance(record, StoredChunk) for record in stage.ports[0].records)

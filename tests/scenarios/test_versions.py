@@ -19,13 +19,13 @@ from stretto.replication.administration import OperatorRequest
 from stretto.replication.group import Status
 from stretto.replication.messages import (
     CONFIGURATION,
-    CheckpointChunk,
     CodeVersion,
     Configuration,
     DoViewChange,
     Request,
     StartView,
     StartViewChange,
+    StoredChunk,
     Upgrade,
     UpgradeReply,
     ViewBegins,
@@ -725,7 +725,7 @@ def test_a_replica_that_fetches_the_state_after_an_upgrade_keeps_no_older_checkp
     cluster.stage.restart(2)
     cluster.stage.run(2_000 * MS)
     assert cluster.versions() == [2, 2, 2]
-    assert min(record.position for record in cluster.stage.ports[2].records if type(record) is CheckpointChunk) > behind
+    assert min(record.position for record in cluster.stage.ports[2].records if type(record) is StoredChunk) > behind
 
 
 def test_an_upgrade_is_stored_by_a_later_checkpoint_if_its_own_was_not_read(monkeypatch):

@@ -205,7 +205,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
 
 
 def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:
-    """Raise StrettoError if the cluster was started anew during a copy. Entries and checkpoints do not name their life."""
+    """Raise StrettoError if the cluster was started anew during a copy. Members of a670420 name no life in what they send."""
     from stretto.runtime.metrics import metrics_or_none
 
     told = ((metrics_or_none(config, (source + step) % config.n) or {}).get("life") for step in range(config.n))
@@ -260,14 +260,14 @@ def _lacking_methods(service: str, records: Iterable[Message]) -> list[str]:
 
     from stretto.catalog import service_class
     from stretto.core.state_machine import name_in
-    from stretto.replication.messages import CheckpointChunk, Request
+    from stretto.replication.messages import Request, StoredChunk
     from stretto.services.service import Service, ServiceCodec
 
     if not issubclass(found := service_class(service), Service):
         return []
     codec, lacking = ServiceCodec(found), set[str]()
     for record in records:
-        if isinstance(record, CheckpointChunk) and record.following is None:  # it replaces what the calls before it have done
+        if isinstance(record, StoredChunk) and record.following is None:  # it replaces what the calls before it have done
             lacking.clear()
         for operation in record.operations if isinstance(record, Request) else ():
             try:

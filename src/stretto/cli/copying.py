@@ -54,7 +54,8 @@ async def copy_state(
         progress(f"copying, {writer.size / 1e6:,.0f} MB", None)
 
     try:
-        host.start(Copying(host, config, source, target, writer.begin, add, lambda: ended.set_result(None), rescues))
+        life = bytes.fromhex(writer.header.life)
+        host.start(Copying(host, config, source, target, writer.begin, add, lambda: ended.set_result(None), rescues, life=life))
         size = -1
         while not ended.done():
             if writer.size == size:

@@ -169,7 +169,7 @@ class Positions(NamedTuple):
     def after(self, records: list[Any]) -> Positions:
         """The positions once these records, of any format, have followed."""
         from stretto.replication.first_format import FirstCheckpoint, FirstRequest
-        from stretto.replication.messages import CheckpointChunk, Request, StartView
+        from stretto.replication.messages import Request, StartView, StoredChunk
         from stretto.replication.records import Committed, EpochBegan, Matched, RolledBack
 
         last, committed, matched = self
@@ -179,7 +179,7 @@ class Positions(NamedTuple):
                     last += 1
                 case EpochBegan(has_state=False):
                     last = committed = matched = 0
-                case CheckpointChunk(following=None) | FirstCheckpoint():
+                case StoredChunk(following=None) | FirstCheckpoint():
                     last = committed = record.position
                 case RolledBack():
                     last = record.position
@@ -209,7 +209,7 @@ def _rows(files: ReadableFiles, contents: list[File], codec: Codec) -> list[dict
                 "bytes": file.size,
                 "torn_bytes": file.torn_bytes,
                 "frames": sum(1 for frame in file.frames if frame.payload),
-                "records": dict(sorted(Counter(type(record).__name__.removeprefix("First") for record in records).items())),
+                "records": dict(sorted(Counter(map(_name_of, records)).items())),
                 "committed": positions.committed,
                 "last": positions.last,
             }
@@ -223,3 +223,8 @@ def _print(rows: list[dict[str, Any]]) -> None:
         positions = f"committed {row['committed']:,}, last {row['last']:,}"
         click.echo(f"{row['name']}: {row['bytes']:,} bytes{torn}, {row['frames']:,} frames, {positions}")
         click.echo(f"    {', '.join(f'{count:,} {name}' for name, count in row['records'].items()) or 'no records'}")
+
+
+def _name_of(record: object) -> str:
+    """The name under which a kind of record is shown. Scripts rely on it, so it does not follow the name of the class."""
+    return type(record).__name__.removeprefix("First").replace("StoredChunk", "CheckpointChunk")

@@ -37,7 +37,7 @@ class Rescued(NamedTuple):
 
 def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, rescue: Callable[[Path, Path], Rescued]) -> Rescued:
     """Copy each source by `rescue`, and keep the best copy as `file`. Raises ConfigurationError if their logs cannot be compared."""
-    from stretto.replication.messages import CheckpointChunk, Request
+    from stretto.replication.messages import Request, StoredChunk
     from stretto.replication.records import Committed, RolledBack
     from stretto.replication.survivors import Survivor, best, log_of
     from stretto.storage.backup import read_header, read_records, write
@@ -46,7 +46,7 @@ def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, resc
         return rescue(sources[0], file)
     if file.exists() or not file.parent.is_dir():
         raise ConfigurationError("cannot be the backup; the last argument must name a new file in a directory that exists", file=file)
-    types = Request | RolledBack | Committed | CheckpointChunk
+    types = Request | RolledBack | Committed | StoredChunk
     copies, logs = [], []
     with TemporaryDirectory(dir=file.parent, prefix=".rescue-") as folder:
         for number, source in enumerate(sources):
@@ -194,12 +194,12 @@ def _has_led(entered: Entered, epoch: LastEpoch | None, index: int, n: int) -> b
 
 def _of_state(records: Sequence[Message]) -> list[Message]:
     """The records of the replicated state, since the replica last began without one."""
-    from stretto.replication.messages import CheckpointChunk, Request
+    from stretto.replication.messages import Request, StoredChunk
     from stretto.replication.records import Committed, EpochBegan, RolledBack
 
     kept: list[Message] = []
     for record in records:
-        if isinstance(record, Request | RolledBack | Committed | CheckpointChunk):
+        if isinstance(record, Request | RolledBack | Committed | StoredChunk):
             kept.append(record)
         elif isinstance(record, EpochBegan) and not record.has_state:
             kept.clear()

@@ -19,7 +19,7 @@ import msgspec
 from stretto.core.membership import Membership
 from stretto.core.node import Address
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, Past, StateMachine, Undo, comparable, encode, refill_of
-from stretto.replication.messages import CheckpointChunk, Configuration
+from stretto.replication.messages import Configuration, StoredChunk
 from stretto.replication.sessions import SessionRecord, SessionTable, SessionUndo
 
 _GROUPS = 256
@@ -83,9 +83,10 @@ _TORN = b"torn"
 """The place that follows if a piece cannot be continued. No release can decode it, so none uses the piece."""
 
 
-def as_record(chunk: CheckpointChunk) -> CheckpointChunk:
-    """The chunk for a disk or a backup, whose formats have no marks."""
-    return msgspec.structs.replace(chunk, place=_unmarked(chunk.place), following=chunk.following and _unmarked(chunk.following))
+def as_record(chunk: StoredChunk) -> StoredChunk:
+    """The chunk for a disk or a backup, whose formats have no marks and no life."""
+    places = _unmarked(chunk.place), chunk.following and _unmarked(chunk.following)
+    return StoredChunk(chunk.position, chunk.hash, chunk.outcome, *places, chunk.checksum, chunk.data)
 
 
 def _unmarked(place: bytes) -> bytes:

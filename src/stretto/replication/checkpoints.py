@@ -16,7 +16,7 @@ from zlib import crc32
 
 from stretto.replication.checkpoint import Checkpoint, as_record
 from stretto.replication.effects import Effects
-from stretto.replication.messages import CheckpointChunk
+from stretto.replication.messages import CheckpointChunk, StoredChunk
 
 BYTES_PER_OPERATION = 8_192
 """The bytes of state that add one operation to the interval between checkpoints. So the log and its undo data take at most about a tenth of
@@ -175,7 +175,7 @@ class Checkpoints:
             return None
         return CheckpointChunk(checkpoint.position, checkpoint.hash, checkpoint.outcome, place, following, crc32(data), data)
 
-    def pieces(self) -> Iterator[CheckpointChunk]:
+    def pieces(self) -> Iterator[StoredChunk]:
         """Yield all pieces of the newest checkpoint, if there is one."""
         checkpoint = self.newest
         place: bytes | None = b""

@@ -22,7 +22,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterReset, ClusterUnavailable, RequestTimeout, RequestTooLarge, SessionExpired, StrettoError
-from stretto.core.membership import Membership
+from stretto.core.membership import Membership, short_life
 from stretto.core.node import Address, Done, Message, OnAnswered, OnSent, Port
 from stretto.core.results import REFERENCE_BYTES, is_reference, size_of
 from stretto.core.state_machine import SKIPPED
@@ -254,7 +254,7 @@ class SessionClient(ABC):
             del self._sent[~request.number]
             self._opening -= 1
             if results is not None:
-                self._take_session(session_from_results(results))
+                self._take_session(session_from_results(results), sent.spans_lives)
         elif results is None and sent.was_not_executed(oldest_use):
             del self._sent[session]
             self._waiting.extendleft(reversed(open_calls(calls)))  # before later calls of their orders
@@ -288,12 +288,6 @@ class SessionClient(ABC):
             sent.calls = [call for call in sent.calls if call.operation == sent.endless]
             self._waiting.extendleft(reversed(others))  # before later calls of their order
         self.finish(sent, (SKIPPED,) * len(sent.calls))
-
-    def _note_interrupted(self, session: int, number: int, operation: int) -> None:
-        """Note in which operation of a request a replica was interrupted. Only the first report counts: that operation ran for long."""
-        sent = self.find(session, number)
-        if sent is not None and sent.endless is None and 0 <= operation < len(sent.calls):
-            sent.endless = sent.calls[operation].operation
 
     def _fetch(self, reference: bytes, call: Call) -> None:
         """Fetch a result that was replaced by a reference, because it was large, alone or with the others of its request."""
@@ -355,8 +349,10 @@ class SessionClient(ABC):
         self._sent[request.session] = self._pacing.begin(request, (Call(request.operations[0], done, deadline_ns),))
         self._pacing.note_departure()
 
-    def _take_session(self, session: int) -> None:
-        """Take a newly opened session into use."""
+    def _take_session(self, session: int, spans_lives: bool) -> None:
+        """Take a newly opened session into use, unless it may be a late answer that would turn the life back."""
+        if spans_lives and life_in(session) != self.life:
+            return
         if session in self._sent:
             self._reset(self._sent.pop(session).calls)  # this name belongs to another session now, so the cluster was started anew
         self._note_life(life_in(session))
@@ -380,7 +376,7 @@ class SessionClient(ABC):
 
     def on_other_message(self, source: int, message: Any) -> None:
         """Handle any message but a reply to a request. The client believes `OtherLife` once f+1 replicas have sent it."""
-        if type(message) is NewEpoch and source < self.n:
+        if type(message) is NewEpoch and source < self.n and self.life in (0, short_life(message.membership.life)):
             return self.port.succeed(message.membership)
         if type(message) is QueryReply and self._clock.told_n == self.n:
             return None if self._queries.on_reply(source, message) else self.ignore("answer to a finished query")
@@ -394,7 +390,9 @@ class SessionClient(ABC):
             return self._bound.add(source, message.delay_ns, message.sent_ns, self._clock.median_ns)
         if type(message) is ResultReply and source < self.n:
             if message.interrupted is not None:
-                return self._note_interrupted(*message.interrupted)
+                session, number, operation = message.interrupted
+                sent = self.find(session, number)
+                return None if sent is None else sent.note_interrupted(operation)
             return self._fetcher.on_reply(source, message)
         if type(message) is not OtherLife or source >= self.n:
             return self.ignore("not for a client")
@@ -423,6 +421,8 @@ class SessionClient(ABC):
     def _note_life(self, life: int) -> None:
         """Note the cluster's life. Calls of a former one end before they reach it: they may be about old leases or values."""
         former, self.life, self._queries.life = self.life, life, life
+        for sent in self._sent.values():
+            sent.spans_lives |= former != life
         if former not in (0, life):
             waiting, self._waiting = self._waiting, deque()
             self._reset([*waiting, *self._queries.drop(), *self._fetcher.drop()])

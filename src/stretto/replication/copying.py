@@ -25,6 +25,7 @@ class Copying:
 
     - `begin()`: discard the records so far; `add(record)`: take the next record; `done()`: all records have come.
     - `rescues`: `source` alone has the state. No other replica is asked, and `target` need not be committed.
+    - `life`: the life of the cluster whose state is wanted.
     """
 
     def __init__(
@@ -37,7 +38,10 @@ class Copying:
         add: Callable[[Message], None],
         done: Callable[[], None],
         rescues: bool = False,
+        *,
+        life: bytes,
     ) -> None:
+        self._life = life
         self._port = port
         self._n = config.n
         self._source = source
@@ -65,7 +69,7 @@ class Copying:
 
     def on_message(self, source: Address, message: Any) -> None:
         """Take the next entries, or the next piece of a checkpoint. A late answer must not begin a complete copy anew."""
-        if self._position >= self._target:
+        if self._position >= self._target or getattr(message, "life", b"") not in (b"", self._life):
             return
         if type(message) is Entries and self._next is None and message.first == self._position + 1 and message.entries:
             for request in message.entries:

@@ -29,7 +29,7 @@ from stretto.core.node import Message
 from stretto.replication.checkpoint import Head, Piece
 from stretto.replication.group import FIRST, RANDOM_BITS, life_of, new_incarnation
 from stretto.replication.log import EMPTY_HASH, Log, chain
-from stretto.replication.messages import OPEN_SESSION, Bootstrap, CheckpointChunk, Configuration, Request, StartView, StartViewChange
+from stretto.replication.messages import OPEN_SESSION, Bootstrap, Configuration, Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, Known, Matched, RolledBack
 from stretto.replication.sessions import Opening, SessionRecord, session_name
 
@@ -223,7 +223,7 @@ def _random_bits(common: bytes, member: int) -> int:
     return int.from_bytes(blake2b(common + member.to_bytes(2), digest_size=RANDOM_BITS // 8).digest())
 
 
-def _converted_checkpoint(checkpoint: FirstCheckpoint, cluster: FirstCluster) -> CheckpointChunk:
+def _converted_checkpoint(checkpoint: FirstCheckpoint, cluster: FirstCluster) -> StoredChunk:
     image, position = _decode_image(checkpoint.state), checkpoint.position
     sessions = [
         (name, SessionRecord(last.number, last.position, (last.result,), Opening(last.opening.client, last.opening.nonce, name)))
@@ -233,7 +233,7 @@ def _converted_checkpoint(checkpoint: FirstCheckpoint, cluster: FirstCluster) ->
     configuration = Configuration(1, cluster.max_sessions, max_result_bytes=_ANY_RESULT_BYTES)
     head = Head(0, position, 0, configuration, 1)
     data = _encode(Piece(head, sessions, machine))
-    return CheckpointChunk(position, checkpoint.hash, 0, b"", None, crc32(data), data)
+    return StoredChunk(position, checkpoint.hash, 0, b"", None, crc32(data), data)
 
 
 def _converted_entries(replica: _Replica, life: bytes, summary: bytes) -> Iterable[Request]:

@@ -1,8 +1,8 @@
 """The gate: one table that says which messages count, applied before any handler.
 
-It checks, in this order: the sender, the number of replicas that it assumes, whether this replica is in service, the incarnations, whether
-the message is for the leader, the view, the status. A handler may rely on all of this, and checks only the content. Two messages count in
-views that are not this replica's: a StartView of a higher view, and a GetStartView of any.
+It checks, in this order: the sender, the number of replicas that it assumes, the life, whether this replica is in service, the
+incarnations, whether the message is for the leader, the view, the status. A handler may rely on all of this, and checks only the content.
+Two messages count in views that are not this replica's: a StartView of a higher view, and a GetStartView of any.
 """
 
 from __future__ import annotations
@@ -98,6 +98,7 @@ class Rule:
     - `senders`: the allowed senders; `to_leader`: whether only the leader of the message's view takes it (of our view, if it has none).
     - `statuses`: the statuses in which it counts; `otherwise`: the action in another status.
     - `older`, `higher`: the action for a message about an older or a higher view than ours; None if it is not compared with our view.
+    - `names_life`: whether the message has a `Life` that must be ours. A `PeerMessage` shows its life by its incarnations.
     """
 
     senders: tuple[Sender, ...]
@@ -106,6 +107,7 @@ class Rule:
     otherwise: Action = Action.IGNORE
     older: Action | None = None
     higher: Action | None = None
+    names_life: bool = False
 
 
 Rules: TypeAlias = dict[type[Message], Rule]
@@ -154,8 +156,8 @@ PEER_RULES: Rules = {
     **COMMON_RULES,
     Fetch: Rule((Sender.REPLICA, Sender.ADMIN), IN_SERVICE),
     FetchCheckpoint: Rule((Sender.REPLICA, Sender.ADMIN), IN_SERVICE),
-    Entries: Rule(FROM_REPLICA, ANY_STATUS),
-    CheckpointChunk: Rule(FROM_REPLICA, ANY_STATUS),
+    Entries: Rule(FROM_REPLICA, ANY_STATUS, names_life=True),
+    CheckpointChunk: Rule(FROM_REPLICA, ANY_STATUS, names_life=True),
     Bootstrap: Rule(FROM_REPLICA, (*HAS_STATE, Status.RECOVERING)),
     BootstrapReply: Rule(FROM_REPLICA, (Status.BOOTSTRAPPING,)),
     GetIncarnations: Rule(FROM_REPLICA, ANY_STATUS),
@@ -176,11 +178,11 @@ PEER_RULES: Rules = {
     Heard: Rule(FROM_REPLICA, IN_SERVICE),
     GetWritten: Rule(FROM_REPLICA, ANY_STATUS),
     WrittenReply: Rule(FROM_REPLICA, (Status.RESUMING,)),
-    Upgrade: Rule(FROM_CLIENT, NORMAL, to_leader=True),
-    HandOver: Rule(FROM_CLIENT, NORMAL, to_leader=True),
+    Upgrade: Rule(FROM_CLIENT, NORMAL, to_leader=True, names_life=True),
+    HandOver: Rule(FROM_CLIENT, NORMAL, to_leader=True, names_life=True),
     Join: Rule((Sender.ADMIN,), IN_SERVICE),
     Follow: Rule((Sender.ADMIN,), IN_SERVICE),
-    Reconfigure: Rule(FROM_CLIENT, NORMAL, to_leader=True),
+    Reconfigure: Rule(FROM_CLIENT, NORMAL, to_leader=True, names_life=True),
     NewEpoch: Rule(FROM_REPLICA, ANY_STATUS),
     CompareOutcomes: Rule(FROM_REPLICA, IN_SERVICE),
     Outcomes: Rule(FROM_REPLICA, IN_SERVICE),
@@ -288,6 +290,8 @@ class Gate:
         if is_peer_message and len(message.incarnations) != group.n:
             return group.ignore("of a group of another size")
         if is_peer_message and message.incarnations != group.incarnations and not group.is_of_this_life(message.incarnations):
+            return group.ignore("of another life of the cluster")
+        if rule.names_life and message.life not in (b"", group.life):
             return group.ignore("of another life of the cluster")
         if status not in IN_SERVICE and status not in rule.statuses:
             if status is Status.RECOVERING and is_peer_message:

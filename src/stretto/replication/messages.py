@@ -33,6 +33,10 @@ Incarnations: TypeAlias = tuple[Incarnation, ...]
 View: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 
+Life: TypeAlias = bytes
+"""The life of the cluster to which a message belongs. The network may delay a message until the cluster has begun again on the same
+addresses, so a node of another life ignores it. It is empty from release a670420, and the message then counts."""
+
 MAX_OPERATIONS = 1_024
 """The number of operations that a request may have."""
 
@@ -95,16 +99,15 @@ class Entries(Message, frozen=True, array_like=True, tag=3, gc=False):
 
     first: Position
     entries: list[Request]
+    life: Life = b""
 
 
-class CheckpointChunk(Message, frozen=True, array_like=True, tag=4, gc=False):
-    """The answer to FetchCheckpoint, and to Fetch if the first entry has been compacted: a piece of a checkpoint. It is also a record.
+class StoredChunk(Message, frozen=True, array_like=True, tag=4, gc=False):
+    """A piece of a checkpoint, as a record on disk and in a backup.
 
     - `position`, `hash`, `outcome`: the checkpoint's position in the log, and the summary hash and the outcome digest there;
     - `place`, `following`: the place of this piece in the state, b"" for the first; and that of the next one, None after the last;
     - `checksum`: of the `data` (CRC-32).
-
-    Replicas have equal checkpoints, so the next piece may come from another replica.
     """
 
     position: Position
@@ -114,6 +117,15 @@ class CheckpointChunk(Message, frozen=True, array_like=True, tag=4, gc=False):
     following: bytes | None
     checksum: int
     data: bytes
+
+
+class CheckpointChunk(StoredChunk, frozen=True, array_like=True, tag=4, gc=False):
+    """The answer to FetchCheckpoint, and to Fetch if the first entry has been compacted.
+
+    Replicas have equal checkpoints, so the next piece may come from another replica.
+    """
+
+    life: Life = b""
 
 
 class FetchCheckpoint(Message, frozen=True, array_like=True, tag=5, gc=False):
@@ -252,6 +264,7 @@ class Upgrade(Message, frozen=True, array_like=True, tag=75, gc=False):
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     without: tuple[Address, ...]
+    life: Life = b""
 
 
 class UpgradeReply(Message, frozen=True, array_like=True, tag=76, gc=False):
@@ -260,6 +273,7 @@ class UpgradeReply(Message, frozen=True, array_like=True, tag=76, gc=False):
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     version: int
     reason: str
+    life: Life = b""
 
 
 class HandOver(Message, frozen=True, array_like=True, tag=88, gc=False):
@@ -267,6 +281,7 @@ class HandOver(Message, frozen=True, array_like=True, tag=88, gc=False):
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     successor: Annotated[Address, Meta(ge=0, lt=1 << 62)]
+    life: Life = b""
 
 
 class HandOverReply(Message, frozen=True, array_like=True, tag=89, gc=False):
@@ -297,6 +312,7 @@ class Reconfigure(Message, frozen=True, array_like=True, tag=93, gc=False):
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     epoch: int
     replicas: tuple[Place, ...]
+    life: Life = b""
 
 
 class ReconfigureReply(Message, frozen=True, array_like=True, tag=94, gc=False):

@@ -49,6 +49,7 @@ from stretto.replication.messages import (
     NewEpoch,
     Origin,
     Request,
+    StoredChunk,
     Subscribe,
 )
 from stretto.replication.news import News
@@ -168,6 +169,8 @@ class Observer:
         """Take committed entries and checkpoints, until this process is a member and its replica owns the state."""
         if source >= self._n or self._on_joined is None:
             return
+        if isinstance(message, Entries | CheckpointChunk) and message.life not in (b"", self._life):
+            return
         if type(message) is Entries and self._next is None and message.first == self.state.log.last + 1:
             self._append(message.entries)
             self._go_on(source)
@@ -177,7 +180,7 @@ class Observer:
                     self._take(source, chunk)
         elif type(message) is Origin and message.position == self.state.log.last:
             self._begin(message.life)
-        elif type(message) is NewEpoch:
+        elif type(message) is NewEpoch and self._life in (b"", message.membership.life):
             self._port.succeed(message.membership)
         if self.state.has_news:
             self._tell(self.state.take_news())
@@ -199,7 +202,7 @@ class Observer:
             self._reader.begin()
         return None
 
-    def _compact(self, pieces: Sequence[CheckpointChunk]) -> None:
+    def _compact(self, pieces: Sequence[StoredChunk]) -> None:
         """Replace the persisted records by this checkpoint and the records after it."""
         self._port.compact([*pieces, *self.state.records_after(pieces[-1].position)])
 

@@ -123,6 +123,8 @@ class QueryCalls:
         sent = self._sent.get(reply.number)
         if sent is None or source >= self._n or len(reply.results) != len(sent.calls):
             return False
+        if self.life and reply.life not in (0, self.life):  # the query was sent before the client knew a life
+            return False
         answers = sent.answers
         answers[source] = reply
         leader = reply.view % self._n

@@ -11,7 +11,7 @@ from zlib import crc32
 
 from stretto.core.node import COMPACT_NOW
 from stretto.replication.checkpoint import Checkpoint, as_record
-from stretto.replication.messages import CheckpointChunk
+from stretto.replication.messages import StoredChunk
 from stretto.replication.part import Part, Shared
 
 PIECE_BYTES = 65_536
@@ -33,7 +33,7 @@ class CheckpointReader(Part):
     """
 
     def __init__(
-        self, shared: Shared, on_read: Callable[[Checkpoint, int], None], compact: Callable[[Sequence[CheckpointChunk]], None]
+        self, shared: Shared, on_read: Callable[[Checkpoint, int], None], compact: Callable[[Sequence[StoredChunk]], None]
     ) -> None:
         super().__init__(shared)
         self.checkpoint: Checkpoint | None = None
@@ -42,7 +42,7 @@ class CheckpointReader(Part):
         self._size = 0
         self._has_begun = False
         self._compacted = 0  # the position of the last checkpoint that went to the disk
-        self._pieces: list[CheckpointChunk] = []
+        self._pieces: list[StoredChunk] = []
         self._room = max(1, min(shared.config.limits.max_transfer_bytes // 2, PIECE_BYTES))
         self._on_read = on_read
         self._compact = compact

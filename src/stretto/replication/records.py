@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from stretto.core.node import Message
-from stretto.replication.messages import Bootstrap, CheckpointChunk, Request, StartView, StartViewChange
+from stretto.replication.messages import Bootstrap, Request, StartView, StartViewChange, StoredChunk
 
 
 class RolledBack(Message, frozen=True, array_like=True, tag=200, gc=False):
@@ -66,7 +66,7 @@ RECORDS: tuple[type[Message], ...] = (
     Request,
     RolledBack,
     Committed,
-    CheckpointChunk,
+    StoredChunk,
     Known,
     Bootstrap,
     StartViewChange,

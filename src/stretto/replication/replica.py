@@ -28,7 +28,7 @@ from stretto.replication.clock import ClusterClock
 from stretto.replication.events import Events
 from stretto.replication.gate import Actions, Gate, Rules
 from stretto.replication.group import Group
-from stretto.replication.messages import OPEN_SESSION, CheckpointChunk, OtherLife, Request, ResultReply, Results
+from stretto.replication.messages import OPEN_SESSION, OtherLife, Request, ResultReply, Results, StoredChunk
 from stretto.replication.news import News
 from stretto.replication.part import Handler, Part, Shared, Timer, Wish
 from stretto.replication.pending import PendingRequests
@@ -54,7 +54,7 @@ _BATCH_BYTES = 8_192
 _PROGRESS_NS = 2_000_000_000
 """The least time between two reports of a start that replays its log, in nanoseconds."""
 
-STATE_RECORDS = (Request, RolledBack, Committed, CheckpointChunk, Outcome)
+STATE_RECORDS = (Request, RolledBack, Committed, StoredChunk, Outcome)
 
 
 def _fits(request: Request, room_bytes: int) -> bool:
@@ -275,7 +275,7 @@ class Replica(ABC):
             *others,
         ]  # the log's first hash needs the members' first incarnations, so those come before it
 
-    def _compact(self, pieces: Sequence[CheckpointChunk]) -> None:
+    def _compact(self, pieces: Sequence[StoredChunk]) -> None:
         """Replace the persisted records by this checkpoint and the records after it."""
         self.port.compact(self._records_with([*pieces, *self.state.records_after(pieces[-1].position)]))
 

@@ -55,7 +55,7 @@ class SentRequest(msgspec.Struct, eq=False):
     often it was sent; `tally`: the protocol's record of the replies, None before the first; `answered`: whether some replica has answered;
     `other_life`: the replicas, as bits, that have said that the session is of another life of the cluster; `endless`: the operation in
     which a replica was interrupted, since an operator skips the request; `after`: the committed position that was known before the first
-    transmission.
+    transmission; `spans_lives`: whether the life that the client knows has changed since.
     """
 
     request: Request
@@ -69,6 +69,12 @@ class SentRequest(msgspec.Struct, eq=False):
     other_life: int = 0
     endless: bytes | None = None
     after: Progress = Progress()
+    spans_lives: bool = False
+
+    def note_interrupted(self, operation: int) -> None:
+        """Note in which operation a replica was interrupted. Only the first report counts: that operation ran for long."""
+        if self.endless is None and 0 <= operation < len(self.calls):
+            self.endless = self.calls[operation].operation
 
     def was_not_executed(self, oldest_use: int) -> bool:
         """Whether a refusal with this `oldest_use` shows that no copy was executed; see `stretto.replication.sessions`."""
@@ -78,5 +84,5 @@ class SentRequest(msgspec.Struct, eq=False):
         """The fields as canonical plain data, with times relative to this tick."""
         calls = [[call.done is ended, now_ns >= call.deadline_ns] for call in self.calls]
         ticks = [tick - self.began, tick - self.repeated, self.next_transmission - tick]
-        heard = [self.answered, self.other_life, self.endless]
+        heard = [self.answered, self.other_life, self.endless, self.spans_lives]
         return [self.request, calls, self.after, *heard, self.transmissions, *ticks, self.tally and self.tally.snapshot()]

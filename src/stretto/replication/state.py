@@ -34,7 +34,7 @@ from stretto.replication.configurations import configuration_in
 from stretto.replication.effects import Effects
 from stretto.replication.execution import execute
 from stretto.replication.log import Log, hash_of_former
-from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, CheckpointChunk, Configuration, MadeEvents, Request, Results
+from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Configuration, MadeEvents, Request, Results, StoredChunk
 from stretto.replication.news import News
 from stretto.replication.records import Committed, Outcome, RolledBack
 from stretto.replication.sessions import SessionRecord, SessionTable, SessionUndo, session_name
@@ -437,7 +437,7 @@ class ReplicatedState:
         """See `Checkpoints.at`."""
         return self.checkpoints.at(position, summary)
 
-    def read(self, who: Any, checkpoint: Checkpoint, place: bytes, room: int) -> CheckpointChunk | None:
+    def read(self, who: Any, checkpoint: Checkpoint, place: bytes, room: int) -> StoredChunk | None:
         """See `Checkpoints`."""
         return self.checkpoints.read(who, checkpoint, place, room)
 
@@ -463,7 +463,7 @@ class ReplicatedState:
         if end > log.start:
             self.effects.compact_to(end)
 
-    def receive(self, piece: CheckpointChunk, source: int | None = None) -> None:
+    def receive(self, piece: StoredChunk, source: int | None = None) -> None:
         """Take the next piece of another replica's checkpoint; a first piece starts anew. Raises msgspec.DecodeError if it is malformed."""
         if not piece.place or self.arrival is None:
             self.arrival = Arrival(self.machine)
@@ -471,7 +471,7 @@ class ReplicatedState:
         if self.persist is not None and piece.following is not None:
             self.persist(as_record(piece))
 
-    def install(self, last: CheckpointChunk) -> list[Request]:
+    def install(self, last: StoredChunk) -> list[Request]:
         """The last piece of a checkpoint after the committed position has been received: replace the state by it.
 
         Returns the requests that were rolled back. Raises msgspec.DecodeError if the state machine does not accept the state.
@@ -528,7 +528,7 @@ class ReplicatedState:
             for piece in self.pieces():
                 self.persist(piece)
 
-    def pieces(self) -> Iterator[CheckpointChunk]:
+    def pieces(self) -> Iterator[StoredChunk]:
         """See `Checkpoints`."""
         return self.checkpoints.pieces()
 
@@ -550,7 +550,7 @@ class ReplicatedState:
             self.commit_up_to(record.position, in_view=False)
             self.committed_in_view = record.in_view
         elif not isinstance(record, Outcome):
-            assert isinstance(record, CheckpointChunk), f"no record of the state: {record}"
+            assert isinstance(record, StoredChunk), f"no record of the state: {record}"
             self.receive(record)
             if record.following is None:
                 self.install(record)

@@ -102,7 +102,7 @@ class Subscriber:
 
     def on_message(self, source: Address, message: Any) -> None:
         """Take events, and ask for the next ones. While there are none, switch to the leader, which learns of commits first."""
-        if type(message) is NewEpoch and source < self._n:
+        if type(message) is NewEpoch and source < self._n and self.life in (b"", message.membership.life):
             return self._port.succeed(message.membership)
         if type(message) is not Published or message.number != self._number or self._waits:
             return None

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from stretto.core.node import Message
 from stretto.replication.first_format import unconverted
 from stretto.replication.log import Log
-from stretto.replication.messages import CheckpointChunk, Request
+from stretto.replication.messages import Request, StoredChunk
 from stretto.replication.records import RolledBack
 
 
@@ -44,7 +44,7 @@ def log_of(life: bytes, records: Iterable[Message]) -> Log:
             log.append(record)
         elif isinstance(record, RolledBack):
             log.truncate(record.position)
-        elif isinstance(record, CheckpointChunk) and record.following is None:
+        elif isinstance(record, StoredChunk) and record.following is None:
             log = Log(record.position, record.hash)
     return log
 

@@ -429,7 +429,7 @@ class StateTransfer(Part):
             self.on_fetch_checkpoint(source, FetchCheckpoint(0, b"", b"", _FIRST_CHUNK_BYTES))
         else:
             entries = log.chunk(message.first, min(last, message.first + _MOST_ENTRIES - 1), self._max_bytes)
-            self.port.send(source, Entries(message.first, entries))
+            self.port.send(source, Entries(message.first, entries, self.group.life))
             if source in self.state.checkpoints.kept_after:
                 self._keep_for(source, message.first - 1)
 
@@ -477,7 +477,7 @@ class StateTransfer(Part):
             return self.group.ignore("asks for a place that is in no checkpoint")
         if chunk is not None:
             giving.sent(chunk, self.port.now_ns)
-            self.port.send(destination, chunk)
+            self.port.send(destination, msgspec.structs.replace(chunk, life=self.group.life))
         return None
 
     def _keep_for(self, destination: Address, position: int) -> None:

@@ -57,7 +57,7 @@ class BackupWriter:
         if file.exists():
             raise ConfigurationError("exists and is left as it is; name another file", file=file)
         self._file = file
-        self._header = header
+        self.header = header
         self._encode = msgspec.msgpack.Encoder().encode
         try:
             self._replacement = Replacement(file, 0o600)
@@ -73,7 +73,7 @@ class BackupWriter:
             self._stream.truncate()
         self._digest = hashlib.blake2b(digest_size=_DIGEST_BYTES)
         self.size = 0
-        self._write(MAGIC + msgspec.json.encode(self._header) + b"\n")
+        self._write(MAGIC + msgspec.json.encode(self.header) + b"\n")
 
     def _write(self, data: bytes) -> None:
         self._digest.update(data)

@@ -1,0 +1,196 @@
+"""The network delays messages until the cluster has begun again on the same addresses."""
+
+from functools import partial
+
+import pytest
+from acting import MS
+from test_cluster_started_anew import CODEC, PROTOCOLS, add, start_anew
+
+from stretto import catalog
+from stretto.apps.kv import KeyValueStore
+from stretto.core.config import Limits
+from stretto.core.membership import Membership
+from stretto.replication.administration import OperatorRequest
+from stretto.replication.copying import Copying
+from stretto.replication.messages import (
+    CheckpointChunk,
+    Entries,
+    HandOver,
+    HandOverReply,
+    NewEpoch,
+    QueryReply,
+    Reconfigure,
+    ReconfigureReply,
+    Reply,
+    Upgrade,
+    UpgradeReply,
+)
+from stretto.replication.observing import Observer
+from stretto.replication.part import ignore_event
+from stretto.replication.subscribing import Subscriber
+from stretto.services.service import newest
+from stretto.testing.port import RecordingPort
+from stretto.testing.stage import CLIENT_BASE, Stage
+
+OUTSIDE = CLIENT_BASE + 99
+
+
+def cluster(name="multipaxos", **limits):
+    return Stage(catalog.protocol(name), 3, lambda: newest(KeyValueStore), limits=Limits(**limits))
+
+
+def count(stage, times):
+    client = stage.client()
+    for _ in range(times):
+        call = add(stage, client, 1)
+        while call not in stage.results:
+            stage.run(5 * MS)
+    return CODEC.decode("increment", stage.results[call])
+
+
+def copies_for(stage, receiver):
+    """Let time pass. Returns the first message of each kind that the receiver gets from each sender."""
+    copies = {}
+
+    def keep(flight):
+        if flight.destination == receiver:
+            copies.setdefault((flight.source, type(flight.message)), flight)
+        return True
+
+    stage.run(100 * MS, keep)
+    return list(copies.values())
+
+
+def run_with(stage, late):
+    """Let time pass. All late messages arrive before each other message to their receiver."""
+
+    def keep(flight):
+        for copy in late:
+            if copy.destination == flight.destination:
+                stage.nodes[copy.destination].on_message(copy.source, copy.message)
+        return True
+
+    stage.run(100 * MS, keep)
+
+
+def observe(stage):
+    ports = stage._port(OUTSIDE), RecordingPort(0, 1)
+    stage.nodes[OUTSIDE] = Observer(*ports, stage.config, ("127.0.0.1", 9_000), newest(KeyValueStore), stage.client(), ignore_event)
+    return stage.nodes[OUTSIDE]
+
+
+def copy(stage):
+    state, records = stage.replicas[0].state, []
+    stage.nodes[OUTSIDE] = Copying(
+        stage._port(OUTSIDE), stage.config, 0, state.committed, records.clear, records.append, list, life=state.life
+    )
+    return records
+
+
+@pytest.mark.parametrize("name", PROTOCOLS)
+def test_a_recovering_replica_takes_nothing_of_a_former_life(name):
+    stage = cluster(name, checkpoint_operations=4)
+    count(stage, 40)
+    stage.crash(2)
+    stage.restart(2)
+    late = copies_for(stage, 2)
+    assert any(isinstance(flight.message, CheckpointChunk) for flight in late)
+    start_anew(stage)
+    count(stage, 3)
+    stage.crash(2)
+    stage.restart(2)
+    run_with(stage, late)
+    stage.run(200 * MS)
+    assert len({replica.state.log.last_hash for replica in stage.replicas}) == 1
+    assert count(stage, 1) == 4
+
+
+@pytest.fixture(params=[(Entries, 1_000), (CheckpointChunk, 4)], ids=["entries", "a checkpoint"])
+def second_life(request):
+    """A cluster, and the state that its former life has sent to a process that is no member."""
+    kind, checkpoint_operations = request.param
+    stage = cluster(checkpoint_operations=checkpoint_operations)
+    count(stage, 40)
+    observe(stage)
+    late = [flight for flight in copies_for(stage, OUTSIDE) if isinstance(flight.message, kind)]
+    assert late
+    stage.crash(OUTSIDE)
+    start_anew(stage)
+    count(stage, 2)
+    return stage, late
+
+
+def test_an_observer_takes_no_state_of_a_former_life(second_life):
+    stage, late = second_life
+    observer = observe(stage)
+    run_with(stage, late)
+    assert observer.state.committed
+    assert stage.replicas[0].state.log.matches(observer.state.committed, observer.state.log.last_hash)
+
+
+def test_a_backup_takes_no_state_of_a_former_life(second_life):
+    stage, late = second_life
+    expected = copy(stage)
+    stage.settle()
+    records = copy(stage)
+    run_with(stage, late)
+    assert records == expected != []
+
+
+@pytest.mark.parametrize(
+    ("question", "reply"),
+    [
+        (partial(HandOver, successor=1), HandOverReply),
+        (partial(Upgrade, without=()), UpgradeReply),
+        (partial(Reconfigure, epoch=0, replicas=()), ReconfigureReply),
+    ],
+)
+def test_an_order_to_a_former_life_is_ignored(question, reply):
+    stage = cluster()
+    stage.nodes[OUTSIDE] = OperatorRequest(stage._port(OUTSIDE), stage.config, question, reply, ignore_event)
+    stage.deliver(source=OUTSIDE)
+    stage.deliver(to=OUTSIDE)
+    [order] = stage.waiting(source=OUTSIDE)
+    stage.crash(OUTSIDE)
+    start_anew(stage)
+    stage.replicas[0].on_message(OUTSIDE, order.message)
+    assert stage.in_flight == []
+
+
+@pytest.mark.parametrize("node", ["client", "observer", "subscriber"])
+def test_nobody_follows_the_members_of_a_former_life(node):
+    stage = cluster()
+    if node == "client":
+        add(stage, client := stage.client(), 1)
+    elif node == "observer":
+        observe(stage)
+    else:
+        stage.nodes[OUTSIDE] = Subscriber(stage._port(OUTSIDE), stage.config, (), None, b"", ignore_event, bool, ignore_event)
+    address = client.port.address if node == "client" else OUTSIDE
+    stage.run(50 * MS)
+    for life, is_followed in (bytes(16), False), (stage.replicas[0].group.life, True):
+        stage.nodes[address].on_message(0, NewEpoch(Membership(1, bytes(8), life, stage.config.places, (1, 1, 1), 0, 9, bytes(16))))
+        assert (stage.ports[address].successor is not None) == is_followed
+
+
+@pytest.mark.parametrize("reads", [False, True], ids=["a session", "a query"])
+def test_a_late_answer_does_not_bring_a_former_life_back(reads):
+    stage = cluster(operations_per_request=1)
+    count(stage, 1)
+    client = stage.client()
+    first = stage.call(client, CODEC.encode("get", (b"n",)), reads=reads)
+    late = []
+    stage.settle(lambda flight: not isinstance(flight.message, Reply | QueryReply) or late.append(flight))
+    assert late
+    timers = dict(client.port.timers)
+    client.port.timers.clear()  # its machine sleeps
+    start_anew(stage)
+    stage.call(client, CODEC.encode("get", (b"n",)))
+    stage.settle()
+    present = client.life
+    for flight in late:
+        client.on_message(flight.source, flight.message)
+    assert client.life == present != 0
+    client.port.timers.update(timers)
+    stage.run(200 * MS)
+    assert CODEC.decode("get", stage.results[first]) is None
