@@ -4,11 +4,13 @@ from functools import partial
 
 import pytest
 from acting import MS
+from msgspec.structs import replace
 from test_cluster_started_anew import CODEC, PROTOCOLS, add, start_anew
 
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Limits
+from stretto.core.errors import ClusterReset
 from stretto.core.membership import Membership
 from stretto.replication.administration import OperatorRequest
 from stretto.replication.copying import Copying
@@ -18,6 +20,7 @@ from stretto.replication.messages import (
     HandOver,
     HandOverReply,
     NewEpoch,
+    OtherLife,
     QueryReply,
     Reconfigure,
     ReconfigureReply,
@@ -27,6 +30,7 @@ from stretto.replication.messages import (
 )
 from stretto.replication.observing import Observer
 from stretto.replication.part import ignore_event
+from stretto.replication.sent_requests import Progress
 from stretto.replication.subscribing import Subscriber
 from stretto.services.service import newest
 from stretto.testing.port import RecordingPort
@@ -194,3 +198,22 @@ def test_a_late_answer_does_not_bring_a_former_life_back(reads):
     client.port.timers.update(timers)
     stage.run(200 * MS)
     assert CODEC.decode("get", stage.results[first]) is None
+
+
+@pytest.mark.parametrize("is_refusal", [False, True])
+def test_a_call_whose_answer_comes_after_a_new_life_is_known_ends_with_a_reset(is_refusal):
+    stage = cluster()
+    add(stage, client := stage.client(), 1)
+    stage.run(50 * MS)
+    client._clock.progress = Progress(stage.replicas[0].group.life, 2)
+    call = add(stage, client, 1)
+    late = []
+    stage.settle(lambda flight: not isinstance(flight.message, Reply) or late.append(flight.message))
+    start_anew(stage, lambda flight: not isinstance(flight.message, OtherLife))
+    add(stage, client, 1)
+    stage.settle()
+    assert call not in stage.results
+    client.on_message(0, replace(late[0], results=None, oldest_use=1) if is_refusal else late[0])
+    stage.run(200 * MS)
+    assert isinstance(stage.results[call], ClusterReset)
+    assert count(stage, 1) == 1

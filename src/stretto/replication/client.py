@@ -255,6 +255,8 @@ class SessionClient(ABC):
             self._opening -= 1
             if results is not None:
                 self._take_session(session_from_results(results), sent.spans_lives)
+        elif life_in(session) != self.life:  # a late answer: its calls must not be sent again, or go on unwarned, in the present life
+            self._reset(self._sent.pop(session).calls)
         elif results is None and sent.was_not_executed(oldest_use):
             del self._sent[session]
             self._waiting.extendleft(reversed(open_calls(calls)))  # before later calls of their orders
@@ -283,10 +285,7 @@ class SessionClient(ABC):
 
     def _finish_skipped(self, sent: SentRequest) -> None:
         """End a request of several calls that an operator has skipped. The endless call and equal ones fail; the others are sent again."""
-        if sent.endless is not None:
-            others = [call for call in open_calls(sent.calls) if call.operation != sent.endless]
-            sent.calls = [call for call in sent.calls if call.operation == sent.endless]
-            self._waiting.extendleft(reversed(others))  # before later calls of their order
+        self._waiting.extendleft(reversed(sent.take_innocent()))  # before later calls of their order
         self.finish(sent, (SKIPPED,) * len(sent.calls))
 
     def _fetch(self, reference: bytes, call: Call) -> None:

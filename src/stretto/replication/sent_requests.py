@@ -76,6 +76,14 @@ class SentRequest(msgspec.Struct, eq=False):
         if self.endless is None and 0 <= operation < len(self.calls):
             self.endless = self.calls[operation].operation
 
+    def take_innocent(self) -> list[Call]:
+        """Remove and return the open calls that are known not to be the endless one."""
+        if self.endless is None:
+            return []
+        others = [call for call in open_calls(self.calls) if call.operation != self.endless]
+        self.calls = [call for call in self.calls if call.operation == self.endless]
+        return others
+
     def was_not_executed(self, oldest_use: int) -> bool:
         """Whether a refusal with this `oldest_use` shows that no copy was executed; see `stretto.replication.sessions`."""
         return 0 < oldest_use <= self.after.position and is_of_life(self.request.session, self.after.life)
