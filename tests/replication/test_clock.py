@@ -10,6 +10,7 @@ import pytest
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
 from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Timeouts
+from stretto.core.membership import Membership
 from stretto.core.protocol import BOOTSTRAP
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive.client import AdaptiveClient
@@ -470,6 +471,29 @@ def test_a_client_whose_file_lacks_members_of_its_epoch_takes_no_minority_for_a_
         port.advance(2_000 * MS)
         client.on_timer("tick")
         assert "was not sent. The cluster has 3 members, and the configuration names 1" in str(outcomes[0])
+
+
+@pytest.mark.parametrize("told_n", [1, 3])
+@pytest.mark.parametrize("reads", [False, True])
+def test_the_number_of_members_holds_for_one_life(told_n, reads):
+    """A restored cluster has reached the epoch that the client knows from the former life."""
+    config = ClusterConfig(CONFIG.replicas[:1], protocol="unreplicated")
+    port, server_port, outcomes = ClockPort(CLIENT, replicas=1), ClockPort(0, replicas=1), []
+    server = Server(server_port, config, 0, ServiceMachine(KeyValueStore), BOOTSTRAP)
+    client = protocol("unreplicated").client(port, config)
+    client.follow(Membership(1, bytes(8), bytes(16), config.places, (1,), 0, 9, bytes(16)))
+    client.call(ServiceCodec(KeyValueStore).encode("get", (b"key",)), outcomes.append, 1_000 * MS, reads=reads)
+    for _ in range(5):
+        port.end_burst(client)
+        for _, message in port.take_sent():
+            server.on_message(CLIENT, message)
+        server_port.end_burst(server)
+        for _, message in server_port.take_sent():
+            client.on_message(0, msgspec.structs.replace(message, replicas=told_n) if isinstance(message, TimeReply) else message)
+        port.advance(50 * MS)
+        server_port.advance(50 * MS)
+        client.on_timer("late queries")
+    assert outcomes == ([] if told_n == 3 else [b"\xc0"])
 
 
 def test_a_clock_beyond_what_a_message_can_carry_does_not_spoil_the_answers():

@@ -334,7 +334,7 @@ def test_a_client_stamps_with_the_time_of_a_replica_that_told_only_its_wall_cloc
 def test_a_client_asks_all_new_members_for_the_time():
     port = ClockPort(CLIENT)
     clock = ClientClock(port, 3, None)
-    clock.follow(5)
+    clock.follow(5, b"")
     clock.ask(MS)
     assert asked(port) == [0, 1, 2, 3, 4]
 

@@ -364,7 +364,7 @@ class SessionClient(ABC):
         self.n = n = len(membership.replicas)
         self._quorums = Quorums.of(n)
         self.forget_views()
-        self._clock.follow(n)
+        self._clock.follow(n, membership.life)
         for sent in self._sent.values():
             sent.tally, sent.other_life = None, 0
             self.transmit(sent)
@@ -377,7 +377,7 @@ class SessionClient(ABC):
         """Handle any message but a reply to a request. The client believes `OtherLife` once f+1 replicas have sent it."""
         if type(message) is NewEpoch and source < self.n and self.life in (0, short_life(message.membership.life)):
             return self.port.succeed(message.membership)
-        if type(message) is QueryReply and self._clock.told_n == self.n:
+        if type(message) is QueryReply and self._clock.is_n_right(message.life or self.life):
             return None if self._queries.on_reply(source, message) else self.ignore("answer to a finished query")
         if type(message) is TimeReply and source < self.n:
             was_known = self._clock.is_known

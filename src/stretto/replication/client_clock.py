@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from stretto.core.leases import MARGIN_S, STEERING
+from stretto.core.membership import short_life
 from stretto.core.node import Address, Port
 from stretto.replication.clock import INTERVAL_NS, ClockSamples
 from stretto.replication.deadlines import Bound
@@ -39,6 +40,7 @@ class ClientClock:
     - `samples`: the median of the wall clocks, for deadlines;
     - `progress`: the highest committed position that a replica has reported;
     - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the client would count wrong quorums.
+      It holds for one life: a restored cluster may reach the same epoch with other members.
 
     Parameters: `bound`, the client's deadline bound, if any. It is told when the median or the members change.
     `is_n_sure`: False if a replica has to confirm `n`, as in a later epoch, whose digest does not cover it.
@@ -54,6 +56,7 @@ class ClientClock:
         self._port = port
         self._has_clock = port.wall_ns is not None
         self.told_n = n if is_n_sure or not self._has_clock else 0
+        self._told_life = b""  # the life that has `told_n` members; empty if no replica has named it
         self.until_ns = -_NEVER if self._has_clock else _NEVER
         self._readings: dict[Address, Reading] = {}
         self._wall_only = 0  # the replicas that have told only their wall clock, as bits
@@ -87,6 +90,10 @@ class ClientClock:
         """How many replicas have answered one of the last two questions."""
         return (self._heard | self._heard_before).bit_count()
 
+    def is_n_right(self, life: int) -> bool:
+        """Whether the cluster is known to have `n` members in this life, which is given as in the names of sessions."""
+        return self.told_n == self.n and (not (life and self._told_life and self._has_clock) or life == short_life(self._told_life))
+
     @property
     def objection(self) -> str:
         """The end of an error's text if the configuration has the wrong number of members; else empty."""
@@ -119,10 +126,9 @@ class ClientClock:
         """Take a replica's answer."""
         now_ns, bit = self._port.boot_ns, 1 << source
         self._heard |= bit
+        self.told_n, self._told_life = message.replicas or self.told_n or self.n, message.life or self._told_life
         if self.told_n != self.n:
-            self.told_n = message.replicas or self.told_n or self.n
-            if self.told_n != self.n:
-                return
+            return
         before_ns = self.samples.offset_ns
         self.samples.add(source, message.sent_ns, message.median_ns or message.cluster_ns or message.wall_ns, now_ns)
         if self._bound is not None:
@@ -157,9 +163,10 @@ class ClientClock:
             self.wait_ns = max(0, most_ns - self.offset_ns - _BEHIND_NS)
             self.until_ns = sorted(reading.asked_ns for reading in usable.values())[-needed] + _USABLE_NS
 
-    def follow(self, n: int) -> None:
-        """There are `n` replicas now."""
+    def follow(self, n: int, life: bytes) -> None:
+        """There are `n` replicas now, in this life."""
         self.n = self.told_n = n
+        self._told_life = life
         if self._bound is not None:
             self._bound.follow(n)
 
@@ -171,6 +178,6 @@ class ClientClock:
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
         readings = [[replica, *reading.snapshot()] for replica, reading in sorted(self._readings.items())]
-        asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n]
+        asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n, self._told_life]
         asking += [self._since_ns, *self.pauses.snapshot()]
         return [*self.samples.snapshot(), self.progress, self.offset_ns, self.wait_ns, self.until_ns, readings, self._wall_only, *asking]
