@@ -15,6 +15,7 @@ from stretto.core.membership import Membership
 from stretto.replication.administration import OperatorRequest
 from stretto.replication.copying import Copying
 from stretto.replication.messages import (
+    OPEN_SESSION,
     CheckpointChunk,
     Entries,
     HandOver,
@@ -217,3 +218,17 @@ def test_a_call_whose_answer_comes_after_a_new_life_is_known_ends_with_a_reset(i
     stage.run(200 * MS)
     assert isinstance(stage.results[call], ClusterReset)
     assert count(stage, 1) == 1
+
+
+def test_a_spare_session_does_not_hide_a_new_life():
+    stage = cluster()
+    add(stage, client := stage.client(), 1)
+    stage.run(50 * MS)
+    calls = [add(stage, client, 1) for _ in range(2)]
+    stage.settle(lambda flight: getattr(flight.message, "session", None) != OPEN_SESSION)
+    assert all(call in stage.results for call in calls)
+    start_anew(stage)
+    stage.run(500 * MS)
+    call = add(stage, client, 1)
+    stage.run(500 * MS)
+    assert isinstance(stage.results[call], ClusterReset)

@@ -349,8 +349,8 @@ class SessionClient(ABC):
         self._pacing.note_departure()
 
     def _take_session(self, session: int, spans_lives: bool) -> None:
-        """Take a newly opened session into use, unless it may be a late answer that would turn the life back."""
-        if spans_lives and life_in(session) != self.life:
+        """Take a newly opened session into use, unless it may turn the life back, or would change it while no call waits to be told."""
+        if life_in(session) != self.life and (spans_lives or (self.life and not self._waiting)):
             return
         if session in self._sent:
             self._reset(self._sent.pop(session).calls)  # this name belongs to another session now, so the cluster was started anew
