@@ -1,6 +1,8 @@
 """The files of a running cluster are edited, rightly or by mistake. Calls go on, and the pages say what is true."""
 
+import asyncio
 import json
+from contextlib import closing
 from threading import Event
 from unittest.mock import Mock
 from urllib.error import HTTPError
@@ -11,10 +13,12 @@ from msgspec.structs import replace
 
 import stretto
 from hosting import patient
+from stretto.catalog import protocol_for
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
 from stretto.core.roles import Role
 from stretto.runtime import renewal
+from stretto.runtime.client_host import ClientHost
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.names import Names
 from stretto.runtime.ports import free_ports
@@ -174,3 +178,14 @@ def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch)
     answers.set()
     wait_for(lambda: sealing.read_again() or (sealing.keys, sealing.problems) == (newer, []), "the new keys count")
     wait_for(lambda: renewed.value != former, "the new text counts")
+
+
+def test_a_client_with_short_calls_and_long_pauses_asks_for_the_members(monkeypatch):
+    now_ns, asked, config = 10**12, [], loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
+    monkeypatch.setattr("stretto.runtime.upkeep.monotonic_ns", lambda: now_ns)
+    with closing(asyncio.new_event_loop()) as loop, closing(ClientHost(protocol_for(config), config, loop)) as client:
+        client.host.upkeep.inquire = asked.append
+        for step_ms in (2_000, 100, 100) * 3:
+            now_ns += step_ms * 1_000_000
+            client.host.upkeep.run()
+    assert asked

@@ -110,8 +110,10 @@ class Upkeep:
     def run(self) -> None:
         """Look whether something is wrong, and do what is due."""
         host, now_ns = self._host, monotonic_ns()
-        if host.wire.messages_received != self._heard or now_ns - self._due_ns > _SILENCE_NS:  # a message came, or the node was idle
+        if host.wire.messages_received != self._heard:
             self._heard, self._heard_ns = host.wire.messages_received, now_ns
+        elif (idle_ns := now_ns - self._due_ns) > _SILENCE_NS:  # a client adds its silences up: each of its calls may end sooner
+            self._heard_ns = self._heard_ns + idle_ns if self._member is None else now_ns
         self._due_ns = now_ns + _INTERVAL_NS
         host.serve()
         if host.bursts.is_deaf:
