@@ -145,19 +145,23 @@ def test_a_backup_takes_no_state_of_a_former_life(second_life):
 @pytest.mark.parametrize(
     ("question", "reply"),
     [
-        (partial(HandOver, successor=1), HandOverReply),
+        (partial(HandOver, successor=9), HandOverReply),
         (partial(Upgrade, without=()), UpgradeReply),
         (partial(Reconfigure, epoch=0, replicas=()), ReconfigureReply),
     ],
 )
-def test_an_order_to_a_former_life_is_ignored(question, reply):
+@pytest.mark.parametrize("is_duplicate", [False, True])
+def test_an_order_counts_once_and_in_its_life(question, reply, is_duplicate):
     stage = cluster()
     stage.nodes[OUTSIDE] = OperatorRequest(stage._port(OUTSIDE), stage.config, question, reply, ignore_event)
     stage.deliver(source=OUTSIDE)
     stage.deliver(to=OUTSIDE)
     [order] = stage.waiting(source=OUTSIDE)
     stage.crash(OUTSIDE)
-    start_anew(stage)
+    if is_duplicate:
+        stage.settle()
+    else:
+        start_anew(stage)
     stage.replicas[0].on_message(OUTSIDE, order.message)
     assert stage.in_flight == []
 

@@ -7,6 +7,7 @@ Two messages count in views that are not this replica's: a StartView of a higher
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -68,6 +69,9 @@ from stretto.replication.messages import (
 )
 from stretto.replication.part import Handler, ignore_event
 from stretto.replication.state import ReplicatedState
+
+_MOST_ORDERS = 1_024
+"""The number of operators' orders that are remembered, so that a duplicate of a refused one is not obeyed later."""
 
 
 class Sender(Enum):
@@ -248,6 +252,7 @@ class Gate:
         self._state = state
         self._clients_from = clients_from
         self._do = do
+        self._orders: deque[tuple[Address, int]] = deque(maxlen=_MOST_ORDERS)
         self.accept = do.accept
         rule = rules.get(Request)
         assert rule is None or (rule.senders, rule.to_leader, rule.otherwise) == (FROM_CLIENT, False, Action.KEEP), (
@@ -291,8 +296,8 @@ class Gate:
             return group.ignore("of a group of another size")
         if is_peer_message and message.incarnations != group.incarnations and not group.is_of_this_life(message.incarnations):
             return group.ignore("of another life of the cluster")
-        if rule.names_life and message.life not in (b"", group.life):
-            return group.ignore("of another life of the cluster")
+        if rule.names_life and message.life and (reason := self._why_late(source, message)):
+            return group.ignore(reason)
         if status not in IN_SERVICE and status not in rule.statuses:
             if status is Status.RECOVERING and is_peer_message:
                 self._do.learn(message.incarnations)  # a peer that knows a higher incarnation of ours ignores what we ask
@@ -321,6 +326,16 @@ class Gate:
         if is_peer_message and rule.older is not None and status in IN_VIEW:
             self._do.hear(source)
         return handler(source, message)
+
+    def _why_late(self, source: Address, message: Any) -> str:
+        """Why a message that names a life does not count any more; empty if it does. An operator sends each such order once."""
+        if message.life != self._group.life:
+            return "of another life of the cluster"
+        if source >= self._clients_from:
+            if (source, message.nonce) in self._orders:
+                return "a duplicate of an order"
+            self._orders.append((source, message.nonce))
+        return ""
 
     def _keep_or_ignore(self, source: Address, request: Request) -> None:
         """Keep a request that is not accepted now, or ignore it."""
