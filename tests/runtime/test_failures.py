@@ -8,9 +8,11 @@ from contextlib import closing
 import pytest
 
 from hosting import Note, local_config
+from stretto.catalog import protocol_for
 from stretto.core.membership import Membership
 from stretto.runtime import sockets, timers
 from stretto.runtime.bursts import Bursts
+from stretto.runtime.client_host import ClientHost
 from stretto.runtime.host import NodeHost
 from stretto.runtime.sockets import open_client_sockets
 from stretto.runtime.watchdog import Watchdog
@@ -195,3 +197,9 @@ def test_sockets_that_cannot_be_opened_anew_leave_no_others_open(monkeypatch):
         sockets.open_anew(CONFIG, opened)
     assert [sock.fileno() for sock in made] == [-1]
     opened.close()
+
+
+def test_the_metrics_of_a_client_count_its_failed_calls():
+    with closing(asyncio.new_event_loop()) as loop, closing(ClientHost(protocol_for(CONFIG), CONFIG, loop)) as client:
+        client.call(bytes(CONFIG.limits.max_request_bytes + 1), lambda outcome: None)
+        assert client.metrics()["failures"] == {"RequestTooLarge": 1}

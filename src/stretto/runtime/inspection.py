@@ -69,7 +69,7 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
     metrics.update({name: getattr(host.wire, name) for name in _COUNTERS})
     metrics.update(host.disk_metrics())
     metrics.update(host.upkeep.metrics())
-    metrics["failures"] = dict(sorted(host.failures.counts.items()))
+    metrics["failures"] = dict(sorted({**metrics.get("failures", {}), **host.failures.counts}.items()))  # a client counts failed calls
     metrics["turn_s"] = Histogram(host.wire.turn_counts, host.wire.turns_ns).metrics()
     metrics["sealed"] = host.sealing is not None
     if host.sealing is not None and isinstance(host.sealing.keys, Ring):
