@@ -16,12 +16,14 @@ from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive.client import AdaptiveClient
 from stretto.protocols.adaptive.messages import COMMITTED, AdaptiveReply
 from stretto.protocols.nopaxos.sequencer import Sequencer
+from stretto.protocols.speculative.messages import SpeculativeReply
 from stretto.protocols.unreplicated.replica import Server
 from stretto.replication.clock import INTERVAL_NS, ClockSamples, ClusterClock
 from stretto.replication.group import Group
 from stretto.replication.messages import OPEN_SESSION, DatedRequest, Delay, GetTime, Request, TimeQuality, TimeReply
 from stretto.replication.part import Shared, ignore_event
 from stretto.replication.pending import PendingRequests
+from stretto.replication.sessions import session_name
 from stretto.replication.state import ReplicatedState
 from stretto.replication.timekeeping import Reading
 from stretto.services.service import ServiceCodec, ServiceMachine
@@ -494,6 +496,22 @@ def test_the_number_of_members_holds_for_one_life(told_n, reads):
         server_port.advance(50 * MS)
         client.on_timer("late queries")
     assert outcomes == ([] if told_n == 3 else [b"\xc0"])
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_no_quorum_counts_in_a_life_whose_number_of_members_is_not_known(is_confirmed):
+    """The client still has a time, because its machine was paused or the word of the members came late."""
+    config, life = ClusterConfig(CONFIG.replicas[:1]), b"present life...."
+    port, outcomes = ClockPort(CLIENT, replicas=1), []
+    client = protocol("speculative").client(port, config)
+    client.on_message(0, TimeReply(port.boot_ns, T, T, life=life, replicas=1))
+    client.follow(Membership(1, bytes(8), life if is_confirmed else bytes(16), config.places, (1,), 0, 9, bytes(16)))
+    client.call(b"write", outcomes.append)
+    for result in (msgspec.msgpack.encode(session_name(life, bytes(16))), b"done"):
+        port.end_burst(client)
+        [request] = [message for _, message in port.take_sent() if isinstance(message, Request)]
+        client.on_message(0, SpeculativeReply(0, 1, b"", request.session, request.number, (result,), False))
+    assert outcomes == [b"done"] * is_confirmed
 
 
 def test_a_clock_beyond_what_a_message_can_carry_does_not_spoil_the_answers():

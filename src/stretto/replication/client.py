@@ -231,6 +231,8 @@ class SessionClient(ABC):
         tally, view = sent.tally, message.view
         if tally is None or view > tally.view:
             sent.answered = True
+            if message.session and not self._clock.is_n_right(life_in(message.session)):
+                return None
             sent.tally = self.new_tally(message)
         elif view < tally.view:
             self.ignore("of an older view")
@@ -317,7 +319,8 @@ class SessionClient(ABC):
         """Lend a session, if a quorum is likely to answer at once and alike. A replica counts if it has answered one of the last two
         questions for the time."""
         may = self._idle and self.is_idle and self.on_sent is None and (self._bound is None or not self._bound.in_use)
-        if not may or not self._clock.is_exact or not self.may_query() or not self.completes_query(self._clock.answering, True):
+        is_sure = self._clock.is_exact and self._clock.is_n_right(self.life)
+        if not may or not is_sure or not self.may_query() or not self.completes_query(self._clock.answering, True):
             return None
         self._is_lent = True
         answers = ((votes, has_leader) for votes in range(1, self.n + 1) for has_leader in (False, True))
@@ -388,10 +391,8 @@ class SessionClient(ABC):
         if type(message) is Delay and source < self.n and self._bound is not None:
             return self._bound.add(source, message.delay_ns, message.sent_ns, self._clock.median_ns)
         if type(message) is ResultReply and source < self.n:
-            if message.interrupted is not None:
-                session, number, operation = message.interrupted
-                sent = self.find(session, number)
-                return None if sent is None else sent.note_interrupted(operation)
+            if message.interrupted is not None and (sent := self.find(*message.interrupted[:2])) is not None:
+                sent.note_interrupted(message.interrupted[2])
             return self._fetcher.on_reply(source, message)
         if type(message) is not OtherLife or source >= self.n:
             return self.ignore("not for a client")

@@ -40,7 +40,6 @@ class ClientClock:
     - `samples`: the median of the wall clocks, for deadlines;
     - `progress`: the highest committed position that a replica has reported;
     - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the client would count wrong quorums.
-      It holds for one life: a restored cluster may reach the same epoch with other members.
 
     Parameters: `bound`, the client's deadline bound, if any. It is told when the median or the members change.
     `is_n_sure`: False if a replica has to confirm `n`, as in a later epoch, whose digest does not cover it.
@@ -56,7 +55,7 @@ class ClientClock:
         self._port = port
         self._has_clock = port.wall_ns is not None
         self.told_n = n if is_n_sure or not self._has_clock else 0
-        self._told_life = b""  # the life that has `told_n` members; empty if no replica has named it
+        self._n_by_life: dict[int, int] | None = None if self.told_n else {}  # None while `n` is sure; a670420 names life 0
         self.until_ns = -_NEVER if self._has_clock else _NEVER
         self._readings: dict[Address, Reading] = {}
         self._wall_only = 0  # the replicas that have told only their wall clock, as bits
@@ -91,8 +90,12 @@ class ClientClock:
         return (self._heard | self._heard_before).bit_count()
 
     def is_n_right(self, life: int) -> bool:
-        """Whether the cluster is known to have `n` members in this life, which is given as in the names of sessions."""
-        return self.told_n == self.n and (not (life and self._told_life and self._has_clock) or life == short_life(self._told_life))
+        """Whether the cluster is known to have `n` members in this life, which is given as in the names of sessions.
+
+        A restored cluster may reach the same epoch with more members, so no quorum counts before that.
+        """
+        told = self._n_by_life
+        return told is None or (told.get(life, told.get(0)) if life else self.told_n) == self.n
 
     @property
     def objection(self) -> str:
@@ -126,7 +129,9 @@ class ClientClock:
         """Take a replica's answer."""
         now_ns, bit = self._port.boot_ns, 1 << source
         self._heard |= bit
-        self.told_n, self._told_life = message.replicas or self.told_n or self.n, message.life or self._told_life
+        self.told_n = message.replicas or self.told_n or self.n
+        if self._n_by_life is not None and (message.life or not message.replicas):
+            self._n_by_life[short_life(message.life) if message.life else 0] = self.told_n
         if self.told_n != self.n:
             return
         before_ns = self.samples.offset_ns
@@ -166,7 +171,7 @@ class ClientClock:
     def follow(self, n: int, life: bytes) -> None:
         """There are `n` replicas now, in this life."""
         self.n = self.told_n = n
-        self._told_life = life
+        self._n_by_life = {short_life(life): n} if self._has_clock else None
         if self._bound is not None:
             self._bound.follow(n)
 
@@ -178,6 +183,6 @@ class ClientClock:
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
         readings = [[replica, *reading.snapshot()] for replica, reading in sorted(self._readings.items())]
-        asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n, self._told_life]
+        asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n, self._n_by_life]
         asking += [self._since_ns, *self.pauses.snapshot()]
         return [*self.samples.snapshot(), self.progress, self.offset_ns, self.wait_ns, self.until_ns, readings, self._wall_only, *asking]

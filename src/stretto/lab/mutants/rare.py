@@ -341,6 +341,8 @@ MUTANTS = (
         """\
         if tally is None or view > tally.view:
             sent.answered = True
+            if message.session and not self._clock.is_n_right(life_in(message.session)):
+                return None
             sent.tally = self.new_tally(message)
         elif view < tally.view:
             self.ignore("of an older view")
@@ -349,6 +351,8 @@ MUTANTS = (
         """\
         if tally is None:
             sent.answered = True
+            if message.session and not self._clock.is_n_right(life_in(message.session)):
+                return None
             sent.tally = self.new_tally(message)
 """,
         after(_ANSWERS_OF_TWO_VIEWS),
