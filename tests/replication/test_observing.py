@@ -259,3 +259,13 @@ def test_an_observer_releases_at_its_next_checkpoint_what_an_admin_has_stopped_f
     node.reads._port.advance(60_000_000_000)
     node.on_message(0, Entries(3, [opening(3), opening(4)]))
     assert not node.state.checkpoints.kept_after
+
+
+@pytest.mark.parametrize("durable", [False, True])
+def test_an_observer_with_records_of_a_former_life_stops_before_it_is_a_member(durable):
+    port, joined = RecordingPort(OWN, durable=durable), []
+    node = observe(port, lambda *one: joined.append(one))
+    node.on_message(0, Origin(0, b"a former life..."))
+    node.on_message(0, Entries(1, [opening(1)]))
+    node.follow(members(1, 0, 1, 5))
+    assert (port.stopped is not None, not joined) == (durable, durable)

@@ -72,6 +72,8 @@ _MARK_INTERVAL_NS = 1_000_000_000
 
 _MOST_WAITING = 16_384
 
+_STARTED_ANEW = "the cluster was started anew, or has lost what this observer has; start it again"
+
 
 class _Mark(NamedTuple):
     """A mark: when its call was made, and the session and number of its request, once that is sent."""
@@ -219,7 +221,7 @@ class Observer:
         if self._next is not None and life == self._life:
             return
         if self.state.log.last:
-            self._stop("the cluster was started anew, or has lost what this observer has; start it again")
+            self._stop(_STARTED_ANEW)
         elif life != self._life:
             self._life = life
             self._next = self._mark = self.state.arrival = None
@@ -260,6 +262,9 @@ class Observer:
         self._source %= self._n
         if self._place in membership.replicas and self._on_joined is not None:
             joined, self._on_joined = self._on_joined, None
+            if self._port.durable and self.state.log.last and membership.life != self._life:
+                self._stop(_STARTED_ANEW)  # records name no life, so they would pass for the member's; the next start discards them
+                return
             joined(membership, self._incarnation)
         self._say_join()
         self._ask()
