@@ -65,7 +65,11 @@ def make(file: Path, observer: Place | None, config_file: Path, as_json: bool) -
         source, target, life = _wait_until_committed(config, observer)
     asked = config if observer is None else config.observed_at(observer)
     with ended_by_signals(), BackupWriter(file, header_for(config, life, target)) as writer, progress_line(start="copying") as progress:
-        asyncio.run(copy_state(asked, protocol_for(config).message_types, source, target, writer, progress))
+        try:
+            asyncio.run(copy_state(asked, protocol_for(config).message_types, source, target, writer, progress))
+        except ClusterUnavailable:  # the answers of a new life are ignored, so it looks like silence
+            _require_life(asked, source, life)
+            raise
         _require_life(asked, source, life)
         writer.finish()
     _tell(writer.size, target, file, as_json)
