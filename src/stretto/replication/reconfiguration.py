@@ -115,7 +115,7 @@ class Reconfiguration(Part):
         lacking = self._lacking_after(message.position)
         is_close = sum(lacking) <= min(_CLOSE_BYTES, _CLOSE_CHUNKS * self._config.limits.max_transfer_bytes)
         if (former := self.joining.get(message.place)) is not None and former.join.incarnation != message.incarnation:
-            is_close = False  # this may be a late Join of a start that is over; the next one tells
+            is_close = False  # this may be a late Join of a start that is over; two of those in a row go unnoticed
         self.joining[message.place] = Joining(message, self.port.now_ns, source, *lacking, is_close)
 
     def _lacking_after(self, position: int | None) -> tuple[int, int]:
