@@ -150,20 +150,24 @@ def test_a_backup_takes_no_state_of_a_former_life(second_life):
         (partial(Reconfigure, epoch=0, replicas=()), ReconfigureReply),
     ],
 )
-@pytest.mark.parametrize("is_duplicate", [False, True])
-def test_an_order_counts_once_and_in_its_life(question, reply, is_duplicate):
-    stage = cluster()
+@pytest.mark.parametrize("meanwhile", ["it was answered", "it was answered and the leader restarted", "the cluster began anew"])
+def test_an_order_counts_once_and_in_its_life(question, reply, meanwhile):
+    stage = Stage(catalog.protocol("multipaxos"), 1, lambda: newest(KeyValueStore), durable=True)
     stage.nodes[OUTSIDE] = OperatorRequest(stage._port(OUTSIDE), stage.config, question, reply, ignore_event)
     stage.deliver(source=OUTSIDE)
     stage.deliver(to=OUTSIDE)
     [order] = stage.waiting(source=OUTSIDE)
     stage.crash(OUTSIDE)
-    if is_duplicate:
-        stage.settle()
-    else:
+    if "anew" in meanwhile:
         start_anew(stage)
+    stage.settle()
+    if "restarted" in meanwhile:
+        stage.crash(0)
+        stage.restart(0)
+        stage.run(100 * MS)
     stage.replicas[0].on_message(OUTSIDE, order.message)
     assert stage.in_flight == []
+    assert stage.replicas[0].group.ignored["a late or repeated order"] == 1
 
 
 @pytest.mark.parametrize("node", ["client", "observer", "subscriber"])

@@ -75,6 +75,7 @@ Starting and catching up
 What operators do
 
     administration     the node of an operator's command
+    tickets            telling an order or a Join from a late copy
     handing_over       moving the leader
     versions           upgrades of the service
     reconfiguration    changes of members

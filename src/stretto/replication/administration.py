@@ -29,7 +29,8 @@ class OperatorRequest(Generic[Reply]):
 
     A replica that was paused may obey a copy of the question after another copy was refused. So the node retransmits only a *probe*, which
     the leader of every release refuses: an upgrade without any replica. Whoever answers that gets one copy of the question, with a nonce of
-    its own and for its life alone. A refusal is final if all copies have been refused; otherwise its reason ends with `IN_DOUBT`.
+    its own and the ticket from that answer, so a duplicate does not count. A refusal is final if all copies have been refused; otherwise
+    its reason ends with `IN_DOUBT`.
     """
 
     def __init__(
@@ -62,7 +63,7 @@ class OperatorRequest(Generic[Reply]):
         if source not in self._replicas or self._on_answer is None:
             return
         if isinstance(message, UpgradeReply) and message.nonce == self._nonce:
-            self._port.send(source, replace(self._ask(self._nonce + 1), life=message.life))
+            self._port.send(source, replace(self._ask(self._nonce + 1), ticket=message.ticket))
             self._port.set_timer("ask", self._interval_ns)
             self._unanswered.add(self._nonce + 1)
             self._nonce += 2

@@ -1,13 +1,12 @@
 """The gate: one table that says which messages count, applied before any handler.
 
-It checks, in this order: the sender, the number of replicas that it assumes, the life, whether this replica is in service, the
-incarnations, whether the message is for the leader, the view, the status. A handler may rely on all of this, and checks only the content.
-Two messages count in views that are not this replica's: a StartView of a higher view, and a GetStartView of any.
+It checks, in this order: the sender, the number of replicas that it assumes, the life or ticket, whether this replica is in service,
+the incarnations, whether the message is for the leader, the view, the status. A handler may rely on all of this, and checks only the
+content. Two messages count in views that are not this replica's: a StartView of a higher view, and a GetStartView of any.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -70,9 +69,6 @@ from stretto.replication.messages import (
 from stretto.replication.part import Handler, ignore_event
 from stretto.replication.state import ReplicatedState
 
-_MOST_ORDERS = 1_024
-"""The number of operators' orders that are remembered, so that a duplicate of a refused one is not obeyed later."""
-
 
 class Sender(Enum):
     """The kind of node that sends a message. Addresses below n are replicas; the sequencers' addresses follow; all others are clients."""
@@ -103,6 +99,7 @@ class Rule:
     - `statuses`: the statuses in which it counts; `otherwise`: the action in another status.
     - `older`, `higher`: the action for a message about an older or a higher view than ours; None if it is not compared with our view.
     - `names_life`: whether the message has a `Life` that must be ours. A `PeerMessage` shows its life by its incarnations.
+    - `is_order`: whether the message counts only with its sender's ticket, which it uses up.
     """
 
     senders: tuple[Sender, ...]
@@ -112,6 +109,7 @@ class Rule:
     older: Action | None = None
     higher: Action | None = None
     names_life: bool = False
+    is_order: bool = False
 
 
 Rules: TypeAlias = dict[type[Message], Rule]
@@ -182,11 +180,11 @@ PEER_RULES: Rules = {
     Heard: Rule(FROM_REPLICA, IN_SERVICE),
     GetWritten: Rule(FROM_REPLICA, ANY_STATUS),
     WrittenReply: Rule(FROM_REPLICA, (Status.RESUMING,)),
-    Upgrade: Rule(FROM_CLIENT, NORMAL, to_leader=True, names_life=True),
-    HandOver: Rule(FROM_CLIENT, NORMAL, to_leader=True, names_life=True),
+    Upgrade: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
+    HandOver: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
     Join: Rule((Sender.ADMIN,), IN_SERVICE),
     Follow: Rule((Sender.ADMIN,), IN_SERVICE),
-    Reconfigure: Rule(FROM_CLIENT, NORMAL, to_leader=True, names_life=True),
+    Reconfigure: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
     NewEpoch: Rule(FROM_REPLICA, ANY_STATUS),
     CompareOutcomes: Rule(FROM_REPLICA, IN_SERVICE),
     Outcomes: Rule(FROM_REPLICA, IN_SERVICE),
@@ -252,7 +250,6 @@ class Gate:
         self._state = state
         self._clients_from = clients_from
         self._do = do
-        self._orders: deque[tuple[Address, int]] = deque(maxlen=_MOST_ORDERS)
         self.accept = do.accept
         rule = rules.get(Request)
         assert rule is None or (rule.senders, rule.to_leader, rule.otherwise) == (FROM_CLIENT, False, Action.KEEP), (
@@ -296,8 +293,10 @@ class Gate:
             return group.ignore("of a group of another size")
         if is_peer_message and message.incarnations != group.incarnations and not group.is_of_this_life(message.incarnations):
             return group.ignore("of another life of the cluster")
-        if rule.names_life and message.life and (reason := self._why_late(source, message)):
-            return group.ignore(reason)
+        if rule.names_life and message.life not in (b"", group.life):
+            return group.ignore("of another life of the cluster")
+        if rule.is_order and message.ticket and group.tickets.take(source, message.ticket) is None:
+            return group.ignore("a late or repeated order")
         if status not in IN_SERVICE and status not in rule.statuses:
             if status is Status.RECOVERING and is_peer_message:
                 self._do.learn(message.incarnations)  # a peer that knows a higher incarnation of ours ignores what we ask
@@ -326,16 +325,6 @@ class Gate:
         if is_peer_message and rule.older is not None and status in IN_VIEW:
             self._do.hear(source)
         return handler(source, message)
-
-    def _why_late(self, source: Address, message: Any) -> str:
-        """Why a message that names a life does not count any more; empty if it does. An operator sends each such order once."""
-        if message.life != self._group.life:
-            return "of another life of the cluster"
-        if source >= self._clients_from:
-            if (source, message.nonce) in self._orders:
-                return "a duplicate of an order"
-            self._orders.append((source, message.nonce))
-        return ""
 
     def _keep_or_ignore(self, source: Address, request: Request) -> None:
         """Keep a request that is not accepted now, or ignore it."""

@@ -16,6 +16,7 @@ from stretto.replication.messages import HASH_BYTES, NewEpoch
 from stretto.replication.quorums import Quorums
 from stretto.replication.records import Known
 from stretto.replication.state import ReplicatedState
+from stretto.replication.tickets import Tickets
 
 
 class Status(Enum):
@@ -92,6 +93,7 @@ class Group:
     - `ended`: the other replicas and the sequencers whose processes have ended, by a notice, and that have not taken part in a view since.
       Each has the time until which its messages do not disprove the notice: a process that is leaving still serves.
     - `rests`: whether this replica rests; see `stretto.replication.resting`.
+    - `tickets`: by operator, the ticket with which its next order counts.
     - `ignored`: how many messages have changed nothing, by reason.
     - `membership`: the members of this epoch; None in the first one. It names their first incarnations.
     """
@@ -120,6 +122,7 @@ class Group:
             self.incarnations = self.first = membership.incarnations
         self.ended: dict[Address, int] = {}
         self.rests = False
+        self.tickets = Tickets(port)
         self.ignored: dict[str, int] = {}
 
     # Views
@@ -274,5 +277,6 @@ class Group:
 
     def snapshot(self) -> Any:
         """The fields as canonical plain data."""
-        others = self.rests, [[member, self.port.now_ns < until_ns] for member, until_ns in sorted(self.ended.items())]
+        ended = [[member, self.port.now_ns < until_ns] for member, until_ns in sorted(self.ended.items())]
+        others = self.rests, ended, self.tickets.snapshot()
         return [self.view, self.last_normal_view, self.status.value, self.incarnations, self.first, self.life, self.successor, *others]

@@ -37,6 +37,9 @@ Life: TypeAlias = bytes
 """The life of the cluster to which a message belongs. The network may delay a message until the cluster has begun again on the same
 addresses, so a node of another life ignores it. It is empty from release a670420, and the message then counts."""
 
+Ticket: TypeAlias = bytes
+"""See `stretto.replication.tickets`. An order from release a670420 has an empty one, and counts."""
+
 MAX_OPERATIONS = 1_024
 """The number of operations that a request may have."""
 
@@ -264,16 +267,16 @@ class Upgrade(Message, frozen=True, array_like=True, tag=75, gc=False):
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     without: tuple[Address, ...]
-    life: Life = b""
+    ticket: Ticket = b""
 
 
 class UpgradeReply(Message, frozen=True, array_like=True, tag=76, gc=False):
-    """The answer: the change to `version` has begun; or `reason` says why not, and `version` is the active one."""
+    """The answer: the change to `version` has begun; or `reason` says why not, and `version` is the active one. `ticket`: for one order."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     version: int
     reason: str
-    life: Life = b""
+    ticket: Ticket = b""
 
 
 class HandOver(Message, frozen=True, array_like=True, tag=88, gc=False):
@@ -281,7 +284,7 @@ class HandOver(Message, frozen=True, array_like=True, tag=88, gc=False):
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     successor: Annotated[Address, Meta(ge=0, lt=1 << 62)]
-    life: Life = b""
+    ticket: Ticket = b""
 
 
 class HandOverReply(Message, frozen=True, array_like=True, tag=89, gc=False):
@@ -312,7 +315,7 @@ class Reconfigure(Message, frozen=True, array_like=True, tag=93, gc=False):
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     epoch: int
     replicas: tuple[Place, ...]
-    life: Life = b""
+    ticket: Ticket = b""
 
 
 class ReconfigureReply(Message, frozen=True, array_like=True, tag=94, gc=False):

@@ -187,7 +187,7 @@ class Versions(Part):
             version, reason = self.state.configuration.version, "the key that asks is not an admin's"
         if not reason and not self._stamp_upgrade():
             return  # the operator's node asks again
-        self.port.send(source, UpgradeReply(message.nonce, version, reason, self.group.life))
+        self.port.send(source, UpgradeReply(message.nonce, version, reason, self.group.tickets.give(source)))
         if not reason:
             self.shared.want_view("configuration", configuration=msgspec.structs.replace(self.state.configuration, version=version))
 

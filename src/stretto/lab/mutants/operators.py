@@ -25,6 +25,14 @@ MUTANTS = (
         scenario("test_reconfiguration.py::test_an_epoch_does_not_end_before_enough_members_that_stay_have_its_end"),
     ),
     Mutant(
+        "order-without-its-ticket",
+        "An operator's order counts only with a ticket of this process, and once",
+        "stretto.replication.gate",
+        "if rule.is_order and message.ticket and",
+        "if False and",
+        scenario("test_late_messages.py::test_an_order_counts_once_and_in_its_life"),
+    ),
+    Mutant(
         "observed-state-not-persisted",
         "A new member with a disk persists the state that it had as an observer, before any record that rests on it",
         "stretto.replication.replica",

@@ -1,0 +1,47 @@
+"""Tickets: a message that brings one back was sent after this process gave it out.
+
+The network may deliver a message much later, or twice: after its sender has died, after the receiver has restarted, or in another life of
+the cluster. Tickets are random, count once, and are kept only in memory, so such a message has none that counts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Any
+
+from stretto.core.node import Port
+
+_TICKET_BYTES = 8
+
+_MOST_HOLDERS = 1_024
+"""The number of tickets that are kept. The oldest goes first, and its holder gets another when it asks again."""
+
+
+class Tickets:
+    """The tickets that a process has given out, at most one for each holder."""
+
+    def __init__(self, port: Port) -> None:
+        self._port = port
+        self._given: dict[Hashable, tuple[bytes, int]] = {}  # by holder, the ticket and when it was made
+
+    def give(self, holder: Hashable) -> bytes:
+        """The holder's ticket. It stays the same until it is used, since a message with it may be on its way."""
+        if holder not in self._given:
+            if len(self._given) >= _MOST_HOLDERS:
+                del self._given[next(iter(self._given))]
+            self._given[holder] = self._port.random.randbytes(_TICKET_BYTES), self._port.now_ns
+        return self._given[holder][0]
+
+    def take(self, holder: Hashable, ticket: bytes) -> int | None:
+        """Use up the holder's ticket, and return when it was made. Returns None, and changes nothing, if this is not its ticket."""
+        if holder not in self._given or self._given[holder][0] != ticket:
+            return None
+        return self._given.pop(holder)[1]
+
+    def revoke(self, holder: Hashable) -> None:
+        """Make the holder's ticket worthless, if it has one."""
+        self._given.pop(holder, None)
+
+    def snapshot(self) -> Any:
+        """The tickets as canonical plain data."""
+        return [[holder, ticket] for holder, (ticket, _) in self._given.items()]
