@@ -23,6 +23,7 @@ NOT_FOR_REPLICAS = {
     "UpgradeReply",
     "HandOverReply",
     "ReconfigureReply",
+    "JoinReply",
     "ResultReply",
     "QueryReply",
     "Published",

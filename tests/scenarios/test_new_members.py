@@ -57,10 +57,10 @@ class Growing(Epochs):
             self.last.call(self.caller, CODEC.encode("put", (b"%d" % number, bytes(1_000))))
             self.last.run(10 * MS)
 
-    def observe(self, place, *, durable=False):
+    def observe(self, place, *, durable=False, name=None):
         stage, address = self.last, CLIENT_BASE + place[1]
         stage.ports[address] = port = StagePort(stage, address, address, durable)
-        observer = Observer(port, RecordingPort(0), stage.config, place, newest(KeyValueStore), stage.client(), lambda *joined: None)
+        observer = Observer(port, RecordingPort(0), stage.config, place, newest(KeyValueStore), stage.client(), lambda *joined: None, name)
         stage.nodes[address], self.observers[place] = observer, (address, observer, port)
         stage._end_burst(address)
 
@@ -125,6 +125,32 @@ def test_with_small_chunks_less_is_close(monkeypatch):
     assert cluster.ask(0, 1, 2).reason.startswith("new members still fetch the state")
     cluster.last.run(1_000 * MS)
     assert cluster.ask(0, 1, 2).reason == ""
+
+
+@pytest.mark.parametrize("is_started_again", [True, False])
+def test_late_joins_do_not_make_a_start_that_is_over_a_member(is_started_again):
+    cluster, late = Growing(1), []
+
+    def start_both():
+        for place in places(1, 2):
+            cluster.observe(place, name=len(late))
+
+    def hold_joins(flight):
+        return not isinstance(flight.message, Join) or late.append(flight)
+
+    start_both()
+    cluster.last.run(500 * MS)
+    cluster.last.run(300 * MS, hold_joins)
+    if is_started_again:
+        start_both()
+    cluster.last.run(10 * MS if is_started_again else 900 * MS, lambda flight: is_started_again or not isinstance(flight.message, Join))
+    cluster.last.in_flight += late
+    cluster.last.settle()
+    assert "127.0.0.1:7001 has yet to answer the leader" in cluster.ask(0, 1, 2).reason
+    cluster.last.run(300 * MS)
+    assert cluster.ask(0, 1, 2).reason == ""
+    cluster.become_members()
+    assert cluster.values() == VALUES
 
 
 def test_an_observer_of_an_earlier_release_is_not_waited_for():

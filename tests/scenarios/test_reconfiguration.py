@@ -9,7 +9,6 @@ import msgspec
 import pytest
 from epochs import MS, OPERATOR, Epochs, NextStage
 
-from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
 from stretto.core.config import Limits
@@ -532,14 +531,3 @@ def test_an_old_copy_that_has_served_alone_stops_no_member_of_a_later_epoch(name
     read = stage.call(client, CODEC.encode("get", (b"a",)))
     stage.run(1_000 * MS)
     assert CODEC.decode("get", stage.results[read]) == b"latest"
-
-
-def test_a_late_join_of_an_earlier_start_does_not_become_a_member():
-    stage = Stage(catalog.protocol("adaptive"), 1, machine)
-    leader, new = stage.replicas[0], places(8, 9)
-    for incarnation in (2, 1):
-        for place in new:
-            leader.on_message(OPERATOR, Join(place, incarnation))
-    leader.on_message(OPERATOR, Reconfigure(1, 0, (*stage.config.places, *new)))
-    [answer] = stage.waiting(ReconfigureReply)
-    assert answer.message.progress is not None, "the operator's command asks again"

@@ -300,6 +300,7 @@ class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
 
     `position`: the end of its committed log; None from a release that discards that log when it becomes a member. `fetched_bytes`: how much
     it has of the last checkpoint that it began to fetch. `is_in_memory`: whether its durability is "memory"; earlier releases do not say.
+    `ticket`: from the receiver's last JoinReply, empty before the first; None from a release that knows no JoinReply.
     """
 
     place: Place
@@ -307,6 +308,14 @@ class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
     position: Position | None = None
     fetched_bytes: Position = 0
     is_in_memory: bool = False
+    ticket: Ticket | None = None
+
+
+class JoinReply(Message, frozen=True, array_like=True, tag=108, gc=False):
+    """The answer: show with this ticket that the process in this incarnation still runs."""
+
+    incarnation: Incarnation
+    ticket: Ticket
 
 
 class Reconfigure(Message, frozen=True, array_like=True, tag=93, gc=False):
@@ -693,7 +702,7 @@ PEER_MESSAGES: tuple[type[Message], ...] = (
     Fetch, Entries, CheckpointChunk, FetchCheckpoint, Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover,
     Suspect, StartViewChange, DoViewChange, StartView, GetStartView, ViewEntered, ViewBegins, Commit, OtherLife,
     CompareOutcomes, Outcomes, StateDigest, CodeVersion, Upgrade, UpgradeReply, HandOver, HandOverReply,
-    Join, Follow, Origin, Reconfigure, ReconfigureReply, NewEpoch,
+    Join, JoinReply, Follow, Origin, Reconfigure, ReconfigureReply, NewEpoch,
     Remember, Written, GetWritten, WrittenReply, Heard, Busy, Ended, Rest, Wake, *COMMON_MESSAGES,
 )  # fmt: skip
 """The messages of every protocol with several replicas: state transfer, recovery, view changes, and what a client is told of them."""

@@ -44,6 +44,7 @@ from stretto.replication.messages import (
     FetchCheckpoint,
     Follow,
     Join,
+    JoinReply,
     LateQuery,
     LateReply,
     NewEpoch,
@@ -116,6 +117,7 @@ class Observer:
         self._place = place
         self._is_in_memory = config.durability == "memory"
         self._on_joined: Callable[[Membership, int], None] | None = on_joined
+        self._tickets: dict[Address, bytes] = {}  # by replica, for the next Join
         self._source = port.random.randrange(config.n)
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
         self._early = EarlyChunks()
@@ -163,8 +165,9 @@ class Observer:
         if self._on_joined is not None:
             state = self.state
             fetched_bytes = state.checkpoints.size if state.arrival is None else state.arrival.size
+            told = self._place, self._incarnation, state.committed, fetched_bytes, self._is_in_memory
             for replica in range(self._n):
-                self._port.send(replica, Join(self._place, self._incarnation, state.committed, fetched_bytes, self._is_in_memory))
+                self._port.send(replica, Join(*told, self._tickets.get(replica, b"")))
             self._port.set_timer("join", JOIN_INTERVAL_NS)
 
     def on_message(self, source: Address, message: Any) -> None:
@@ -180,6 +183,8 @@ class Observer:
             for chunk in self._early.in_order(source, message, lambda: self._next):
                 if self._is_next(chunk):
                     self._take(source, chunk)
+        elif type(message) is JoinReply and message.incarnation == self._incarnation:
+            self._tickets[source] = message.ticket
         elif type(message) is Origin and message.position == self.state.log.last:
             self._begin(message.life)
         elif type(message) is NewEpoch and self._life in (b"", message.membership.life):
@@ -302,6 +307,7 @@ class Observer:
             self._incarnation,
             self._on_joined is None,
             self._source,
+            sorted(self._tickets.items()),
             self.state.snapshot(),
             self._next,
             self._early.snapshot(),

@@ -1,6 +1,6 @@
 """Reconfiguration: other members, while the cluster runs. Each change ends an *epoch*, and the next one is a group of its own.
 
-    a new process ---Join(place, position)---> all                                          from time to time, while it fetches the state
+    a new process ---Join(place, position, ticket)---> all ---JoinReply(ticket)---> it      from time to time, while it fetches the state
     operator ---Reconfigure(members)---> leader                                             which starts its next view:
     leader ---StartView(log, the members)---> all ---ViewEntered---> leader ---ViewBegins---> all
     each member that stays: a replica of the next epoch, with the same state, in the view that the entry names
@@ -24,6 +24,8 @@ leader has died, that cannot be known. But a member that has led with the entry 
 
 The leader begins a change only when the new members have nearly caught up, as Raft's learners do. Otherwise calls would wait for a whole
 copy of the state: at once if the cluster grows, and at the next failure or change if a member is replaced. Safety does not rest on this.
+Each must also have brought a ticket back within the last second. A late Join could otherwise make the entry name a start that is over,
+and the present one would count as having lost its state.
 """
 
 from __future__ import annotations
@@ -36,10 +38,11 @@ import msgspec
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
-from stretto.replication.messages import Join, NewEpoch, Reconfigure, ReconfigureReply
+from stretto.replication.messages import Join, JoinReply, NewEpoch, Reconfigure, ReconfigureReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import Known
 from stretto.replication.sealing import needed_to_end, needed_to_stay
+from stretto.replication.tickets import Tickets
 
 JOIN_INTERVAL_NS = 100_000_000
 """The nanoseconds after which a process says again that it wants to become a member."""
@@ -63,7 +66,7 @@ class Joining(NamedTuple):
     """A process that wants to become a member: its last Join, when that came, and from where.
 
     `log_bytes`: how much of the committed log it lacked then; `state_bytes`: the size of the checkpoint that it lacked, 0 for none.
-    `is_close`: whether it had nearly caught up.
+    `is_close`: whether it had nearly caught up. `alive_ns`: the latest time at which it is known to have run; None if there is none.
     """
 
     join: Join
@@ -72,9 +75,12 @@ class Joining(NamedTuple):
     log_bytes: int
     state_bytes: int
     is_close: bool
+    alive_ns: int | None
 
     def __str__(self) -> str:
         where, fetched = _text(self.join.place), self.join.fetched_bytes
+        if self.is_close:
+            return f"{where} has yet to answer the leader"
         if self.state_bytes > fetched:
             return f"{where} has fetched {fetched / 1e6:,.0f} of about {self.state_bytes / 1e6:,.0f} MB"
         if self.state_bytes:  # the state has grown since it was measured
@@ -97,6 +103,7 @@ class Reconfiguration(Part):
         self._subscribers = subscribers
         self._heard_since = heard_since
         self.joining: dict[Place, Joining] = {}
+        self._tickets = Tickets(self.port)  # by place
         self._is_leaving = False
         self._unsynced: int | None = None  # `Port.written` when the end of the epoch was persisted
         self._config = shared.config
@@ -114,9 +121,20 @@ class Reconfiguration(Part):
             del self.joining[place]
         lacking = self._lacking_after(message.position)
         is_close = sum(lacking) <= min(_CLOSE_BYTES, _CLOSE_CHUNKS * self._config.limits.max_transfer_bytes)
-        if (former := self.joining.get(message.place)) is not None and former.join.incarnation != message.incarnation:
-            is_close = False  # this may be a late Join of a start that is over; two of those in a row go unnoticed
-        self.joining[message.place] = Joining(message, self.port.now_ns, source, *lacking, is_close)
+        self.joining[message.place] = Joining(message, self.port.now_ns, source, *lacking, is_close, self._alive_ns(message))
+        if message.ticket is not None:
+            self.port.send(source, JoinReply(message.incarnation, self._tickets.give(message.place)))
+
+    def _alive_ns(self, message: Join) -> int | None:
+        """The latest time at which the sender of this Join is known to have run. Another start at its place has to show that anew."""
+        if message.ticket is None:
+            return self.port.now_ns
+        former = self.joining.get(message.place)
+        if former is None or former.join.incarnation != message.incarnation:
+            self._tickets.revoke(message.place)
+            return None
+        made_ns = self._tickets.take(message.place, message.ticket)
+        return former.alive_ns if made_ns is None else made_ns
 
     def _lacking_after(self, position: int | None) -> tuple[int, int]:
         """The bytes of the log, and of a checkpoint before it, that a process with the log up to this position has to fetch."""
@@ -140,7 +158,7 @@ class Reconfiguration(Part):
         if reason := self._why_not(epoch, wanted):
             return reason, None
         new = [self.joining[place] for place in wanted if place not in self._config.places]
-        if behind := [process for process in new if not process.is_close]:
+        if behind := [process for process in new if not self._is_ready(process)]:
             progress = sum(process.join.fetched_bytes - process.log_bytes for process in new)
             return f"new members still fetch the state: {', '.join(map(str, behind))}", progress
         configuration = msgspec.structs.replace(self.state.configuration, membership=self._membership(wanted))
@@ -187,6 +205,9 @@ class Reconfiguration(Part):
 
     def _is_joining(self, place: Place) -> bool:
         return place in self.joining and self.port.now_ns - self.joining[place].heard_ns <= _LATE_NS
+
+    def _is_ready(self, process: Joining) -> bool:
+        return process.is_close and process.alive_ns is not None and self.port.now_ns - process.alive_ns <= _LATE_NS
 
     def _membership(self, wanted: tuple[Place, ...]) -> Membership:
         group, places = self.group, self._config.places
@@ -250,7 +271,8 @@ class Reconfiguration(Part):
 
     def snapshot(self) -> Any:
         """See `Part`."""
-        return [(place, process.join.incarnation, process.is_close, self._is_joining(place)) for place, process in self.joining.items()]
+        joining = [(place, each.join.incarnation, self._is_ready(each), self._is_joining(place)) for place, each in self.joining.items()]
+        return [joining, self._tickets.snapshot()]
 
 
 def _text(place: Place) -> str:

@@ -33,6 +33,14 @@ MUTANTS = (
         scenario("test_late_messages.py::test_an_order_counts_once_and_in_its_life"),
     ),
     Mutant(
+        "late-join-counts",
+        "A change names a new member only if it has brought a ticket back within the last second",
+        "stretto.replication.reconfiguration",
+        "if message.ticket is None:",
+        "if True:",
+        scenario("test_new_members.py::test_late_joins_do_not_make_a_start_that_is_over_a_member"),
+    ),
+    Mutant(
         "observed-state-not-persisted",
         "A new member with a disk persists the state that it had as an observer, before any record that rests on it",
         "stretto.replication.replica",
