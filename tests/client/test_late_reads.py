@@ -6,6 +6,7 @@ import asyncio
 import errno
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -23,6 +24,7 @@ from stretto.catalog import protocol
 from stretto.client.late import Observers
 from stretto.core.config import Timeouts, load_config
 from stretto.core.errors import ClusterClosed, ClusterUnavailable
+from stretto.core.membership import short_life
 from stretto.replication.late_reads import OnLate
 from stretto.replication.messages import LateReply
 from stretto.runtime.inquiry import present_members
@@ -126,6 +128,64 @@ def test_an_observer_answers_through_all_that_happens_to_its_cluster(machines: M
 
 
 @pytest.mark.thorough
+def test_a_late_read_is_of_the_life_that_the_client_knows(machines):
+    with stretto.connect(machines.file) as cluster:
+        cluster.call(Counters.add_to_counter, "calls", 1)
+        assert cluster.late(max_age_s=0).call(Counters.read_counter, "calls").value == 1
+        life = cluster.life
+        for number in range(4):
+            machines.end(number)
+            shutil.rmtree(machines.folder / str(number))
+        for number in range(3):
+            machines.start(number, "--bootstrap")
+        machines.start(3)
+        wait_for(lambda: machines.observes(3), "the observer has no state")
+        with pytest.raises(stretto.ClusterReset):
+            cluster.late().call(Counters.read_counter, "calls")
+        assert cluster.life != life
+        assert cluster.late().call(Counters.read_counter, "calls").value == 0
+
+
+class TwoLives:
+    """A client of the life `PRESENT`, and an observer and its host, which answer from these lives in turn."""
+
+    PRESENT, FORMER = b"\1" * 16, b"\2" * 16
+    life, timeout_ns = short_life(PRESENT), 60 * 10**9
+
+    def __init__(self, *lives):
+        self.lives, self.calls = list(lives), []
+        self.observers = Observers(asyncio.get_running_loop(), protocol("adaptive"), self, list)
+        self.observers._find = self.find
+
+    async def find(self):
+        return ("127.0.0.1", 1), self, self
+
+    def read(self, operation, max_age_ns, timeout_ns, on_end):
+        on_end(LateReply(1, 1, 0, b"", self.lives.pop(0)))
+
+    def call(self, operation, done, timeout_ns, reads):
+        self.calls.append(done)
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_an_observer_of_a_former_life_does_not_count(is_closed):
+    async def run():
+        both = TwoLives(TwoLives.FORMER, TwoLives.PRESENT)
+        read = asyncio.create_task(both.observers.read(b"", 60))
+        await asyncio.sleep(0)
+        [done] = both.calls
+        if is_closed:
+            both.observers.close()
+            with pytest.raises(ClusterClosed):
+                await read
+        else:
+            done(b"")
+            assert (await read).life == TwoLives.PRESENT
+
+    asyncio.run(run())
+
+
+@pytest.mark.thorough
 def test_late_reads_for_asyncio(machines: Machines) -> None:
     async def run() -> None:
         async with stretto.connect_async(machines.file) as cluster:
@@ -157,7 +217,7 @@ def test_an_observer_that_is_slow_is_given_more_time(monkeypatch: pytest.MonkeyP
             """It has no sockets."""
 
     async def run() -> None:
-        observers, slow = Observers(asyncio.get_running_loop(), protocol("adaptive"), cast(Any, None)), Slow()
+        observers, slow = Observers(asyncio.get_running_loop(), protocol("adaptive"), cast(Any, None), list), Slow()
 
         async def find() -> Any:
             observers._asked = cast(Any, (("127.0.0.1", 1), slow, slow))
@@ -172,7 +232,7 @@ def test_an_observer_that_is_slow_is_given_more_time(monkeypatch: pytest.MonkeyP
 
 def test_who_closes_the_cluster_while_an_observer_is_looked_up_leaves_no_socket_open() -> None:
     async def run() -> None:
-        observers, (ours, theirs) = Observers(asyncio.get_running_loop(), protocol("adaptive"), cast(Any, None)), socket.socketpair()
+        observers, (ours, theirs) = Observers(asyncio.get_running_loop(), protocol("adaptive"), cast(Any, None), list), socket.socketpair()
 
         def look_up() -> Any:
             observers.close()

@@ -41,7 +41,7 @@ class Calls:
     @property
     def life(self) -> int:
         """A number that changes when a call finds that the cluster was started anew, empty or from a backup. 0 while it is not known."""
-        return int(getattr(self._host.node, "life", 0))
+        return self._host.life
 
     @property
     def resets(self) -> int:

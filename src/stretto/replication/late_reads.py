@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
+from msgspec.structs import replace
+
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterUnavailable
 from stretto.core.node import Address, Port
@@ -68,7 +70,7 @@ class LateReader:
         read = self._reads.pop(message.number, None) if type(message) is LateReply and source == 0 else None
         if read is not None:
             age_ns = message.age_ns + self._pauses.now_ns() - read.sent_ns
-            read.on_end(LateReply(message.number, message.position, age_ns, message.result))
+            read.on_end(replace(message, age_ns=age_ns))
 
     def snapshot(self) -> Any:
         """See `stretto.core.node.Node`."""

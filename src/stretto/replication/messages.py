@@ -597,6 +597,7 @@ class LateReply(Message, frozen=True, array_like=True, tag=107, gc=False):
     position: Position
     age_ns: Nanoseconds
     result: bytes | None
+    life: Life = b""
 
 
 COMMON_MESSAGES: tuple[type[Message], ...] = (

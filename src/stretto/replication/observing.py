@@ -407,7 +407,8 @@ class Reads:
         del self.waiting[key]
         self._answered += 1
         result = self._result(question.operation)
-        self._port.send(key[0], LateReply(question.number, self._state.committed, self._observer.pauses.now_ns() - fresh_ns, result))
+        age_ns = self._observer.pauses.now_ns() - fresh_ns
+        self._port.send(key[0], LateReply(question.number, self._state.committed, age_ns, result, self._group.life))
         return True
 
     def _result(self, operation: bytes) -> bytes | None:

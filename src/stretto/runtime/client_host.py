@@ -75,6 +75,11 @@ class ClientHost:
         """The configuration, with the members that the cluster has now, as far as this client has heard. Any thread may ask."""
         return self.host.config
 
+    @property
+    def life(self) -> int:
+        """The life of the cluster that the client knows, as the names of sessions show it; 0 for none. Any thread may ask."""
+        return int(getattr(self.node, "life", 0))
+
     def tell(self, membership: Membership) -> None:
         """Pass on a change of members that another part of this process has learned. Any thread may call this."""
         with suppress(RuntimeError):  # the loop has ended
