@@ -20,7 +20,7 @@ from stretto.lab.fuzzing.hunt import Hunt
 from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.fuzzing.swarm import DRAW_ALL
 from stretto.lab.fuzzing.totals import Totals
-from stretto.lab.simulation.run import SimulationResult
+from stretto.lab.simulation.result import SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 
 

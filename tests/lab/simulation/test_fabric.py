@@ -7,7 +7,8 @@ import pytest
 from stretto.core.errors import ConfigurationError
 from stretto.lab.simulation.fabric import Fabric, FabricNetwork
 from stretto.lab.simulation.network import GROUP
-from stretto.lab.simulation.run import SimulationResult, simulate
+from stretto.lab.simulation.result import SimulationResult
+from stretto.lab.simulation.run import simulate
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import World
 from stretto.protocols.speculative import SPECULATIVE

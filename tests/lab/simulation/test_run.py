@@ -26,7 +26,8 @@ from stretto.lab.fuzzing.swarm import draw_spec
 from stretto.lab.simulation.faults import ATTACKER, faults_for
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.network import Delay, Links
-from stretto.lab.simulation.run import Simulation, SimulationResult, percentiles, simulate
+from stretto.lab.simulation.result import SimulationResult, percentiles
+from stretto.lab.simulation.run import Simulation, simulate
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
 from stretto.protocols.adaptive import ADAPTIVE

@@ -15,7 +15,8 @@ from stretto.core.state_machine import NullMachine
 from stretto.core.trace import Delivered, FaultBegun, Reported, TraceRecord
 from stretto.core.weather import possible_weather
 from stretto.lab.simulation.faults.weather import BEGIN
-from stretto.lab.simulation.run import SimulationResult, simulate
+from stretto.lab.simulation.result import SimulationResult
+from stretto.lab.simulation.run import simulate
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.protocols.unreplicated import UNREPLICATED

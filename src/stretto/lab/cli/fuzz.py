@@ -27,7 +27,7 @@ from stretto.lab.fuzzing.swarm import Fixed, draw_spec
 from stretto.lab.fuzzing.totals import Totals
 from stretto.lab.simulation.faults import check_names, faults_for
 from stretto.lab.simulation.faults.weather import weather_for
-from stretto.lab.simulation.run import SimulationResult
+from stretto.lab.simulation.result import SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 
 

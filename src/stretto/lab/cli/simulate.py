@@ -22,7 +22,8 @@ from stretto.lab.simulation.fabric import Fabric
 from stretto.lab.simulation.faults import FAULTS
 from stretto.lab.simulation.faults.weather import BEGIN, weather_for
 from stretto.lab.simulation.load import short_bytes
-from stretto.lab.simulation.run import FoundViolation, Simulation, SimulationResult
+from stretto.lab.simulation.result import FoundViolation, SimulationResult
+from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import NULL_SERVICE, SimulationSpec
 from stretto.lab.verify import history
 from stretto.moved import with_former_keys

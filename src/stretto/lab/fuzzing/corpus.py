@@ -12,7 +12,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.text import read_text
 from stretto.lab.fuzzing.hunt import Finding
 from stretto.lab.fuzzing.plan import Plan
-from stretto.lab.simulation.run import SimulationResult
+from stretto.lab.simulation.result import SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 
 

@@ -17,7 +17,7 @@ import msgspec
 
 from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.fuzzing.shrinking import shrink
-from stretto.lab.simulation.run import FoundViolation, SimulationResult
+from stretto.lab.simulation.result import FoundViolation, SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 
 Run: TypeAlias = Callable[[SimulationSpec], SimulationResult]

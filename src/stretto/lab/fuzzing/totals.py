@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from stretto.lab.fuzzing.hunt import Finding
-from stretto.lab.simulation.run import SimulationResult
+from stretto.lab.simulation.result import SimulationResult
 from stretto.lab.verify.linearizability import UNDECIDED
 
 

@@ -9,8 +9,6 @@ from functools import partial
 from random import Random
 from typing import Any
 
-import msgspec
-
 from stretto.core.config import ClusterConfig
 from stretto.core.model import Model
 from stretto.core.node import Address, Node, Port, Replica
@@ -28,6 +26,7 @@ from stretto.lab.simulation.load import ClosedLoop, Workload, short_bytes
 from stretto.lab.simulation.members import SPARES, Members
 from stretto.lab.simulation.metering import MeteredMachine
 from stretto.lab.simulation.network import DirectNetwork, DisturbedNetwork, Network
+from stretto.lab.simulation.result import FoundViolation, SimulationResult, percentiles
 from stretto.lab.simulation.spec import WRONG_NS, SimulationSpec
 from stretto.lab.simulation.world import Codec, Machine, World
 from stretto.lab.verify.calls import CallObserver
@@ -61,64 +60,6 @@ class DamageCopied(Exception):
     The pieces of a checkpoint may come from several replicas, and each piece is read from the state as it is then. So the damage may be in
     a checkpoint from before it, and in one whose last piece an undamaged replica has sent.
     """
-
-
-class FoundViolation(msgspec.Struct, frozen=True):
-    """A violation, when it was found in virtual time, and the command that repeats the run."""
-
-    kind: str
-    description: str
-    time_ns: int
-    seed: int
-    command: str
-
-
-class Percentiles(msgspec.Struct, frozen=True):
-    """Latencies in microseconds."""
-
-    p50: float
-    p90: float
-    p99: float
-    max: float
-
-
-class SimulationResult(msgspec.Struct, frozen=True):
-    """The result of a run. Times are virtual. Throughput and latency are of the time until the faults were healed.
-
-    - `operations`: calls that had a result by then; `failures`: calls that failed, by the name of the error;
-    - `settled_ms`: how long it took until everything was complete after that; None if it did not complete;
-    - `messages_delivered`, `datagrams_delivered`: over all nodes and the whole run;
-    - `view_changes`, `reconciliations`: the highest count of any replica; `rolled_back_operations`: the sum over all replicas;
-    - `crashed`: the replicas that are down at the end; `restarts`: how often replicas restarted; `recoveries`: how many of these restarts
-      were with lost state and came back into service;
-    - `struck`: how often each fault struck; `events`: how often nodes reported each event;
-    - `features`: see `stretto.lab.simulation.coverage`;
-    - `history`: the verdict of the linearizability checker, which may be "unknown"; None if it was not asked;
-    - `metrics`: the metrics of each replica, by index.
-    """
-
-    spec: SimulationSpec
-    operations: int
-    failures: dict[str, int]
-    virtual_seconds: float
-    throughput_ops_s: float
-    latency_us: Percentiles | None
-    settled_ms: float | None
-    messages_delivered: int
-    datagrams_delivered: int
-    view_changes: int
-    reconciliations: int
-    rolled_back_operations: int
-    committed: int
-    crashed: list[int]
-    restarts: int
-    recoveries: int
-    struck: dict[str, int]
-    events: dict[str, int]
-    features: list[str]
-    history: str | None
-    metrics: list[dict[str, Any]]
-    violation: FoundViolation | None
 
 
 def _world_of(
@@ -518,18 +459,6 @@ class Simulation:
             metrics=metrics,
             violation=violation,
         )
-
-
-def percentiles(latencies_ns: list[int]) -> Percentiles | None:
-    """The percentiles of latencies; each is a measured value. None if there are no latencies."""
-    if not latencies_ns:
-        return None
-    ordered = sorted(latencies_ns)
-
-    def at(share: float) -> float:
-        return ordered[min(len(ordered) - 1, int(share * len(ordered)))] / 1_000
-
-    return Percentiles(at(0.5), at(0.9), at(0.99), ordered[-1] / 1_000)
 
 
 def simulate(

@@ -1,0 +1,79 @@
+"""The result of a simulated run."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from stretto.lab.simulation.spec import SimulationSpec
+
+
+class FoundViolation(msgspec.Struct, frozen=True):
+    """A violation, when it was found in virtual time, and the command that repeats the run."""
+
+    kind: str
+    description: str
+    time_ns: int
+    seed: int
+    command: str
+
+
+class Percentiles(msgspec.Struct, frozen=True):
+    """Latencies in microseconds."""
+
+    p50: float
+    p90: float
+    p99: float
+    max: float
+
+
+class SimulationResult(msgspec.Struct, frozen=True):
+    """The result of a run. Times are virtual. Throughput and latency are of the time until the faults were healed.
+
+    - `operations`: calls that had a result by then; `failures`: calls that failed, by the name of the error;
+    - `settled_ms`: how long it took until everything was complete after that; None if it did not complete;
+    - `messages_delivered`, `datagrams_delivered`: over all nodes and the whole run;
+    - `view_changes`, `reconciliations`: the highest count of any replica; `rolled_back_operations`: the sum over all replicas;
+    - `crashed`: the replicas that are down at the end; `restarts`: how often replicas restarted; `recoveries`: how many of these restarts
+      were with lost state and came back into service;
+    - `struck`: how often each fault struck; `events`: how often nodes reported each event;
+    - `features`: see `stretto.lab.simulation.coverage`;
+    - `history`: the verdict of the linearizability checker, which may be "unknown"; None if it was not asked;
+    - `metrics`: the metrics of each replica, by index.
+    """
+
+    spec: SimulationSpec
+    operations: int
+    failures: dict[str, int]
+    virtual_seconds: float
+    throughput_ops_s: float
+    latency_us: Percentiles | None
+    settled_ms: float | None
+    messages_delivered: int
+    datagrams_delivered: int
+    view_changes: int
+    reconciliations: int
+    rolled_back_operations: int
+    committed: int
+    crashed: list[int]
+    restarts: int
+    recoveries: int
+    struck: dict[str, int]
+    events: dict[str, int]
+    features: list[str]
+    history: str | None
+    metrics: list[dict[str, Any]]
+    violation: FoundViolation | None
+
+
+def percentiles(latencies_ns: list[int]) -> Percentiles | None:
+    """The percentiles of latencies; each is a measured value. None if there are no latencies."""
+    if not latencies_ns:
+        return None
+    ordered = sorted(latencies_ns)
+
+    def at(share: float) -> float:
+        return ordered[min(len(ordered) - 1, int(share * len(ordered)))] / 1_000
+
+    return Percentiles(at(0.5), at(0.9), at(0.99), ordered[-1] / 1_000)
