@@ -186,6 +186,23 @@ def test_nobody_follows_the_members_of_a_former_life(node):
         assert (stage.ports[address].successor is not None) == is_followed
 
 
+@pytest.mark.parametrize("has_followed", [False, True], ids=["it was told of the new life", "it has followed a later change"])
+def test_a_client_does_not_go_back_to_members_that_it_has_left_behind(has_followed):
+    stage = cluster()
+    add(stage, client := stage.client(), 1)
+    stage.run(50 * MS)
+    late = Membership(1, bytes(8), stage.replicas[0].group.life, stage.config.places, (1, 1, 1), 0, 9, bytes(16))
+    start_anew(stage)
+    if has_followed:
+        client.follow(replace(late, epoch=2))
+    else:
+        add(stage, client, 1)
+        stage.run(50 * MS)
+        assert client.life == 0
+    client.on_message(0, NewEpoch(late))
+    assert client.port.successor is None
+
+
 @pytest.mark.parametrize("reads", [False, True], ids=["a session", "a query"])
 def test_a_late_answer_does_not_bring_a_former_life_back(reads):
     stage = cluster(operations_per_request=1)

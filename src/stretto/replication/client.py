@@ -22,7 +22,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterReset, ClusterUnavailable, RequestTimeout, RequestTooLarge, SessionExpired, StrettoError
-from stretto.core.membership import Membership, short_life
+from stretto.core.membership import Membership
 from stretto.core.node import Address, Done, Message, OnAnswered, OnSent, Port
 from stretto.core.results import REFERENCE_BYTES, is_reference, size_of
 from stretto.core.state_machine import SKIPPED
@@ -31,6 +31,7 @@ from stretto.replication.calls import Call
 from stretto.replication.client_clock import ClientClock
 from stretto.replication.deadlines import Bound
 from stretto.replication.fetching import ResultFetcher
+from stretto.replication.followed import Followed
 from stretto.replication.lending import Loan
 from stretto.replication.messages import (
     ANNOUNCEMENT,
@@ -90,6 +91,7 @@ class SessionClient(ABC):
         self._clock = ClientClock(port, config.n, self._bound, is_n_sure=config.epoch is None)
         self._is_lent = False
         self.life = 0  # the life of the cluster that the newest session or the first query shows; 0 if there is none, or that life is over
+        self._followed = Followed()
         self._quorums = Quorums.of(config.n)
         self._queries = QueryCalls(port, config, self.completes_query, self._place, self._note_life)
         self._waiting: deque[Call] = deque()
@@ -270,7 +272,8 @@ class SessionClient(ABC):
         elif len(results) != len(calls):
             if results != (SKIPPED,):
                 return self.ignore("results of other operations")
-            return self._finish_skipped(sent)
+            self._waiting.extendleft(reversed(sent.take_innocent()))  # an operator has skipped the request; these are sent again
+            return self.finish(sent, (SKIPPED,) * len(sent.calls))
         else:
             del self._sent[session]
             self._idle.append((session, request.number))
@@ -284,11 +287,6 @@ class SessionClient(ABC):
                     call.done(result)
         self._send_soon()
         return None
-
-    def _finish_skipped(self, sent: SentRequest) -> None:
-        """End a request of several calls that an operator has skipped. The endless call and equal ones fail; the others are sent again."""
-        self._waiting.extendleft(reversed(sent.take_innocent()))  # before later calls of their order
-        self.finish(sent, (SKIPPED,) * len(sent.calls))
 
     def _fetch(self, reference: bytes, call: Call) -> None:
         """Fetch a result that was replaced by a reference, because it was large, alone or with the others of its request."""
@@ -367,6 +365,7 @@ class SessionClient(ABC):
         self.n = n = len(membership.replicas)
         self._quorums = Quorums.of(n)
         self.forget_views()
+        self._followed.follow(membership)
         self._clock.follow(n, membership.life)
         for sent in self._sent.values():
             sent.tally, sent.other_life = None, 0
@@ -378,7 +377,7 @@ class SessionClient(ABC):
 
     def on_other_message(self, source: int, message: Any) -> None:
         """Handle any message but a reply to a request. The client believes `OtherLife` once f+1 replicas have sent it."""
-        if type(message) is NewEpoch and source < self.n and self.life in (0, short_life(message.membership.life)):
+        if type(message) is NewEpoch and source < self.n and self._followed.is_news(message.membership, self.life):
             return self.port.succeed(message.membership)
         if type(message) is QueryReply and self._clock.is_n_right(message.life or self.life):
             return None if self._queries.on_reply(source, message) else self.ignore("answer to a finished query")
@@ -424,6 +423,7 @@ class SessionClient(ABC):
         for sent in self._sent.values():
             sent.spans_lives |= former != life
         if former not in (0, life):
+            self._followed.end(former)
             waiting, self._waiting = self._waiting, deque()
             self._reset([*waiting, *self._queries.drop(), *self._fetcher.drop()])
 
@@ -533,7 +533,7 @@ class SessionClient(ABC):
         return msgspec.to_builtins(
             {
                 "idle": sorted(self._idle),
-                "life": self.life,
+                "life": [self.life, self._followed.snapshot()],
                 "waiting": waiting,
                 "sent": [sent.snapshot(self._pacing.tick, now_ns) for _, sent in sorted(self._sent.items())],
                 "clocks": [*self._clock.snapshot(), self._is_lent],

@@ -1,0 +1,37 @@
+"""Which changes of members a client has left behind.
+
+After a restore, a client calls the first epoch again. A NewEpoch that the network has delayed then passes for news, and would send the
+client to members that are gone. If this module errs, the client only learns of a change later, when its host asks the members.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from stretto.core.membership import Membership, short_life
+
+_ALL_EPOCHS = 1 << 31
+
+
+class Followed:
+    """By life, as the names of sessions show it, the last epoch that a client has followed; all of them if that life is over."""
+
+    def __init__(self) -> None:
+        self._epochs: dict[int, int] = {}
+
+    def is_news(self, membership: Membership, life: int) -> bool:
+        """Whether to follow these members. `life`: the one that the client knows; 0 for none."""
+        theirs = short_life(membership.life)
+        return life in (0, theirs) and membership.epoch > self._epochs.get(theirs, 0)
+
+    def follow(self, membership: Membership) -> None:
+        """The client calls these members from now on."""
+        self._epochs[short_life(membership.life)] = membership.epoch
+
+    def end(self, life: int) -> None:
+        """This life is over."""
+        self._epochs[life] = _ALL_EPOCHS
+
+    def snapshot(self) -> Any:
+        """The epochs as canonical plain data."""
+        return sorted(self._epochs.items())
