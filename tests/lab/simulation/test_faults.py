@@ -30,8 +30,8 @@ STEADY = Links(Delay("constant", 20_000), Delay("constant", 0))
 DISK = DiskTimes(Delay("constant", 10_000), Delay("constant", 30_000))
 
 
-ELSEWHERE = ("attacker", "old_copy", "damaged_state", "roll_out", "skip", "member", *OF_SECONDS)
-"""These need keys, replicas, or seconds: `test_run`, `test_members` and `test_wrong_clocks` have them."""
+ELSEWHERE = ("attacker", "old_copy", "damaged_state", "roll_out", "skip", "member", "restore", *OF_SECONDS)
+"""These need keys, replicas, or seconds: `test_run`, `test_members`, `test_restores` and `test_wrong_clocks` have them."""
 
 
 class Beat(Message, frozen=True, array_like=True, tag=1, gc=False):

@@ -13,7 +13,7 @@ import msgspec
 
 from stretto.core.config import Limits, Timeouts
 from stretto.lab.simulation.disk import DiskTimes
-from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, OF_SECONDS, faults_for, weather
+from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, OF_SECONDS, RESTORE, faults_for, weather
 from stretto.lab.simulation.faults.base import Strength, log_uniform
 from stretto.lab.simulation.network import Delay, Links
 from stretto.lab.simulation.spec import SimulationSpec
@@ -43,6 +43,9 @@ DRAW_ALL = Fixed()
 _FAULT_NS = 100_000_000, 3_000_000_000
 """The shortest and the longest time with faults, if the operations do not end before. Some mixes of faults let hardly any operation
 through, however long they last; but the longest time is long enough for what replicas say once a second."""
+
+_SHARE_OF_RESTORES = 0.1
+"""The share of runs with a restore, if the faults are drawn. Such a run takes twice as long."""
 
 _SHARE_OF_SECONDS, _SECONDS_NS, _RARE = 0.03, (5_000_000_000, 30_000_000_000), 0.005
 """The share of runs with faults of time, their shortest and longest time with faults, and the frequency of their other faults."""
@@ -74,7 +77,7 @@ def draw_spec(
     durability = fixed.durability or drawn
     likely = 0.7 if fixed.faults else 0.35
     possible = [name for name in faults_for(durability, sequencers) if not fixed.faults or name in fixed.faults]
-    faults = tuple(name for name in possible if name not in (MEMBER, *OF_SECONDS) and random.random() < likely)
+    faults = tuple(name for name in possible if name not in (MEMBER, RESTORE, *OF_SECONDS) and random.random() < likely)
     pace = between(0.05, 1)
     timeouts = {name: round(getattr(Timeouts(), name) * pace * between(0.5, 2), 3) for name in Timeouts.__struct_fields__}
     transit = Delay("uniform", round(between(1_000, 200_000)), round(between(10, 50_000)))
@@ -122,6 +125,8 @@ def draw_spec(
     slow = Random(f"seconds/{seed}")
     if slow.random() < (1 if fixed.faults else _SHARE_OF_SECONDS):
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)
+    if RESTORE in possible and Random(f"{RESTORE}/{seed}").random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
+        spec = msgspec.structs.replace(spec, faults=(*spec.faults, RESTORE))
     return spec.with_settings(fixed.settings)
 
 

@@ -33,6 +33,22 @@ MUTANTS = (
         scenario("test_late_messages.py::test_an_order_counts_once_and_in_its_life"),
     ),
     Mutant(
+        "state-of-a-former-life",
+        "A replica takes entries and checkpoints only from its own life of the cluster",
+        "stretto.replication.gate",
+        "if rule.names_life and",
+        "if False and",
+        steady("restore,restart,partition", "limits.checkpoint_operations=7", protocol="multipaxos"),
+    ),
+    Mutant(
+        "change-of-a-former-life",
+        "A client does not follow a change of members that it has left behind",
+        "stretto.replication.followed",
+        " and membership.epoch > self._epochs.get(theirs, 0)",
+        "",
+        steady("restore,member"),
+    ),
+    Mutant(
         "late-join-counts",
         "A change names a new member only if it has brought a ticket back within the last second",
         "stretto.replication.reconfiguration",

@@ -169,6 +169,16 @@ class Lifecycle:
         self._gone.discard(machine.address)
         self._lost.discard(machine.address)
 
+    def begin_anew(self, members: Sequence[Machine]) -> None:
+        """Switch off all replicas, and empty their machines. The caller starts these `members` as a new cluster."""
+        for machine in list(self.replicas):
+            self.leave(machine)
+        self.replicas += members
+        self.max_lost = (len(members) - 1) // 2
+        for machine in members:
+            machine.first = None
+            machine.recall()
+
     def bootstrap_mistakenly(self, machine: Machine) -> None:
         """Start a replica that lost its state as if for the first time. It must recover when it learns that this is wrong.
 

@@ -54,22 +54,29 @@ class ClosedLoop:
         self._queries = queries
         self._random = random
         self._observer = observer
-        for machine in clients if observer is not None else ():
-            machine.node.on_sent = self._sent
-            machine.node.on_answered = self._answered
         self._left = 0
         self._persistent = False
+        for machine in clients:
+            self.attach(machine)
 
-    def begin(self, operations: int) -> None:
-        """Let all callers make calls until that many were made. The world stops when the last call has ended."""
-        self._left = operations
+    def attach(self, machine: Machine) -> None:
+        """Let the observer see what the client node on this machine sends."""
+        if self._observer is not None:
+            machine.node.on_sent = self._sent
+            machine.node.on_answered = self._answered
+
+    def begin(self, operations: int, *, persistent: bool = False) -> None:
+        """Let all callers make calls until that many were made. The world stops when the last call has ended.
+
+        `persistent`: a call that fails does not count, and its caller makes another.
+        """
+        self._left, self._persistent = operations, persistent
         for process, machine in self._callers:
             self._call_soon(process, machine)
 
     def begin_afresh(self) -> None:
         """Let each caller make calls until one gets a result. The world stops when all callers have one."""
-        self._persistent = True
-        self.begin(len(self._callers))
+        self.begin(len(self._callers), persistent=True)
 
     def end(self) -> None:
         """Begin no further calls. The world stops when the last outstanding one has ended, or after this event if there is none."""

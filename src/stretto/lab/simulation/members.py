@@ -116,7 +116,21 @@ class Members:
         staying = [replica for replica in self._lifecycle.replicas if not self._lifecycle.is_gone(replica)]
         return all(self._epochs[replica.address] == self.changes and not replica.node.state.is_sealed for replica in staying)
 
+    def begin_anew(self) -> None:
+        """The first members begin another life of the cluster. No change may be under way."""
+        for process in self._waiting:
+            process.crash()
+        del self._groups[1:], self._memberships[1:]
+        self._epochs = dict.fromkeys(self._epochs, 0)
+        self._ended = 0
+        self._incarnations.clear()
+        self._over.clear()
+
     # Addresses
+
+    def epoch_of(self, machine: Machine) -> int:
+        """The last epoch that the host of this machine knows."""
+        return self._epochs[machine.address]
 
     def address_of(self, sender: Machine, node: Address) -> Address:
         """The address in the world of whom the node of this machine means."""
@@ -148,6 +162,8 @@ class Members:
 
     def succeed(self, machine: Machine, membership: Membership) -> None:
         """See `stretto.core.node.Port`. Raises Violation if the epoch has other members already."""
+        if membership.life not in (replica.node.state.life for replica in self._lifecycle.replicas) and machine not in self._replicas:
+            raise Violation("members of a former life", f"node {machine.address} follows {membership}")
         if membership.epoch == len(self._groups):
             self._groups.append(tuple(self._places.index(place) for place in membership.replicas))
             self._memberships.append(membership)

@@ -10,15 +10,16 @@ from random import Random
 from typing import Any
 
 from stretto.core.config import ClusterConfig
+from stretto.core.membership import short_life
 from stretto.core.model import Model
 from stretto.core.node import Address, Node, Port, Replica
-from stretto.core.protocol import BOOTSTRAP, ObserverDefinition, ProtocolDefinition, Start
+from stretto.core.protocol import BOOTSTRAP, Backup, ObserverDefinition, ProtocolDefinition, Start
 from stretto.core.state_machine import SKIPPED, NullMachine, StateMachine
 from stretto.core.trace import Tracer
 from stretto.lab.simulation.coverage import Coverage
 from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.fabric import FabricNetwork
-from stretto.lab.simulation.faults import APART_FROM_MEMBER, ATTACKER, MEMBER, Faults
+from stretto.lab.simulation.faults import APART_FROM_MEMBER, ATTACKER, MEMBER, RESTORE, Faults
 from stretto.lab.simulation.faults.base import FaultyNetwork, Stricken
 from stretto.lab.simulation.faults.weather import begin_weather
 from stretto.lab.simulation.lifecycle import Lifecycle, in_service, is_behind
@@ -43,6 +44,8 @@ CLIENT_ADDRESSES: Address = 1 << 20
 """Clients have addresses from here on; replicas have the lowest addresses, and sequencers follow them."""
 
 _POLL_NS = 1_000_000
+_QUIET_NS = 200_000_000
+"""The time without calls before a restore, in nanoseconds. What hosts have asked each other is answered by then."""
 _STEPS_TO_A_LOOK = 7
 """The number of steps between two checks of invariants, which the node makes that has taken the last step. A state that breaks them mostly
 stays so, and the explorer looks at each state."""
@@ -60,6 +63,10 @@ class DamageCopied(Exception):
     The pieces of a checkpoint may come from several replicas, and each piece is read from the state as it is then. So the damage may be in
     a checkpoint from before it, and in one whose last piece an undamaged replica has sent.
     """
+
+
+class LivesAlike(Exception):
+    """Clients cannot tell the restored cluster from the former one, as once in 16,384 restores. The run ends, and says nothing."""
 
 
 def _world_of(
@@ -105,6 +112,7 @@ class Simulation:
         self._renewed: set[Address] | None = None if newer_machine is None else set()
         self._newer_machine = newer_machine
         self._protocol = protocol
+        self._backup: Backup | None = None
         observer = protocol.observer if MEMBER in spec.faults and not set(APART_FROM_MEMBER) & set(spec.faults) else None
         group = range(spec.replicas if observer is None else spec.replicas + SPARES)
         addresses = range(CLIENT_ADDRESSES, CLIENT_ADDRESSES + spec.clients)
@@ -117,10 +125,12 @@ class Simulation:
         self._set_clocks()
         self._start_nodes(protocol, spec.config(), machine)
         self.lifecycle = Lifecycle(self._replicas[: spec.replicas], self._restart)
-        newest = newer_machine or machine
+        self._newest = newest = newer_machine or machine
         self._members = None if observer is None else self._changing_members(observer, waiting, newest)
         self._faults = self._begin_faults(network, workload)
-        self._begin_checks(newest)
+        self._calls = CallObserver(newest)
+        self._coverage = Coverage(lambda: self._faults.active)
+        self._begin_checks()
         random, calls = Random(f"{spec.seed}/load"), self._calls if spec.checks else None
         self.load = ClosedLoop(self.world, self.clients, spec.sessions, workload, spec.think_ns, spec.queries, random, calls)
         if self._members is not None:
@@ -144,9 +154,13 @@ class Simulation:
         healed: tuple[int, int, dict[str, int]] | None = None
         try:
             self._work_under_faults()
+            if RESTORE in self.spec.faults:
+                self._settle()
+                self._restore()
+                self._work_under_faults()
             healed = self._so_far()
             self._settle()
-        except DamageCopied:
+        except (DamageCopied, LivesAlike):
             pass
         except Exception as error:
             if not self._is_failed_undo(error):
@@ -161,7 +175,7 @@ class Simulation:
 
     def _work_under_faults(self) -> None:
         self.load.begin(self.spec.operations)
-        self.world.run(self.spec.fault_ns, self._max_events)
+        self.world.run(self.world.now_ns + self.spec.fault_ns, self._max_events)
         self._faults.heal()
 
     def _settle(self) -> None:
@@ -185,6 +199,33 @@ class Simulation:
             self._check_history()
             check_leases(self._calls.executed[: self._timed_calls])
         self._settled_ms = (self.world.now_ns - began_ns) / 1e6
+
+    def _restore(self) -> None:
+        """End the cluster, and begin it again on the first machines, with a backup that has all calls.
+
+        A client goes on if it knows the last members, and the new cluster has as many. The others are restarted, as the manual says.
+        """
+        spec, world, lifecycle, members = self.spec, self.world, self.lifecycle, self._members
+        world.run(world.now_ns + _QUIET_NS, self._max_events)
+        state = next(machine.node.state for machine in lifecycle.running() if machine.address not in lifecycle.damaged)
+        self._backup = Backup(b"backup", state.life, state.records())
+        self._calls.on_restore()
+        self._timed_calls, self._had_time = 0 if "clock_drift" in spec.faults else None, False
+        if self._renewed is not None and state.configuration.version > 1:
+            self._renewed.update(world.group)
+        outdated = [host for host in self.clients if host.node.n != spec.replicas or (members and members.epoch_of(host) < members.changes)]
+        lifecycle.begin_anew(self._replicas[: spec.replicas])
+        if members is not None:
+            members.begin_anew()
+        for host in self._sequencers:
+            host.crash()
+        self._start_members()
+        self._begin_checks()
+        for host in outdated:
+            host.crash()
+            self._begin_client(host)
+            self.load.attach(host)
+        self._faults.on_restore()
 
     def _check_history(self) -> None:
         """Check the history against the model. The order of the log should be a linearization; if it is none, search for another."""
@@ -271,17 +312,22 @@ class Simulation:
         begin_weather(spec.weather, stricken, spec.timeouts, f"{spec.seed}/weather")
         return Faults({fault: spec.strength_of(fault) for fault in spec.faults}, stricken, f"{spec.seed}/faults")
 
-    def _begin_checks(self, newest: Callable[[], StateMachine]) -> None:
-        """Let observers see the reports, the calls, the logs and the disks."""
-        self._coverage = Coverage(lambda: self._faults.active)
+    def _begin_checks(self) -> None:
+        """Let observers see the reports, the logs and the disks of this life of the cluster."""
         self.world.on_report = self._reported
-        self._calls = CallObserver(newest)
-        self._logs = LogObserver([replica.node for replica in self.lifecycle.replicas], newest, self._calls.committed)
-        self._standings = StandingObserver([replica.node for replica in self.lifecycle.replicas])
+        nodes, restored = [replica.node for replica in self.lifecycle.replicas], None if self._backup is None else self._restored
+        self._logs = LogObserver(nodes, self._newest, self._calls.committed, restored)
+        self._standings = StandingObserver(nodes)
         self._logs.distrusted = self._standings.distrusted = self.lifecycle.damaged
         if self.spec.checks:
             self.world.watch = self._watch
             self.world.watch_disk = self._watch_disk
+
+    def _restored(self, life: bytes, summary: bytes) -> None:
+        assert self._backup is not None
+        if short_life(life) == short_life(self._backup.life):
+            raise LivesAlike
+        self._calls.restored(life, summary)
 
     def _crash_for_good(self, machine: Machine, _: Any) -> None:
         """Stop one of the `dead` replicas, as soon as no other replica waits for its start and the loss of its state is allowed."""
@@ -338,17 +384,23 @@ class Simulation:
             if self.spec.costs.execute_ns or self.spec.weather:
                 made = MeteredMachine(made, self.world.machines[port.address])
             if start.membership is None:
-                return protocol.replica(port, config, port.address, made, start)
+                return protocol.replica(port, config, port.address, made, replace(start, backup=self._backup))
             index = start.membership.replicas.index((f"replica-{port.address}", 1))
             return protocol.replica(port, config.with_members(start.membership), index, made, start)
 
         self._new_replica = new_replica
+        self._start_members()
+        for host in self.clients:
+            self._begin_client(host)
+
+    def _start_members(self) -> None:
         for host in self._replicas[: self.spec.replicas]:
             host.start(partial(self._new_replica, start=BOOTSTRAP))
         for host in self._sequencers:
             self._begin_sequencer(host)
-        for host in self.clients:
-            host.start(lambda port: protocol.client(port, config))
+
+    def _begin_client(self, host: Machine) -> None:
+        host.start(lambda port: self._protocol.client(port, self.spec.config()))
 
     def _begin_sequencer(self, host: Machine) -> None:
         factory, config = self._protocol.sequencer, self.spec.config()

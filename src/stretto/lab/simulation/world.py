@@ -78,9 +78,10 @@ class World:
     Parameters: `network`, which carries datagrams; `group`, the addresses of the replicas; `codec`, which encodes and decodes all messages,
     or None; `tracer`, which gets the trace records, or None. Callbacks may be set: `watch`, after every step of a node; `watch_disk`, when
     a burst of a machine with a disk is over and its records are on the disk; `on_report`, with the address, event and details of every
-    report; `on_crash`, with each machine that crashes. `watchdog_ns`: a replica that works on one thing for longer tells the others at this
-    interval that it is busy, as `stretto.runtime.watchdog` does; 0 if it does not. `post`: seals all datagrams, if the cluster has keys;
-    this needs a codec. `members`: which machine is which member, if that changes; this cannot be sealed.
+    report; `on_crash`, with each machine that crashes; `tap`, with the source, destination and messages of each datagram that a node sends.
+    `watchdog_ns`: a replica that works on one thing for longer tells the others at this interval that it is busy, as
+    `stretto.runtime.watchdog` does; 0 if it does not. `post`: seals all datagrams, if the cluster has keys; this needs a codec.
+    `members`: which machine is which member, if that changes; this cannot be sealed.
     """
 
     def __init__(self, network: Network, group: Sequence[Address], codec: Codec | None = None, tracer: Tracer | None = None) -> None:
@@ -91,6 +92,7 @@ class World:
         self.watch_disk: Callable[[Machine], None] | None = None
         self.on_report: Callable[[Address, str, dict[str, Any]], None] | None = None
         self.on_crash: Callable[[Machine], None] | None = None
+        self.tap: Callable[[Address, Address, list[Message]], None] | None = None
         self.watchdog_ns = 0
         self.post: SealedPost | None = None
         self.members: Members | None = None
@@ -518,7 +520,7 @@ class Machine:
         outbox, self._outbox = self._outbox, {}
         costs = self._costs
         limit = costs.datagram_messages
-        transmit, members = self._world.transmit, self._world.members
+        transmit, members, tap = self._world.transmit, self._world.members, self._world.tap
         now = self._world.now_ns
         done = spent
         for node, messages in outbox.items():
@@ -528,6 +530,8 @@ class Machine:
                 done += costs.send_datagram_ns + costs.send_message_ns * count
                 self.datagrams_sent += 1
                 self.messages_sent += count
+                if tap is not None:
+                    tap(self.address, destination, datagram)
                 transmit(self.address, destination, datagram, now + done)
         self.busy_ns += done - spent
         return done

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from stretto.core.results import LARGE, are_large, is_too_large, reference_to, references_to
-from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, SKIPPED, StateMachine, VersionedMachine
+from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, SKIPPED, RestoredMachine, StateMachine, VersionedMachine
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.logs import CONFIGURATION, OPENING
 from stretto.lab.verify.queries import QueryObserver, text_of
@@ -39,9 +39,14 @@ class CallObserver:
 
     def __init__(self, machine: Callable[[], StateMachine]) -> None:
         self.history: list[Operation] = []
+        self._reference = machine()
+        self._former_order: list[Operation] = []  # that of the lives before a restore
+        self._time_ns = 0  # at which the last committed entry was executed
+        self._begin_log()
+
+    def _begin_log(self) -> None:
         self.executed: list[tuple[int, Operation]] = []
         """The calls in the order of the committed log, each after the time at which it was executed."""
-        self._reference = machine()
         self.queries = QueryObserver(self._reference)
         self._sent: dict[Place, Operation] = {}
         self._places: dict[int, Place] = {}  # of each operation, by its `id`; `history` keeps all of them
@@ -50,7 +55,17 @@ class CallObserver:
         self._skipped: dict[tuple[int, int], int] = {}  # by session and number, the first position that skips the request
         self._accepted: OrderedDict[Place, Operation] = OrderedDict()  # not committed yet, in the order of return
         self._latest_call_ns = -1
-        self._time_ns = 0  # at which the last committed entry was executed
+
+    def on_restore(self) -> None:
+        """The cluster begins again with a backup of all that is committed. No call is outstanding."""
+        self._former_order = self.order()
+        self._begin_log()
+
+    def restored(self, life: bytes, summary: bytes) -> None:
+        """The first position of the new life is committed, with this hash. It stands for the backup."""
+        if isinstance(self._reference, RestoredMachine):
+            self._reference.restored(self._time_ns, int.from_bytes(life))
+        self.queries.committed(1, summary)
 
     @property
     def uncommitted(self) -> int:
@@ -65,7 +80,7 @@ class CallObserver:
             if place in self._committed and self._places[id(operation)] == place and self._committed[place][1] != SKIPPED
         }
         ranks |= {id(operation): (position, 1, operation.called_ns, operation) for operation, position, _ in self.queries.completed}
-        return [rank[3] for rank in sorted(ranks.values(), key=itemgetter(0, 1, 2))]
+        return self._former_order + [rank[3] for rank in sorted(ranks.values(), key=itemgetter(0, 1, 2))]
 
     def called(self, operation: Operation) -> None:
         """Record that a call began."""

@@ -68,19 +68,27 @@ class LogObserver:
     `distrusted`: the replicas whose state was damaged on purpose; their states and results count for nothing.
 
     Parameters: `replicas`; `machine`, which makes a new state machine; `on_committed`, which is called once for each position, in order,
-    with the hash there, the entry and its results, when the first replica has committed it.
+    with the hash there, the entry and its results, when the first replica has committed it. `on_restored`, for a cluster that
+    begins with a backup: it is called in place of that for position 1, with the life and the hash.
     """
 
     first_check = 100
     roll_back_weight = 50
 
-    def __init__(self, replicas: Sequence[Replica], machine: Callable[[], StateMachine], on_committed: OnCommitted) -> None:
+    def __init__(
+        self,
+        replicas: Sequence[Replica],
+        machine: Callable[[], StateMachine],
+        on_committed: OnCommitted,
+        on_restored: Callable[[bytes, bytes], None] | None = None,
+    ) -> None:
         self.distrusted: Collection[int] = ()
         self._seen = {index: _Seen(replica) for index, replica in enumerate(replicas)}
         for index in range(len(replicas)):
             self._note_compactions(index)
         self._machine = machine
         self._on_committed = on_committed
+        self._on_restored = on_restored
         self._hashes: list[bytes] = []
         self._results: list[Sequence[bytes] | None] = []
 
@@ -92,6 +100,10 @@ class LogObserver:
     def during_burst(self, index: int) -> None:
         """Record what the step committed, because the entries may be compacted before the burst ends."""
         seen = self._seen[index]
+        state = seen.replica.state
+        if self._on_restored is not None and not self._hashes and state.log.start == 1:
+            self._hashes, self._results = [state.log.hash_at(1)], [None]
+            self._on_restored(state.life, self._hashes[0])
         seen.commits += _commits_after(seen.commits[-1][0] if seen.commits else seen.committed, seen.replica)
 
     def _note_compactions(self, index: int) -> None:
@@ -230,6 +242,7 @@ class LogObserver:
         committed = replica.state.committed
         if committed < seen.committed:
             raise Violation("commit taken back", f"replica {index} had committed position {seen.committed}, now only {committed}")
+        self.during_burst(index)
         hashes = self._hashes
         # A hash covers the whole log up to its position, so one comparison covers everything that was committed before.
         known = min(committed, len(hashes))
@@ -237,7 +250,6 @@ class LogObserver:
         if known >= first_kept and replica.state.log.hash_at(known) != hashes[known - 1]:
             first = next(p for p in range(first_kept, known + 1) if replica.state.log.hash_at(p) != hashes[p - 1])
             raise Violation("commits differ", f"replica {index} has committed another log at position {first} than before")
-        self.during_burst(index)
         for position, summary, entry, results in seen.commits:
             if position <= len(hashes):
                 if summary != hashes[position - 1]:

@@ -15,7 +15,9 @@
   that and stop. Both count as lost state;
 - `roll_out`: replicas restart with newer code of the service, one after the other; `skip`: an operator gives up a request;
 - `member`: an operator replaces a member by a new process, or lets the cluster grow by two, and shrink again. It does not strike in runs
-  with `attacker`, `old_copy` or `damaged_state`.
+  with `attacker`, `old_copy` or `damaged_state`;
+- `restore`: when the run would end, the cluster begins again with a backup, and the run is repeated. The clients go on, and messages of the
+  former life arrive late.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, 
 from stretto.lab.simulation.faults.machines import ClockDrift, DamagedState, Member, Pause, RollOut, Skip, SlowNode, WrongClock
 from stretto.lab.simulation.faults.network import Deaf, Duplication, Loss, OneWayPartition, Partition, Reordering, SlowLink, StalledLink
 from stretto.lab.simulation.faults.notices import Notice
+from stretto.lab.simulation.faults.restores import LateMessages
 
 ATTACKER = "attacker"
 """A run with this fault has keys."""
@@ -41,6 +44,9 @@ ATTACKER = "attacker"
 MEMBER = "member"
 APART_FROM_MEMBER = (ATTACKER, "old_copy", "damaged_state")
 """The members do not change in runs with these faults."""
+
+RESTORE = "restore"
+"""A run with this fault has two lives of the cluster."""
 
 OF_SECONDS = ("clocks_set", "sleep", "paused_vm")
 """The faults that show only in runs of many seconds."""
@@ -76,6 +82,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     "sequencer_restart": (SequencerRestart,),
     MEMBER: (Member,),
     "notice": (Notice,),
+    RESTORE: (LateMessages,),
 }
 """Every fault by its name."""
 
@@ -118,10 +125,13 @@ class Faults:
         self._active: dict[Fault, str] = {}
         self._lurking: dict[Fault, str] = {}
         self._healed = False
+        self._idle: dict[Fault, str] = {}  # those that were due after the healing
+        self._all: list[Fault] = []
         for name, strength in strengths.items():
             for kind in FAULTS[name]:
                 for number in range(kind.at_once(stricken.lifecycle)):
-                    self._rest(kind(stricken, Random(f"{seed}/{kind.__name__}/{number}"), strength.severity), name)
+                    self._all.append(kind(stricken, Random(f"{seed}/{kind.__name__}/{number}"), strength.severity))
+                    self._rest(self._all[-1], name)
 
     @property
     def active(self) -> list[str]:
@@ -133,6 +143,15 @@ class Faults:
         self._healed = True
         for fault in list(self._active):
             self._end(fault)
+
+    def on_restore(self) -> None:
+        """The cluster has begun again with a backup: let the faults strike again."""
+        self._healed = False
+        for fault in self._all:
+            fault.on_restore()
+        idle, self._idle = self._idle, {}
+        for fault, name in idle.items():
+            self._rest(fault, name)
 
     def noticed(self) -> None:
         """A node has reported something."""
@@ -161,6 +180,7 @@ class Faults:
 
     def _begin(self, fault: Fault, name: str) -> None:
         if self._healed:
+            self._idle[fault] = name
             return
         details = fault.begin()
         if details is not None:
@@ -181,5 +201,7 @@ class Faults:
         fault.end()
         if self._world.tracer is not None:
             self._world.tracer(FaultEnded(self._world.now_ns, fault.target, name))
-        if not self._healed:
+        if self._healed:
+            self._idle[fault] = name
+        else:
             self._rest(fault, name)

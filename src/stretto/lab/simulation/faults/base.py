@@ -138,6 +138,9 @@ class Fault(ABC):
     def end(self) -> None:
         """Stop."""
 
+    def on_restore(self) -> None:  # noqa: B027, a hook that few faults need
+        """The cluster has begun again with a backup."""
+
     def draw_strength(self, low: float, high: float) -> float:
         """A random number from `low` up to the limit of the fault's severity (at most `high`), equally likely in each order of
         magnitude."""

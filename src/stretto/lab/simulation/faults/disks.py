@@ -122,6 +122,10 @@ class OldCopy(DiskFault):
                 self._copy = (self.machine.node.group.incarnation, self.machine.found), copy
         return None
 
+    def on_restore(self) -> None:
+        """See `Fault`. Directories of the former life are moved away, as the manual says."""
+        self._copy = None
+
     def _can_start(self) -> bool:
         """Whether the replica can start from its disk. If it could not, nobody would expect it to stop later."""
         return not (self.machine.disk.full or self.machine.disk.failing)
