@@ -306,6 +306,12 @@ class LocalCluster:
             time.sleep(PAUSE_SECONDS)
         self.config = load_config(self.file)
 
+    def restore(self, backup: Path) -> None:
+        """Begin a new cluster of the present members with this backup. They must have ended, and their data must be gone."""
+        self._former = {}
+        self._forget_epochs()
+        self.start(restore=backup)
+
     def stop(self) -> int:
         """End all running processes, with SIGKILL if needed. Data on disk stays. Returns how many replicas ran."""
         with self._locked():

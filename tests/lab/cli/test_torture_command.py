@@ -87,6 +87,15 @@ def test_members_change_while_others_fail(capsys: pytest.CaptureFixture[str], pl
 
 
 @pytest.mark.thorough
+def test_a_restore_after_a_change_of_members_loses_nothing(capsys, place):
+    options = ["--seed", "1", "--durability", "disk", "--faults", "member,restore", "--rate", "300"]
+    report = tortured(capsys, lambda report: report["faults"].keys() == {"member", "restore"}, 8, *options)
+    assert (report["verdict"], report["lost"], report["failed"]) == ("ok", 0, [])
+    assert report["last_error"].startswith("ClusterReset")
+    check_nothing_is_left(place)
+
+
+@pytest.mark.thorough
 def test_a_protocol_with_fixed_members_skips_their_change(capsys: pytest.CaptureFixture[str], place: Path) -> None:
     assert run(["torture", "--protocol", "nopaxos", "--seconds", "1", "--seed", "4", "--faults", "member"]) == 2
     assert "member: the members of a cluster with the protocol nopaxos cannot change" in capsys.readouterr().err

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from stretto.lab.torture.schedule import KINDS, POWER_CUT, WEATHERS, Impaired, Strike, spells, strikes
+from stretto.lab.torture.schedule import KINDS, OF_ALL, POWER_CUT, RESTORE, WEATHERS, Impaired, Strike, spells, strikes
 
 ALL = tuple(KINDS)
 
@@ -53,7 +53,7 @@ def test_at_most_f_replicas_are_impaired_in_random_sequences_of_events() -> None
         impaired = Impaired(replicas)
         struck: set[int] = set()
         away: set[int] = set()
-        for one in islice(strikes(seed, replicas, tuple(kind for kind in ALL if kind != POWER_CUT)), 100):
+        for one in islice(strikes(seed, replicas, tuple(kind for kind in ALL if kind not in OF_ALL)), 100):
             target = impaired.target_of(one)
             if target is not None:
                 assert target in one.targets
@@ -103,6 +103,15 @@ def test_a_power_cut_hits_all_replicas_and_waits_until_no_other_fault_is_active(
     assert (impaired.target_of(strike(POWER_CUT, 0, disturbs=disturbs)) is not None) is disturbs
     impaired.begin(POWER_CUT, 0)
     assert set(impaired.struck) == {0, 1, 2}
+
+
+def test_a_restore_waits_until_all_replicas_serve():
+    impaired = Impaired(3)
+    impaired.begin("kill", 2)
+    impaired.end(2, restarted=True)
+    assert impaired.target_of(strike(RESTORE, 0, disturbs=True)) is None
+    impaired.back(2)
+    assert impaired.target_of(strike(RESTORE, 0)) == 0
 
 
 def test_spells_of_weather_are_drawn_from_the_seed_and_each_kind_comes_in_turn() -> None:

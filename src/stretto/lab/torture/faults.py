@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import signal
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -12,10 +11,25 @@ from time import monotonic_ns
 
 from stretto.lab.torture.clocks import Clocks
 from stretto.lab.torture.disk import SmallDisk
+from stretto.lab.torture.load import Load
 from stretto.lab.torture.namespaces import Network, replica_port
 from stretto.lab.torture.ordinary import ORDINARY
+from stretto.lab.torture.restoring import restore, wipe
 from stretto.lab.torture.returning import metrics_of, until_all_run
-from stretto.lab.torture.schedule import BACKUP, CLOCKS_SET, FULL_DISK, KINDS, MEMBER, PAUSED_VM, POWER_CUT, RESET, WIPE, Impaired, Strike
+from stretto.lab.torture.schedule import (
+    BACKUP,
+    CLOCKS_SET,
+    FULL_DISK,
+    KINDS,
+    MEMBER,
+    PAUSED_VM,
+    POWER_CUT,
+    RESET,
+    RESTORE,
+    WIPE,
+    Impaired,
+    Strike,
+)
 from stretto.lab.torture.stalls import Cause, Span
 from stretto.runtime.local_cluster import ClusterFailure, LocalCluster
 from stretto.runtime.metrics import is_normal
@@ -33,7 +47,7 @@ Note = Callable[..., None]
 
 
 class Faults:
-    """Inject faults into a cluster. `network` and `clocks` are None, and `disks` are empty, if no scheduled fault needs them.
+    """Inject faults into a cluster. `network`, `clocks` and `load` are None, and `disks` are empty, if no scheduled fault needs them.
 
     `note(event, **details)` is called for each event: `begun` and `ended` for a fault, `back` when a restarted replica serves again, and
     `died` when a replica's process ends without a fault. Setting `over` ends the run early; it is also set when a replica dies.
@@ -47,6 +61,7 @@ class Faults:
         over: asyncio.Event,
         note: Note,
         clocks: Clocks | None = None,
+        load: Load | None = None,
     ) -> None:
         self.counts: Counter[str] = Counter()
         self.recoveries_ns: list[int] = []
@@ -62,6 +77,7 @@ class Faults:
         self._network = network
         self._disks = disks
         self._clocks = clocks
+        self._load = load
         self._paused_ns: dict[int, int] = {}
         self._over = over
         self._note = note
@@ -78,7 +94,7 @@ class Faults:
                     if await happens(self._over, _POLL_SECONDS):
                         return
                 self.impaired.begin(strike.kind, target, ends=KINDS[strike.kind].ends)  # now, or weather could take the same replica
-                lasting.create_task(self._strike(strike, target))
+                lasting.create_task(self._restore() if strike.kind == RESTORE else self._strike(strike, target))
 
     async def watch(self) -> None:
         """Watch for replicas that serve again after a restart, and for replicas that die without a fault. Runs until it is cancelled."""
@@ -119,6 +135,21 @@ class Faults:
         if strike.kind == POWER_CUT:
             await until_all_run(self._cluster)
         self.causes.append(Cause(strike.kind, Span(began_ns, monotonic_ns())))
+
+    async def _restore(self) -> None:
+        assert self._load is not None
+        replicas, began_ns = range(self._cluster.config.n), monotonic_ns()
+        self.counts[RESTORE] += 1
+        self._note("begun", fault=RESTORE, replicas=list(replicas))
+        try:
+            await restore(self._cluster, self._load)
+        except ClusterFailure as error:
+            self.failed.append(str(error))
+            self._over.set()
+        for replica in replicas:
+            self.impaired.end(replica, restarted=False)
+            self._note("ended", fault=RESTORE, replica=replica, restarted=False)
+        self.causes.append(Cause(RESTORE, Span(began_ns, monotonic_ns())))
 
     async def _last(self, strike: Strike, target: int) -> None:
         """Wait until the fault is over. A reset is repeated meanwhile."""
@@ -191,8 +222,7 @@ class Faults:
         if not KINDS[kind].ends or self._cluster.state(replica) == "running":
             return False
         if kind in (WIPE, MEMBER):
-            for path in self._cluster.data[replica].iterdir():
-                shutil.rmtree(path) if path.is_dir() else path.unlink()
+            wipe(self._cluster.data[replica])
         if kind == MEMBER:
             self._cluster.replace(replica)
         else:

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from random import Random
 from time import monotonic_ns
 from typing import Protocol
@@ -186,7 +186,10 @@ class Load:
         self.service = Service()
         self.history: list[Operation] = []
         self.marks = [Marks(session) for session in range(MARKING)]
-        self._execute = execute
+        self._call = execute
+        self._outstanding = 0
+        self._may_call, self._is_quiet = asyncio.Event(), asyncio.Event()
+        self._may_call.set()
         self._workload = workload
         self._seed = seed
         self._marking_interval_ns = round(MARKING / max(1, rate - CONTENDED_RATE) * 1e9)
@@ -200,6 +203,28 @@ class Load:
     def end(self) -> None:
         """Stop starting new calls."""
         self._over.set()
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Wait until no call is outstanding, and begin none until the end of the block."""
+        self._may_call.clear()
+        try:
+            if self._outstanding:
+                self._is_quiet.clear()
+                await self._is_quiet.wait()
+            yield
+        finally:
+            self._may_call.set()
+
+    async def _execute(self, operation: bytes, **options: bool) -> bytes:
+        await self._may_call.wait()
+        self._outstanding += 1
+        try:
+            return await self._call(operation, **options)
+        finally:
+            self._outstanding -= 1
+            if not self._outstanding:
+                self._is_quiet.set()
 
     async def read_back(self) -> tuple[int, int] | None:
         """Read everything once more after the load has ended: the contended keys, as part of the history, and all pages.

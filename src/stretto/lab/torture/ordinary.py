@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
 from typing import TypeAlias
 
 from stretto.runtime.local_cluster import ClusterFailure, LocalCluster
@@ -96,11 +97,16 @@ def _backup(cluster: LocalCluster, replica: int) -> Iterator[None]:
     """Raises ClusterFailure at its end if no sound backup could be made."""
     yield
     file = cluster.directory / f"{replica}.backup"
+    make_backup(cluster, file)
+    file.unlink()
+
+
+def make_backup(cluster: LocalCluster, file: Path) -> None:
+    """Make a backup and verify it, with the commands. Raises ClusterFailure."""
     for arguments in (("make", str(file), "--config", str(cluster.file)), ("verify", str(file))):
         done = subprocess.run([sys.executable, "-m", "stretto", "backup", *arguments], capture_output=True, text=True, check=False)
         if done.returncode:
             raise ClusterFailure(f"stretto backup {arguments[0]}: {done.stderr.strip()}")
-    file.unlink()
 
 
 Day: TypeAlias = Callable[[LocalCluster, int], AbstractContextManager[None]]

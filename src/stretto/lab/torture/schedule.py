@@ -39,6 +39,9 @@ CLOCKS_SET = "clocks_set"
 PAUSED_VM = "paused_vm"
 RESET = "reset"
 BACKUP = "backup"
+RESTORE = "restore"
+OF_ALL = (POWER_CUT, RESTORE)
+"""The faults that hit all replicas at once."""
 KINDS = {
     "kill": Kind("the process is killed and restarted, with its disk or else with lost state", 2_000 * MILLISECOND, ends=True),
     "terminate": Kind("the process is asked to end, and restarted in the same way", 500 * MILLISECOND, ends=True),
@@ -55,6 +58,7 @@ KINDS = {
     "log_rotation": Kind("its log is moved away, and it gets SIGHUP", 500 * MILLISECOND),
     "hangup": Kind("it gets SIGHUP, and once more at the end", 500 * MILLISECOND),
     BACKUP: Kind("a backup of the cluster is made and verified", 100 * MILLISECOND),
+    RESTORE: Kind("calls pause, and the cluster begins again with a backup", 100 * MILLISECOND, ends=True),
     "isolate": Kind("no packet reaches the replica or leaves it", 3_000 * MILLISECOND, "network"),
     "deafen": Kind("no packet reaches the replica", 3_000 * MILLISECOND, "network"),
     "mute": Kind("no packet leaves the replica", 3_000 * MILLISECOND, "network"),
@@ -170,8 +174,8 @@ def log_uniform(random: Random, low_ns: int, high_ns: int) -> int:
 class Impaired:
     """The replicas that are under a fault or still recovering, and so which replica the next fault may hit.
 
-    Invariant: except in a power cut, at most f replicas are impaired at a time. So at most f have lost their state (with disks: their disk)
-    or are unreachable.
+    Invariant: except in a fault of all, at most f replicas are impaired at a time. So at most f have lost their state (with disks: their
+    disk) or are unreachable.
     """
 
     def __init__(self, replicas: int) -> None:
@@ -185,10 +189,10 @@ class Impaired:
         self._replicas = range(replicas)
 
     def target_of(self, strike: Strike) -> int | None:
-        """The replica that the strike may hit now; None if it has to wait. (A power cut hits all replicas, so its target means nothing.)"""
+        """The replica that the strike may hit now; None if it has to wait. (The target of a fault of all means nothing.)"""
         impaired = self.struck.keys() | self.recovering
-        excluded = self.struck.keys() if strike.disturbs else impaired
-        if strike.kind == POWER_CUT:
+        excluded = self.struck.keys() if strike.disturbs and strike.kind != RESTORE else impaired
+        if strike.kind in OF_ALL:
             return None if excluded else strike.targets[0]
         return next((target for target in strike.targets if target not in excluded and len(impaired | {target}) <= self.f), None)
 
@@ -199,7 +203,7 @@ class Impaired:
 
     def begin(self, kind: str, target: int, *, ends: bool = False) -> None:
         """Record that the fault has begun. `ends`: it ends the process, or may end it."""
-        for replica in self._replicas if kind == POWER_CUT else (target,):
+        for replica in self._replicas if kind in OF_ALL else (target,):
             self.struck[replica] = kind
             self.ended |= {replica} if ends else set()
 
