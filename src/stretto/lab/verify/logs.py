@@ -103,7 +103,7 @@ class LogObserver:
         state = seen.replica.state
         if self._on_restored is not None and not self._hashes and state.log.start == 1:
             self._hashes, self._results = [state.log.hash_at(1)], [None]
-            self._on_restored(state.life, self._hashes[0])
+            self._on_restored(bytes.fromhex(seen.replica.metrics()["life"]), self._hashes[0])
         seen.commits += _commits_after(seen.commits[-1][0] if seen.commits else seen.committed, seen.replica)
 
     def _note_compactions(self, index: int) -> None:
