@@ -27,6 +27,7 @@ from stretto.replication.messages import (
     ReconfigureReply,
     Request,
     ResultReply,
+    StartView,
     StartViewChange,
     StateDigest,
     ViewBegins,
@@ -531,3 +532,27 @@ def test_an_old_copy_that_has_served_alone_stops_no_member_of_a_later_epoch(name
     read = stage.call(client, CODEC.encode("get", (b"a",)))
     stage.run(1_000 * MS)
     assert CODEC.decode("get", stage.results[read]) == b"latest"
+
+
+def test_an_epoch_does_not_end_without_the_only_member_that_stays():
+    """r0 proposes to stay alone, and then enters a view without that entry. The others find the entry at r4, and do not reach r0."""
+    epochs = Epochs(protocol("adaptive"), 5, machine)
+    client, stage = epochs.client(), epochs.last
+    stage.call(client, CODEC.encode("put", (b"a", b"1")))
+    stage.run(100 * MS)
+    proposed = stage.replicas[0].view + 5
+
+    def keep(flight):
+        view = getattr(flight.message, "view", 0) - proposed
+        if view >= 2 and flight.destination == 0:
+            return False
+        if isinstance(flight.message, StartView):
+            return flight.destination == {0: 4, 1: 0}.get(view, flight.destination)
+        return not isinstance(flight.message, DoViewChange) or flight.source not in {1: (0, 4), 2: (0, 1)}.get(view, ())
+
+    stage.replicas[0].on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0))))
+    stage.run(500 * MS, keep)
+    assert [stage.replicas[index].state.is_sealed for index in (0, 2)] == [False, True]
+    read = stage.call(client, CODEC.encode("get", (b"a",)))
+    epochs.run(3_000 * MS)
+    assert (epochs.last.config.n, CODEC.decode("get", epochs.last.results[read])) == (1, b"1")

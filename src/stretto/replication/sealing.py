@@ -103,9 +103,16 @@ class Sealing:
             leaders[group.leader] = leader_incarnation
 
     def may_commit(self, entered: dict[int, int]) -> bool:
-        """Whether enough members have the log that is to end the epoch. A member that has led with that log counts, even if silent."""
+        """Whether enough members have the log that is to end the epoch. A member that has led with that log counts, even if silent.
+
+        But that member may have entered a view without the log since. So one that stays must be in this view; the others can fetch from it.
+        """
         membership, leaders = self.ending
-        return membership is None or self._may_end_epoch(self._group.current_voters(leaders | entered), membership)
+        if membership is None:
+            return True
+        voters = self._group.current_voters
+        is_kept = any(self._places[member] in membership.replicas for member in voters(entered))
+        return is_kept and self._may_end_epoch(voters(leaders | entered), membership)
 
     def _may_end_epoch(self, members: Sequence[int], membership: Membership) -> bool:
         """Whether enough of these members stay to end the epoch if they have its log."""

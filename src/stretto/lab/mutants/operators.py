@@ -25,6 +25,14 @@ MUTANTS = (
         scenario("test_reconfiguration.py::test_an_epoch_does_not_end_before_enough_members_that_stay_have_its_end"),
     ),
     Mutant(
+        "epoch-ended-without-one-who-stays",
+        "An epoch ends only in a view that a staying member has entered; a former leader may have dropped the entry",
+        "stretto.replication.sealing",
+        "is_kept and self",
+        "self",
+        scenario("test_reconfiguration.py::test_an_epoch_does_not_end_without_the_only_member_that_stays"),
+    ),
+    Mutant(
         "order-without-its-ticket",
         "An operator's order counts only with a ticket of this process, and once",
         "stretto.replication.gate",
