@@ -50,11 +50,24 @@ def log_of(life: bytes, records: Iterable[Message]) -> Log:
 
 
 def best(survivors: Sequence[Survivor]) -> Survivor:
-    """The survivor with all committed entries, then the latest view, then all matched entries, then the longest log."""
+    """The survivor with all committed entries, then the latest view, then all matched entries, then those that most others have."""
     survivors = _with_longest_prefix(survivors, lambda each: each.committed)
     view = max(each.view for each in survivors)
     survivors = _with_longest_prefix([each for each in survivors if each.view == view], lambda each: each.matched)
-    return max(survivors, key=lambda each: each.log.last)
+    return _most_supported(survivors)
+
+
+def _most_supported(survivors: Sequence[Survivor]) -> Survivor:
+    """Wherever the logs part, follow the larger group, or else the longer log. A quorum has had each entry whose call was answered."""
+    position = max(each.log.start for each in survivors)
+    while len(survivors) > 1 and any(each.log.last > position for each in survivors):
+        position += 1
+        groups: dict[bytes, list[Survivor]] = {}
+        for each in survivors:
+            if each.log.last >= position:
+                groups.setdefault(each.log.hash_at(position), []).append(each)
+        survivors = max(groups.values(), key=lambda group: (len(group), max(each.log.last for each in group)))
+    return survivors[0]
 
 
 def _with_longest_prefix(survivors: Sequence[Survivor], known: Callable[[Survivor], int]) -> list[Survivor]:
