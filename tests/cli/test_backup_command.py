@@ -287,18 +287,19 @@ def test_a_restore_that_was_interrupted_goes_on_at_the_next_start(tmp_path, monk
     assert not (new.directory / "restoring").exists()
 
 
-def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoch(monkeypatch):
+@pytest.mark.parametrize("is_of_a670420", [False, True])
+def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoch(monkeypatch, is_of_a670420):
     """The cluster grows from one to three, and the first member is silent. The others were only close behind it."""
     config = loopback_config(3, "adaptive", SERVICE)
     began = msgspec.to_builtins(Membership(1, config.cluster_digest(), b"\xaa", config.places, (1, 2, 3), 0, 20, b""))
     late = {"status": "view change", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
-    late["membership"] = began
+    late |= {"epoch": 1, "membership": None if is_of_a670420 else began}
     answers = [None, late, late]
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: answers[index])
     monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="backup rescue"):
         _wait_until_committed(config, None)
-    answers[:2] = [late | {"committed": 20, "last_position": 20}] * 2
+    answers[:2] = [late | {"committed": 20, "last_position": 20, "membership": began}] * 2
     assert _wait_until_committed(config, None) == (0, 20, b"\xaa")
 
 

@@ -173,7 +173,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
     With an `observer`, that has it too. Every majority has each call that has returned, so only the most advanced one counts: a replica
     that is cut off may have entries that are never committed. A member that lacks the state with which its epoch began is in no majority.
     """
-    from stretto.runtime.inquiry import majority_life, members_in
+    from stretto.runtime.inquiry import lacks_beginning, majority_life, members_in
     from stretto.runtime.metrics import fetch_metrics, is_normal, metrics_or_none
 
     target: int | None = None
@@ -185,6 +185,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
         known = _of_these_members(config, {index: metrics for index, metrics in known.items() if metrics["life"] == life})
         began = max((members.position for members in map(members_in, known.values()) if members is not None), default=0)
         known = {index: metrics for index, metrics in _not_superseded(known).items() if metrics["committed"] >= began}
+        known = {index: metrics for index, metrics in known.items() if not lacks_beginning(metrics)}
         ranked = sorted(known.items(), key=lambda item: (is_normal(item[1]), item[1]["view"], item[1]["committed"]), reverse=True)
         known = dict(ranked[: config.n // 2 + 1])
         if target is None and len(known) > config.n // 2:

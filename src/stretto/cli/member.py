@@ -79,7 +79,7 @@ def show(config_file: Path, write: bool, as_json: bool) -> None:
 
 def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]:
     """By place, what is known of the members and observers that may not have the state."""
-    from stretto.runtime.inquiry import members_in
+    from stretto.runtime.inquiry import lacks_beginning
     from stretto.runtime.status import DOING, ask_members, ask_observers
 
     members, lacking = ask_members(config), {}
@@ -89,7 +89,7 @@ def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]
             lacking[member["address"]] = "does not answer"
         elif metrics["status"] in DOING:
             lacking[member["address"]] = DOING[metrics["status"]]
-        elif (began := members_in(metrics)) is not None and metrics["committed"] < began.position:
+        elif lacks_beginning(metrics):
             lacking[member["address"]] = DOING["recovering"]
     for observer in ask_observers(config, members) if observers else ():
         if (fetched := observer["metrics"].get("fetched_bytes")) is not None:

@@ -104,7 +104,7 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
 def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     """Copy all that the replica at `place` has into `file`."""
     from stretto.catalog import protocol_for
-    from stretto.runtime.inquiry import members_in
+    from stretto.runtime.inquiry import lacks_beginning
     from stretto.runtime.metrics import fetch_metrics, is_normal, require_admin
     from stretto.storage.backup import BackupWriter
 
@@ -128,8 +128,7 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
         reason = f"replica {index} is of an earlier release, which sends only committed entries"
         advice = "if it has a data directory, end it and rescue that instead"
         click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
-    began = members_in(before)
-    if before["status"] == "observer" or (began is not None and position < began.position):  # it has the log of no view
+    if before["status"] == "observer" or lacks_beginning(before):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before["committed"], 0)
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
     return Rescued(writer.size, position, Entered(before.get("epoch", 0), view), before["committed"], before.get("matched", 0))
