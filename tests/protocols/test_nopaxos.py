@@ -134,3 +134,19 @@ def test_a_leader_that_asks_again_for_its_session_gets_a_sign_of_life():
         stage.lose()
         stage.nodes[3].on_message(0, OpenSession(30))
         assert len(stage.waiting(SequencerAlive)) == signs
+
+
+def test_a_late_session_of_a_former_life_holds_up_no_call():
+    stage = Stage(NOPAXOS, 3, NullMachine)
+    for sequencer in (3, 4):
+        stage.nodes[sequencer].on_message(0, OpenSession(3_000, bytes(16)))
+    call = stage.call(stage.client(), b"")
+    stage.run(500_000_000)
+    assert stage.results[call] == b""
+
+
+def test_a_sequencer_gives_no_number_twice_when_lives_alternate():
+    stage = Stage(NOPAXOS, 3, NullMachine)
+    for life in (b"a", b"b", b"a"):
+        stage.nodes[4].on_message(0, OpenSession(0, life))
+    assert len({flight.message for flight in stage.waiting(SessionOpened)}) == 3

@@ -23,19 +23,22 @@ class Sequencer:
     """One sequencer, number `index` in the configuration.
 
     - `incarnation`: identifies this start; `view`: the highest view whose leader opened a session, -1 if there is none;
-    - `number`: the last number given in that session.
+    - `number`: the last number given in that session; `life`: the cluster's, as that leader has named it.
     """
 
     def __init__(self, port: Port, config: ClusterConfig, index: int) -> None:
         self.port = port
         self.index = index
-        self.incarnation = 1 + port.random.getrandbits(_INCARNATION_BITS)
-        self.view = -1
-        self.number = 0
+        self.life = b""
+        self._begin()
         self.ignored: dict[str, int] = {}
         self._n = config.n
-        self._announced = 0
         self._interval_ns = config.timeouts.ns("sync_interval")
+
+    def _begin(self) -> None:
+        self.incarnation = 1 + self.port.random.getrandbits(_INCARNATION_BITS)
+        self.view = -1
+        self.number = self._announced = 0
 
     def on_message(self, source: Address, message: Message) -> None:
         """Stamp a request, open a session, rest, or tell the time."""
@@ -44,7 +47,7 @@ class Sequencer:
         elif type(message) is GetTime:  # `stretto check` uses this to measure the round trip
             self.port.send(source, TimeReply(message.sent_ns, self.port.wall_ns or 0))
         elif type(message) is OpenSession:
-            self._open(source, message.view)
+            self._open(source, message.view, message.life)
         elif type(message) is Rest and (message.view, source) == (self.view, self.view % self._n):
             self.port.multicast(SequencerAlive(self.view, self.incarnation, self.number))
             self.port.set_timer("alive", PATIENCE_NS)
@@ -59,10 +62,16 @@ class Sequencer:
         self.number += 1
         return self.port.multicast(Stamped(self.view, self.incarnation, self.number, request))
 
-    def _open(self, source: Address, view: int) -> None:
-        """Open the session of a higher view. If it is open already, answer again, and end a rest."""
+    def _open(self, source: Address, view: int, life: bytes) -> None:
+        """Open the session of a higher view. If it is open already, answer again, and end a rest.
+
+        The views of two lives cannot be compared, and either message may be the late one. So another life is like a restart.
+        """
         if source != view % self._n:
             return self._ignore("not from the leader")
+        if life and self.life not in (b"", life):
+            self._begin()
+        self.life = life or self.life
         if view < self.view:
             return self._ignore("of an older view")
         if view > self.view:
@@ -86,7 +95,7 @@ class Sequencer:
 
     def snapshot(self) -> Any:
         """The whole state as canonical plain data."""
-        return [self.incarnation, self.view, self.number, self._announced]
+        return [self.life, self.incarnation, self.view, self.number, self._announced]
 
     def metrics(self) -> dict[str, Any]:
         """Counters and gauges."""

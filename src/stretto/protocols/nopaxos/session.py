@@ -85,7 +85,7 @@ class SequencerSession(Part):
         if not self.resumed:
             in_turn = [*self._addresses[self.sequencer :], *self._addresses[: self.sequencer]]
             chosen = next((address for address in in_turn if address not in self.group.ended), in_turn[0])
-            self.port.send(chosen, OpenSession(self.group.view))
+            self.port.send(chosen, OpenSession(self.group.view, self.group.life))
 
     def on_session_timer(self) -> None:
         """No sequencer has answered: ask all. A leader that was started again ends the view instead, as it may have had a session
@@ -94,7 +94,7 @@ class SequencerSession(Part):
             return self.shared.want_view("its leader was started again")
         self.port.set_timer("session", self._retransmit_ns)
         for address in self._addresses:
-            self.port.send(address, OpenSession(self.group.view))
+            self.port.send(address, OpenSession(self.group.view, self.group.life))
         return None
 
     def on_session_opened(self, source: Address, message: SessionOpened) -> None:
@@ -195,7 +195,7 @@ class SequencerSession(Part):
 
     def _wake_sequencer(self) -> None:
         if self.group.is_leader and self.is_open:
-            self.port.send(self._address, OpenSession(self.group.view))
+            self.port.send(self._address, OpenSession(self.group.view, self.group.life))
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`."""
