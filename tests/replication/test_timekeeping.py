@@ -1,9 +1,11 @@
 """Which answers give a replica or a client the cluster's time, and when it asks for them."""
 
 import pytest
+from msgspec.structs import replace
 from test_clock import CLIENT, CONFIG, HOUR, MS, ClockPort, T, clock_of, hear
 
 from stretto.core.config import Timeouts
+from stretto.core.membership import short_life
 from stretto.core.state_machine import NullMachine
 from stretto.replication.client_clock import ClientClock
 from stretto.replication.clock import INTERVAL_NS, ClusterClock
@@ -350,6 +352,20 @@ def test_a_client_takes_no_time_from_answers_that_came_before_or_during_a_pause(
     clock.take(2, reply(port, FRESH, HOUR))
     assert clock.stamp() is None
     clock.take(1, reply(port, FRESH, HOUR))
+    assert clock.stamp() == T + HOUR + MS
+
+
+def test_a_client_does_not_stamp_with_the_time_of_another_life():
+    port, former, present = ClockPort(CLIENT), b"\1" * 16, b"\2" * 16
+    clock, late = ClientClock(port, 1, None), replace(reply(port, FRESH), life=former)
+    clock.take(0, late)
+    clock.note_life(short_life(former))
+    assert clock.stamp() == T
+    port.advance(MS)
+    clock.note_life(short_life(present))
+    clock.take(0, late)
+    assert clock.stamp() is None
+    clock.take(0, replace(reply(port, FRESH, HOUR), life=present))
     assert clock.stamp() == T + HOUR + MS
 
 

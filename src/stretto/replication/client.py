@@ -100,8 +100,7 @@ class SessionClient(ABC):
         self._opening = 0  # the number of outstanding requests that open a session
         self._next_deadline_ns = _NEVER  # no call ends before this time
         self._fetcher: ResultFetcher = ResultFetcher(port, config.n, pacing.patience, self._call_again, self._end)
-        self._completed = 0
-        self.retransmissions = 0
+        self._completed = self.retransmissions = 0
         self._failures: dict[str, int] = {}
         self._ignored: dict[str, int] = {}
 
@@ -420,6 +419,7 @@ class SessionClient(ABC):
     def _note_life(self, life: int) -> None:
         """Note the cluster's life. Calls of a former one end before they reach it: they may be about old leases or values."""
         former, self.life, self._queries.life = self.life, life, life
+        self._clock.note_life(life)
         for sent in self._sent.values():
             sent.spans_lives |= former != life
         if former not in (0, life):

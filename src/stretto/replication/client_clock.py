@@ -58,9 +58,10 @@ class ClientClock:
         self._n_by_life: dict[int, int] | None = None if self.told_n else {}  # None while `n` is sure; a670420 names life 0
         self.until_ns = -_NEVER if self._has_clock else _NEVER
         self._readings: dict[Address, Reading] = {}
+        self._lives: set[int] = set()  # those that the readings are from
         self._wall_only = 0  # the replicas that have told only their wall clock, as bits
         self._asked_ns = -_NEVER
-        self._since_ns = -_NEVER  # answers to earlier questions may be from before a pause
+        self._since_ns = -_NEVER  # answers to earlier questions may be from before a pause or a restore
         self._vain_questions = 0
         self._heard = self._heard_before = 0  # the replicas that answered the last two questions, as bits
 
@@ -111,8 +112,7 @@ class ClientClock:
         with them. They would then drop its next request for as long as they were down.
         """
         if self.pauses.notice():
-            self._readings.clear()
-            self._since_ns, self._asked_ns, self.until_ns = self._port.boot_ns, -_NEVER, -_NEVER
+            self._forget()
         now_ns, usual_ns = self._port.boot_ns, _LONGEST_PATIENCE_NS if repeats else INTERVAL_NS
         interval_ns = usual_ns if self.is_exact else min(patience_ns, _LONGEST_PATIENCE_NS)
         if self._has_clock and now_ns - self._asked_ns >= interval_ns:
@@ -124,6 +124,17 @@ class ClientClock:
             self._heard, self._heard_before = 0, self._heard
             for replica in range(self.n):
                 self._port.send(replica, GetTime(now_ns))
+
+    def note_life(self, life: int) -> None:
+        """The cluster is in this life, as the names of sessions show it. The time of another life may be far from its time."""
+        if self._lives - {life}:
+            self._forget()
+
+    def _forget(self) -> None:
+        """Stamp nothing before new questions have been answered."""
+        self._readings.clear()
+        self._lives.clear()
+        self._since_ns, self._asked_ns, self.until_ns = self._port.boot_ns, -_NEVER, -_NEVER
 
     def take(self, source: Address, message: TimeReply) -> None:
         """Take a replica's answer."""
@@ -143,6 +154,8 @@ class ClientClock:
             self.progress = max(told, self.progress) if told.life == self.progress.life else told
         if message.quality is TimeQuality.STALE or message.sent_ns < self._since_ns or not self._has_clock:
             return
+        if message.life:
+            self._lives.add(short_life(message.life))
         reading = self._readings.setdefault(source, Reading())
         if reading.take(message, now_ns):
             reading.most_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
@@ -184,5 +197,5 @@ class ClientClock:
         """The fields as canonical plain data."""
         readings = [[replica, *reading.snapshot()] for replica, reading in sorted(self._readings.items())]
         asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n, self._n_by_life]
-        asking += [self._since_ns, *self.pauses.snapshot()]
+        asking += [self._since_ns, sorted(self._lives), *self.pauses.snapshot()]
         return [*self.samples.snapshot(), self.progress, self.offset_ns, self.wait_ns, self.until_ns, readings, self._wall_only, *asking]
