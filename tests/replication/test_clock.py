@@ -472,7 +472,7 @@ def test_a_client_whose_file_lacks_members_of_its_epoch_takes_no_minority_for_a_
     if told_n == 3 and not reads:
         port.advance(2_000 * MS)
         client.on_timer("tick")
-        assert "was not sent. The cluster has 3 members, and the configuration names 1" in str(outcomes[0])
+        assert "was not sent. The cluster has 3 members, and this client calls 1" in str(outcomes[0])
 
 
 @pytest.mark.parametrize("told_n", [1, 3])

@@ -103,7 +103,7 @@ class ClientClock:
         """The end of an error's text if the configuration has the wrong number of members; else empty."""
         if self.told_n in (0, self.n):
             return ""
-        return f". The cluster has {self.told_n} members, and the configuration names {self.n}: use the members' file"
+        return f". The cluster has {self.told_n} members, and this client calls {self.n}: connect again, with the members' file"
 
     def ask(self, patience_ns: int, *, repeats: bool = False) -> None:
         """Ask the replicas, if it is time. `patience_ns`: when to ask again as long as the time is not exact.
