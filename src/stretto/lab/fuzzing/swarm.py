@@ -125,8 +125,9 @@ def draw_spec(
     slow = Random(f"seconds/{seed}")
     if slow.random() < (1 if fixed.faults else _SHARE_OF_SECONDS):
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)
-    if RESTORE in possible and Random(f"{RESTORE}/{seed}").random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
-        spec = msgspec.structs.replace(spec, faults=(*spec.faults, RESTORE))
+    if RESTORE in possible and (strike := Random(f"{RESTORE}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
+        strength = {} if fixed.faults else {RESTORE: _draw_strength(strike)}
+        spec = msgspec.structs.replace(spec, faults=(*spec.faults, RESTORE), strengths=spec.strengths | strength)
     return spec.with_settings(fixed.settings)
 
 
