@@ -51,6 +51,8 @@ class PeerReplica(Replica):
     def __init__(self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start) -> None:
         former = start.former.group if isinstance(start.former, Replica) else None
         has_ended_last_epoch = former is not None and former.is_leader and former.successor is not None  # before its state is passed on
+        if isinstance(start.former, PeerReplica):
+            start.former.view_change.sealing.take_up_end(start.membership)
         super().__init__(port, config, index, machine, start)
         shared, limits = self.shared, config.limits
         self.forgetting = self.add(Forgetting(shared))

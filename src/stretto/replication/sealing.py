@@ -14,7 +14,7 @@ from stretto.core.membership import Membership
 from stretto.replication.configurations import configuration_in, is_sealed
 from stretto.replication.log import chain
 from stretto.replication.merging import hash_after
-from stretto.replication.messages import CONFIGURATION, Configuration, DoViewChange, Request
+from stretto.replication.messages import CONFIGURATION, Configuration, DoViewChange, Request, StartView
 from stretto.replication.part import Shared
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -26,11 +26,13 @@ class Sealing:
     - `wanted`: at the leader, a configuration, and the view that is to start with it.
     - `ending`: if our view starts with a log that is to end the epoch, the next membership, and the members that had that log when they
       began to lead a view with it. They are mapped to the incarnation in which they spoke; see `Group.current_voters`.
+    - `last_end`: the StartView of the last view that we have entered with such a log; None if there is none.
     """
 
     def __init__(self, shared: Shared) -> None:
         self.wanted: tuple[int, Configuration] | None = None
         self.ending: tuple[Membership | None, dict[int, int]] = (None, {})
+        self.last_end: StartView | None = None
         self._shared = shared
         self._group = shared.group
         self._places = shared.config.places
@@ -55,12 +57,12 @@ class Sealing:
         Only a view's leader commits the view's initial log, after a majority has entered it. So the entry is uncommitted if no voter has
         entered a view after the one that proposed it, and that view's leader votes and has not committed it.
         """
-        wanted = configuration_in(merged[-1]) if is_sealed(merged) else None
-        if wanted is None or wanted.membership is None:
+        membership = _membership_in(merged)
+        if membership is None:
             return False
         brought_by = merged[-1].number
         return (
-            not self._may_end_epoch(voters, wanted.membership)
+            not self._may_end_epoch(voters, membership)
             and brought_by % self._group.n in votes
             and all(vote.last_normal_view <= brought_by for vote in votes.values())
         )
@@ -90,6 +92,20 @@ class Sealing:
             configuration = msgspec.structs.replace(configuration, membership=membership)
         return msgspec.structs.replace(entry, operations=(_encode(configuration),))
 
+    def remember(self, start_view: StartView) -> None:
+        """Keep the log of a view that we enter, if it is to end the epoch. Others count on that, even if a later view drops it here."""
+        if _membership_in(start_view.entries) is not None:
+            self.last_end = start_view
+
+    def take_up_end(self, membership: Membership | None) -> None:
+        """The epoch has ended with these members. If we have dropped the log that names them, go back to it."""
+        state, end = self._shared.state, self.last_end
+        if end is None or _membership_in(end.entries) != membership or not 0 <= state.committed - end.commit_base < len(end.entries):
+            return
+        known = state.committed - end.commit_base
+        if state.log.hash_at(state.committed) == hash_after(end.commit_base_hash, end.entries[:known]):  # else this is an old copy
+            state.adopt(state.committed, end.entries[known:])
+
     def note_start(self, leader_incarnation: int) -> None:
         """If our view's log is to end the epoch, note that two members have it: our leader, and the leader that proposed the entry."""
         group, state = self._group, self._shared.state
@@ -105,7 +121,8 @@ class Sealing:
     def may_commit(self, entered: dict[int, int]) -> bool:
         """Whether enough members have the log that is to end the epoch. A member that has led with that log counts, even if silent.
 
-        But that member may have entered a view without the log since. So one that stays must be in this view; the others can fetch from it.
+        If that member has entered a view without the log since, it has the log only as `last_end`, which a compaction and a restart can
+        lose. So one that stays must be in this view.
         """
         membership, leaders = self.ending
         if membership is None:
@@ -118,6 +135,12 @@ class Sealing:
         """Whether enough of these members stay to end the epoch if they have its log."""
         staying = [member for member in members if self._places[member] in membership.replicas]
         return len(staying) >= needed_to_end(self._group.n, len(membership.replicas))
+
+
+def _membership_in(entries: Sequence[Request]) -> Membership | None:
+    """The members that the last entry names; None if it names none."""
+    wanted = configuration_in(entries[-1]) if is_sealed(entries) else None
+    return None if wanted is None else wanted.membership
 
 
 def needed_to_end(n: int, next_n: int) -> int:

@@ -446,6 +446,7 @@ class ViewChange(Part):
             self.view_changes += group.leader != group.last_normal_view % group.n
             self.reconciliations += 1
         self.start_view = start_view
+        self.sealing.remember(start_view)
         self.votes = {}
         self.merging = None
         self.installing = None
@@ -527,6 +528,7 @@ class ViewChange(Part):
             self.group.restore_view(record.view, was_entered=False)
         elif isinstance(record, StartView) and record.commit_base >= self.group.begins_after:  # earlier releases stored others too
             self.start_view = record
+            self.sealing.remember(record)
             self.group.restore_view(record.view, was_entered=True)
 
     def records(self) -> list[Message]:
@@ -579,7 +581,7 @@ class ViewChange(Part):
             "votes": [self.vote, sorted(self.votes.items()), self.merging and sorted(self.merging.items())],
             "installing": self.installing,
             "attempts": [self.attempts, self.committed_before, self._is_leaderless],
-            "wanted": self.sealing.wanted,
+            "sealing": [self.sealing.wanted, self.sealing.last_end],
         }
 
     def check_invariants(self) -> None:

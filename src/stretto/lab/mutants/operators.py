@@ -33,6 +33,14 @@ MUTANTS = (
         scenario("test_reconfiguration.py::test_an_epoch_does_not_end_without_the_only_member_that_stays"),
     ),
     Mutant(
+        "dropped-end-forgotten",
+        "A member keeps a log that was to end the epoch, even if a later view drops it: others may count on that",
+        "stretto.replication.sealing",
+        "self.last_end = start_view",
+        "self.last_end = None",
+        scenario("test_reconfiguration.py::test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complete_it"),
+    ),
+    Mutant(
         "order-without-its-ticket",
         "An operator's order counts only with a ticket of this process, and once",
         "stretto.replication.gate",
