@@ -158,3 +158,11 @@ def test_an_observer_with_other_keys_is_named():
     ]
     [line] = observer_warnings(CONFIG, members({"ring": "a"}, {"ring": "a"}, None), observers)
     assert line.startswith("observer 1 has other keys than the members")
+
+
+def test_a_replica_does_not_answer_for_another(monkeypatch):
+    """An outdated record of replica 0's name leads to replica 1."""
+    monkeypatch.setattr("stretto.runtime.status.fetch_metrics", lambda config, index, timeout_s: {"epoch": 0, "address": index or 1})
+    members = ask_members(CONFIG)
+    assert [member["state"] for member in members] == ["silent", "running", "running"]
+    assert members[0]["problem"].startswith("replica 1 answers at 127.0.0.1:")

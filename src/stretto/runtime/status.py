@@ -27,7 +27,7 @@ def ask_members(config: ClusterConfig, timeout_s: float = 1.0) -> list[dict[str,
     """Ask all replicas, then sequencers, at the same time.
 
     Each is a dictionary: `index` among those of its kind, `address`, `state`, and `metrics`. A member without an answer in `timeout_s` s
-    is `silent`; its metrics are None, and `problem` says why.
+    is `silent`, as is one for which another replica answers; its metrics are None, and `problem` says why.
     """
 
     def ask(address: int) -> dict[str, Any]:
@@ -35,9 +35,13 @@ def ask_members(config: ClusterConfig, timeout_s: float = 1.0) -> list[dict[str,
         index = address if address < config.n else address - config.n
         known = {"index": index, "address": f"{member.host}:{member.port}"}
         try:
-            return {**known, "state": "running", "metrics": fetch_metrics(config, address, timeout_s)}
+            metrics = fetch_metrics(config, address, timeout_s)
         except StrettoError as error:
             return {**known, "state": "silent", "metrics": None, "problem": str(error)}
+        if metrics.get("epoch") == config.epoch_number and (other := metrics.get("address", address)) != address:
+            problem = f"replica {other} answers at {known['address']}: the record of that name is out of date here, or the files differ"
+            return {**known, "state": "silent", "metrics": None, "problem": problem}
+        return {**known, "state": "running", "metrics": metrics}
 
     return side_by_side(ask, range(len(config.members)))
 
