@@ -185,7 +185,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
         known = _of_these_members(config, {index: metrics for index, metrics in known.items() if metrics["life"] == life})
         began = max((members.position for members in map(members_in, known.values()) if members is not None), default=0)
         known = {index: metrics for index, metrics in _not_superseded(known).items() if metrics["committed"] >= began}
-        known = {index: metrics for index, metrics in known.items() if not lacks_beginning(metrics)}
+        known = {index: metrics for index, metrics in known.items() if not lacks_beginning(metrics, metrics["committed"])}
         ranked = sorted(known.items(), key=lambda item: (is_normal(item[1]), item[1]["view"], item[1]["committed"]), reverse=True)
         known = dict(ranked[: config.n // 2 + 1])
         if target is None and len(known) > config.n // 2:

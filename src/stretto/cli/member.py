@@ -89,7 +89,7 @@ def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]
             lacking[member["address"]] = "does not answer"
         elif metrics["status"] in DOING:
             lacking[member["address"]] = DOING[metrics["status"]]
-        elif lacks_beginning(metrics):
+        elif lacks_beginning(metrics, metrics["committed"]):
             lacking[member["address"]] = DOING["recovering"]
     for observer in ask_observers(config, members) if observers else ():
         if (fetched := observer["metrics"].get("fetched_bytes")) is not None:

@@ -128,7 +128,7 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
         reason = f"replica {index} is of an earlier release, which sends only committed entries"
         advice = "if it has a data directory, end it and rescue that instead"
         click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
-    if before["status"] == "observer" or lacks_beginning(before):  # it has the log of no view
+    if before["status"] == "observer" or lacks_beginning(before, position):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before["committed"], 0)
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
     return Rescued(writer.size, position, Entered(before.get("epoch", 0), view), before["committed"], before.get("matched", 0))

@@ -256,11 +256,11 @@ def later_members(config: ClusterConfig, known: Iterable[Membership | None]) -> 
     return None if last is None or last.epoch <= config.epoch_number else last
 
 
-def lacks_beginning(metrics: dict[str, Any]) -> bool:
-    """Whether a replica's metrics show that it lacks the state with which its epoch began. One of a670420 then names former members."""
+def lacks_beginning(metrics: dict[str, Any], position: int) -> bool:
+    """Whether a replica's log up to `position` lacks the state with which its epoch began. One of a670420 then names former members."""
     members = members_in(metrics)
-    epoch, position = (0, 0) if members is None else (members.epoch, members.position)
-    return bool(epoch < metrics.get("epoch", 0) or metrics["committed"] < position)
+    epoch, began = (0, 0) if members is None else (members.epoch, members.position)
+    return epoch < metrics.get("epoch", 0) or position < began
 
 
 def members_in(metrics: dict[str, object]) -> Membership | None:
