@@ -21,6 +21,7 @@ NEW_TYPES = {
     "Begin": "only `stretto begin` sends it, alone in its datagram; a former member drops that, and the command names it",
     "BeginReply": "only `stretto begin` gets it",
     "Ended": "a process that is leaving sends it in a datagram of its own, so a former member loses nothing else",
+    "JoinReply": "only an observer gets it whose Join has a ticket",
     "Rest": "an offer has a datagram of its own, and shares one only once all members that are heard have answered",
     "Wake": "only members that have sent a Rest get it",
     **dict.fromkeys(
