@@ -197,5 +197,5 @@ class ClientClock:
         """The fields as canonical plain data."""
         readings = [[replica, *reading.snapshot()] for replica, reading in sorted(self._readings.items())]
         asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n, self._n_by_life]
-        asking += [self._since_ns, sorted(self._lives), *self.pauses.snapshot()]
+        asking += [self._since_ns, *self.pauses.snapshot(), *sorted(self._lives)]
         return [*self.samples.snapshot(), self.progress, self.offset_ns, self.wait_ns, self.until_ns, readings, self._wall_only, *asking]

@@ -61,7 +61,7 @@ class PeerReplica(Replica):
         self.outcomes = self.add(OutcomeComparison(shared, self.transfer, self._suspect_leader))
         self.resumption = self.add(Resumption(shared))
         hooks = ViewHooks(self.merge, self.matched_in_last_view, self.on_placed, self.on_committed, self.versions.awaits_configuration)
-        self.view_change = self.add(ViewChange(shared, self.transfer, self.startup, self.outcomes, self.forgetting, hooks))
+        self.view_change: ViewChange = self.add(ViewChange(shared, self.transfer, self.startup, self.outcomes, self.forgetting, hooks))
         self.view_change.has_ended_last_epoch = has_ended_last_epoch
         self.add(HandingOver(shared, self.view_change))
         self.forwarding = self.add(Forwarding(shared))
