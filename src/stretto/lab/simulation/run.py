@@ -65,7 +65,7 @@ class DamageCopied(Exception):
     """
 
 
-class LivesAlike(Exception):
+class _LivesAlike(Exception):
     """Clients cannot tell the restored cluster from the former one, as once in 16,384 restores. The run ends, and says nothing."""
 
 
@@ -160,7 +160,7 @@ class Simulation:
                 self._work_under_faults()
             healed = self._so_far()
             self._settle()
-        except (DamageCopied, LivesAlike):
+        except (DamageCopied, _LivesAlike):
             pass
         except Exception as error:
             if not self._is_failed_undo(error):
@@ -326,7 +326,7 @@ class Simulation:
     def _restored(self, life: bytes, summary: bytes) -> None:
         assert self._backup is not None
         if short_life(life) == short_life(self._backup.life):
-            raise LivesAlike
+            raise _LivesAlike
         self._calls.restored(life, summary)
 
     def _crash_for_good(self, machine: Machine, _: Any) -> None:
