@@ -24,8 +24,8 @@ leader has died, that cannot be known. But a member that has led with the entry 
 
 The leader begins a change only when the new members have nearly caught up, as Raft's learners do. Otherwise calls would wait for a whole
 copy of the state: at once if the cluster grows, and at the next failure or change if a member is replaced. Safety does not rest on this.
-Each must also have brought a ticket back within the last second. A late Join could otherwise make the entry name a start that is over,
-and the present one would count as having lost its state.
+Each must also have brought a recent ticket back. A late Join could otherwise make the entry name a start that is over, and
+the present one would count as having lost its state.
 """
 
 from __future__ import annotations
@@ -49,6 +49,9 @@ JOIN_INTERVAL_NS = 100_000_000
 
 _NO_ADMIN = "the key that asks is not an admin's"
 _LATE_NS = 10 * JOIN_INTERVAL_NS
+_ALIVE_NS = 5_000_000_000
+"""The age up to which a new member's ticket counts, in nanoseconds. On a slow disk, it waits for several syncs on its way."""
+
 _MOST_TOLD = 1_024
 """The number of clients that are told of the next epoch at once, the most recent first. The others are told when they call again."""
 
@@ -207,7 +210,7 @@ class Reconfiguration(Part):
         return place in self.joining and self.port.now_ns - self.joining[place].heard_ns <= _LATE_NS
 
     def _is_ready(self, process: Joining) -> bool:
-        return process.is_close and process.alive_ns is not None and self.port.now_ns - process.alive_ns <= _LATE_NS
+        return process.is_close and process.alive_ns is not None and self.port.now_ns - process.alive_ns <= _ALIVE_NS
 
     def _membership(self, wanted: tuple[Place, ...]) -> Membership:
         group, places = self.group, self._config.places

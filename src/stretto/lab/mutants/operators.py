@@ -66,7 +66,7 @@ MUTANTS = (
     ),
     Mutant(
         "late-join-counts",
-        "A change names a new member only if it has brought a ticket back within the last second",
+        "A change names a new member only if it has brought a recent ticket back",
         "stretto.replication.reconfiguration",
         "if message.ticket is None:",
         "if True:",
