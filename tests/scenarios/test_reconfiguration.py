@@ -560,7 +560,10 @@ def test_an_epoch_does_not_end_without_the_only_member_that_stays():
 
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complete_it(is_restarted):
-    """r0 proposes the change, which only r2 gets, and gives it up alone. r1 and r2 end the epoch, and count on r0. Then r1 is lost."""
+    """r0 proposes the change, which only r2 gets. Alone, it gives that up and proposes it again.
+
+    r1 and r2 end the epoch with the first entry, and count on r0. Then r1 is lost.
+    """
     epochs = Epochs(protocol("adaptive"), 3, machine, durable=True)
     client, stage = epochs.client(), epochs.last
     stage.call(client, CODEC.encode("put", (b"a", b"1")))
@@ -570,10 +573,13 @@ def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complet
     stage.run(5 * MS, lambda flight: 1 not in (flight.source, flight.destination))
     stage.replicas[0].view_change.start_next("a test")
     stage.run(5 * MS, lambda flight: 1 not in (flight.source, flight.destination) and not isinstance(flight.message, StartView))
+    assert not stage.replicas[0].state.is_sealed
+    stage.replicas[0].on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    stage.run(5 * MS, lambda flight: 1 not in (flight.source, flight.destination) and not isinstance(flight.message, StartView))
     stage.run(500 * MS, lambda flight: 0 not in (flight.source, flight.destination))
     membership = stage.replicas[1].group.successor
     assert membership is not None
-    assert not stage.replicas[0].state.is_sealed
+    assert stage.replicas[0].state.proposed_membership() not in (None, membership)
     if is_restarted:
         epochs.restart(places(0)[0])
     stage.crash(1)

@@ -51,7 +51,7 @@ class PeerReplica(Replica):
     def __init__(self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start) -> None:
         former = start.former.group if isinstance(start.former, Replica) else None
         has_ended_last_epoch = former is not None and former.is_leader and former.successor is not None  # before its state is passed on
-        if isinstance(start.former, PeerReplica):
+        if isinstance(start.former, PeerReplica) and start.membership is not None:
             start.former.view_change.sealing.take_up_end(start.membership)
         super().__init__(port, config, index, machine, start)
         shared, limits = self.shared, config.limits

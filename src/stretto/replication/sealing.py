@@ -26,13 +26,13 @@ class Sealing:
     - `wanted`: at the leader, a configuration, and the view that is to start with it.
     - `ending`: if our view starts with a log that is to end the epoch, the next membership, and the members that had that log when they
       began to lead a view with it. They are mapped to the incarnation in which they spoke; see `Group.current_voters`.
-    - `last_end`: the StartView of the last view that we have entered with such a log; None if there is none.
+    - `ends`: by the next membership, the StartView of a view that we have entered with such a log, as long as that may be committed.
     """
 
     def __init__(self, shared: Shared) -> None:
         self.wanted: tuple[int, Configuration] | None = None
         self.ending: tuple[Membership | None, dict[int, int]] = (None, {})
-        self.last_end: StartView | None = None
+        self.ends: dict[Membership, StartView] = {}
         self._shared = shared
         self._group = shared.group
         self._places = shared.config.places
@@ -94,13 +94,14 @@ class Sealing:
 
     def remember(self, start_view: StartView) -> None:
         """Keep the log of a view that we enter, if it is to end the epoch. Others count on that, even if a later view drops it here."""
-        if _membership_in(start_view.entries) is not None:
-            self.last_end = start_view
+        self.ends = {members: end for members, end in self.ends.items() if members.position > self._shared.state.committed}
+        if (membership := _membership_in(start_view.entries)) is not None:
+            self.ends[membership] = start_view
 
-    def take_up_end(self, membership: Membership | None) -> None:
+    def take_up_end(self, membership: Membership) -> None:
         """The epoch has ended with these members. If we have dropped the log that names them, go back to it."""
-        state, end = self._shared.state, self.last_end
-        if end is None or _membership_in(end.entries) != membership or not 0 <= state.committed - end.commit_base < len(end.entries):
+        state, end = self._shared.state, self.ends.get(membership)
+        if end is None or not 0 <= state.committed - end.commit_base < len(end.entries):
             return
         known = state.committed - end.commit_base
         if state.log.hash_at(state.committed) == hash_after(end.commit_base_hash, end.entries[:known]):  # else this is an old copy
@@ -121,7 +122,7 @@ class Sealing:
     def may_commit(self, entered: dict[int, int]) -> bool:
         """Whether enough members have the log that is to end the epoch. A member that has led with that log counts, even if silent.
 
-        If that member has entered a view without the log since, it has the log only as `last_end`, which a compaction and a restart can
+        If that member has entered a view without the log since, it has the log only in `ends`, which a compaction and a restart can
         lose. So one that stays must be in this view.
         """
         membership, leaders = self.ending

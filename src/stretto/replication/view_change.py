@@ -581,7 +581,7 @@ class ViewChange(Part):
             "votes": [self.vote, sorted(self.votes.items()), self.merging and sorted(self.merging.items())],
             "installing": self.installing,
             "attempts": [self.attempts, self.committed_before, self._is_leaderless],
-            "sealing": [self.sealing.wanted, self.sealing.last_end],
+            "sealing": [self.sealing.wanted, *self.sealing.ends.values()],
         }
 
     def check_invariants(self) -> None:

@@ -34,10 +34,10 @@ MUTANTS = (
     ),
     Mutant(
         "dropped-end-forgotten",
-        "A member keeps a log that was to end the epoch, even if a later view drops it: others may count on that",
+        "A member keeps each log that was to end the epoch, even if a later view drops it: others may count on that",
         "stretto.replication.sealing",
-        "self.last_end = start_view",
-        "self.last_end = None",
+        "self.ends[membership] = start_view",
+        "self.ends = {membership: start_view}",
         scenario("test_reconfiguration.py::test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complete_it"),
     ),
     Mutant(
