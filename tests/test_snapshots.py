@@ -489,6 +489,7 @@ def test_every_field_of_a_nodes_state_shows_in_its_snapshot() -> None:
     assert sorted(listed.keys() - hidden) == [], "snapshot() has these fields; remove them from NOT_IN_SNAPSHOT"
 
 
+@pytest.mark.thorough
 def test_a_field_that_is_left_out_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     original = Server.snapshot
 

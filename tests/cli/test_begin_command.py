@@ -88,6 +88,7 @@ def test_the_tests_run_every_start_line_and_none_begins_a_cluster():
     assert set(map(options_of, LINES)) == {("--at", "--data"), ("--at", "--data", "--restore")}
 
 
+@pytest.mark.thorough
 def test_one_start_line_from_the_beginning_to_a_rescue(machines):
     machines.start(0, 1)
     status, said = machines.run("begin", "--timeout", "0.5")

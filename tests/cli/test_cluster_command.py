@@ -513,6 +513,7 @@ def test_what_takes_long_to_load_is_waited_for(
     assert "no replica has state: a new cluster begins empty" in lines
 
 
+@pytest.mark.thorough
 def test_ctrl_c_ends_what_does_not_serve_yet_and_nothing_else(
     directory: Path, monkeypatch: pytest.MonkeyPatch, start_python: Callable[..., subprocess.Popen[str]]
 ) -> None:
@@ -570,6 +571,7 @@ def test_a_port_in_use_is_said_with_its_user(directory: Path, capsys: pytest.Cap
     assert states(cluster) == ["stopped"] * 3
 
 
+@pytest.mark.thorough
 def test_a_copy_of_a_running_cluster_is_another_one(running: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(running, copy)

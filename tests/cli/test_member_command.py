@@ -1000,6 +1000,7 @@ def restores_seven(machines, place):
 
 
 @pytest.mark.parametrize("machines", [("memory", False), ("memory", True)], ids=["open", "sealed"], indirect=True)
+@pytest.mark.thorough
 def test_an_observer_that_survives_all_members_is_rescued(machines):
     member, observer = machines.places[:2]
     machines.begin_alone(1)

@@ -500,6 +500,7 @@ def test_a_call_takes_six_system_calls(processes, start_python, tmp_path):
 
 @pytest.mark.own_python
 @pytest.mark.parametrize("has_keys", [False, True])
+@pytest.mark.thorough
 def test_a_replica_takes_three_system_calls_for_a_call(processes, monkeypatch, tmp_path, has_keys):
     """It waits, receives and sends. Timers and peers come between some requests; a fourth call would come between all."""
     if shutil.which("strace") is None or not BATCHED:

@@ -118,6 +118,7 @@ def contents(client: redis.Redis) -> dict[bytes, object]:
     return found
 
 
+@pytest.mark.thorough
 def test_everything_comes_into_the_cluster_and_back(cluster: Server, real: redis.Redis) -> None:
     fill(real)
     expected = contents(real)

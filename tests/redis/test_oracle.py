@@ -185,6 +185,7 @@ needs_server = pytest.mark.skipif(
 
 @needs_server
 @pytest.mark.parametrize("only", ["", "^stream|^generic"])
+@pytest.mark.thorough
 def test_answers_are_those_of_a_real_redis(only: str) -> None:
     told: list[str] = []
     assert compare(seed=20, seconds=SECONDS, tell=told.append, only=only) > 100, "\n".join(told)

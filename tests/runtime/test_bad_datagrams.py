@@ -98,6 +98,7 @@ def size_without_log(metrics: dict[str, Any]) -> int:
 
 
 @pytest.mark.parametrize("protocol", all_if_thorough(catalog.protocol_names(), "adaptive"))
+@pytest.mark.thorough
 def test_bad_datagrams_are_ignored_with_a_reason(processes: Callable[[ClusterConfig], Processes], protocol: str) -> None:
     seed = int(os.environ.get("STRETTO_SEED", str(random.randrange(1 << 32))))
     print(f"replay with STRETTO_SEED={seed}")

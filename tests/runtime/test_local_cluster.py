@@ -95,6 +95,7 @@ def test_too_few_directories_are_no_first_start(tmp_path: Path) -> None:
         cluster.stop()
 
 
+@pytest.mark.thorough
 def test_a_deleted_directory_is_recovered_from_the_others(tmp_path: Path) -> None:
     cluster = LocalCluster.create(tmp_path, loopback_config(3, "speculative", NULL, durability="disk"))
     try:

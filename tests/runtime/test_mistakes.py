@@ -76,6 +76,7 @@ def test_the_one_that_differs_stops_and_the_others_go_on(tmp_path: Path, monkeyp
 
 
 @pytest.mark.parametrize("method", ["ask_for_memory", "leave", "interrupt"])
+@pytest.mark.thorough
 def test_no_call_ends_a_replica(cluster: LocalCluster, method: str) -> None:
     with stretto.connect(cluster.file) as client:
         service = client.service(Mistaken)

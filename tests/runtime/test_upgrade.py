@@ -49,6 +49,7 @@ def mixed(tmp_path: Path) -> Iterator[LocalCluster]:
         cluster.stop()
 
 
+@pytest.mark.thorough
 def test_without_a_replica_that_is_too_old(mixed: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["upgrade", "--config", str(mixed.file)]) == 1
     reason = "version 1 is active, and not all know a later one (replica 0: 2, replica 1: 2, replica 2: 1)"

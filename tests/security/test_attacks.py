@@ -128,6 +128,7 @@ def test_recorded_requests_are_not_executed_again(sealed: Sealed) -> None:
         assert count(cluster) == before + 1
 
 
+@pytest.mark.thorough
 def test_who_has_no_key_is_not_heard_and_learns_why(sealed: Sealed, caplog: pytest.LogCaptureFixture) -> None:
     without = msgspec.structs.replace(sealed.config, keys="", timeouts=Timeouts(request_timeout_ms=3_000))
     with stretto.connect(without) as cluster, pytest.raises(OutcomeUnknown):

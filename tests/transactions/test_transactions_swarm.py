@@ -113,6 +113,7 @@ class WriteSkew(Participant):
 
 
 @pytest.mark.parametrize(("planted", "kind"), [(LostLock, "G2"), (EarlyDecision, "G1a"), (WriteSkew, "G2")])
+@pytest.mark.thorough
 def test_planted_bugs_are_found(planted: type[Participant], kind: str) -> None:
     service = combine(Directory, planted)
     assert any(anomaly.kind == kind for seed in range(300) if (anomaly := run(seed, service)[1]) is not None)

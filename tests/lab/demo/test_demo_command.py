@@ -25,6 +25,7 @@ from stretto.lab.demo.load import Phase
 from stretto.runtime.local_cluster import ClusterFailure
 
 
+@pytest.mark.thorough
 def test_service_goes_on_after_a_kill(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["demo", "--seconds", "2", "--sessions", "4", "--no-comparison", "--json"]) == 0
     output = capsys.readouterr()

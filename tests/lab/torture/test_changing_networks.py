@@ -73,6 +73,7 @@ def hears_the_group(network: Network, index: int) -> bool:
     return GROUP in namespaces.run(*command, "ip", "maddr", "show", "dev", "eth0")
 
 
+@pytest.mark.thorough
 def test_a_replica_whose_interface_is_made_again_joins_its_group(network: Network, cluster: LocalCluster) -> None:
     host = replica_port(0)
     assert hears_the_group(network, 0)

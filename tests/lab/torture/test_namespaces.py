@@ -89,6 +89,7 @@ def strike(kind: str) -> Strike:
         ("cut_link", {(0, 1)}),
     ],
 )
+@pytest.mark.thorough
 def test_a_cut_drops_exactly_its_packets_until_it_is_mended(
     network: Network, hosts: Hosts, kind: str, cut: set[tuple[int, int]], multicast: bool
 ) -> None:
