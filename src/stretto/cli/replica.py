@@ -52,9 +52,6 @@ def command(
         raise ConfigurationError(f"there is no replica {index}; the indices are 0 to {config.n - 1}", key="--index", file=config_file)
     if bootstrap and repair:
         raise ConfigurationError("cannot go with --bootstrap, which is for a first start; to repair, leave --bootstrap out", key="--repair")
-    if repair and config.n == 1:
-        reason = "a single replica has no others to recover from; move its data away, start it with --restore FILE, and run stretto begin"
-        raise ConfigurationError(reason, key="--repair")
     try:
         definition = protocol_for(config)
         machine = service(config.service)

@@ -103,6 +103,9 @@ def run_replica(
         elif config.durability == "disk":
             known.check_dispensable(place, ask_life(config), data)  # before it is made a member
     check_same_cluster(config)
+    if repair and config.places == (place,):  # by the directory's epoch: the file may be from before the cluster grew or shrank
+        reason = "a single replica has no others to recover from; move its data away, start it with --restore FILE, and run stretto begin"
+        raise ConfigurationError(reason, key="--repair")
     with (
         _process(log) as (failures, runner),
         _pages(config, place[1]) as show,
