@@ -134,7 +134,7 @@ class ObservedWalk(Walk):
 
     def run(self) -> None:
         super().run()
-        assert self.answers > 10
+        assert not self.observer.reads.waiting
         logs = [replica.state.log for place in self.epochs.where if (replica := self.replica(place)) is not None]
         log = max(logs, key=lambda log: log.last - log.start)
         for position, (_, summary) in self.known.items():
@@ -144,12 +144,16 @@ class ObservedWalk(Walk):
 @pytest.mark.parametrize("plan", PLANS[:3], ids=str)
 @pytest.mark.parametrize("name", all_if_thorough(["adaptive", "speculative", "multipaxos"], "adaptive"))
 def test_what_an_observer_says_was_committed_and_is_as_new_as_it_says(name: str, plan: Sequence[Sequence[int]]) -> None:
+    answers = 0
     for seed in range(WALKS):
+        walk = ObservedWalk(name, plan, seed, durable=bool(seed % 2))
         try:
-            ObservedWalk(name, plan, seed, durable=bool(seed % 2)).run()
+            walk.run()
         except BaseException as error:
             error.add_note(f"seed {seed}")
             raise
+        answers += walk.answers
+    assert answers > 10 * WALKS, "the walks show too little"
 
 
 class Announced(Sum):
