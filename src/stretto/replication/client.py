@@ -271,7 +271,7 @@ class SessionClient(ABC):
         elif len(results) != len(calls):
             if results != (SKIPPED,):
                 return self.ignore("results of other operations")
-            self._waiting.extendleft(reversed(sent.take_innocent()))  # an operator has skipped the request; these are sent again
+            self._waiting.extendleft(reversed(sent.take_innocent()))  # sent again, before later calls of their order
             return self.finish(sent, (SKIPPED,) * len(sent.calls))
         else:
             del self._sent[session]
