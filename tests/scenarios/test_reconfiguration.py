@@ -21,6 +21,7 @@ from stretto.replication.messages import (
     Commit,
     DoViewChange,
     GetIncarnations,
+    GetWritten,
     Join,
     NewEpoch,
     Reconfigure,
@@ -32,6 +33,7 @@ from stretto.replication.messages import (
     StateDigest,
     ViewBegins,
     ViewEntered,
+    WrittenReply,
 )
 from stretto.replication.records import EpochBegan
 from stretto.replication.replica import Replica
@@ -558,8 +560,8 @@ def test_an_epoch_does_not_end_without_the_only_member_that_stays():
     assert (epochs.last.config.n, CODEC.decode("get", epochs.last.results[read])) == (1, b"1")
 
 
-@pytest.mark.parametrize("is_restarted", [False, True])
-def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complete_it(is_restarted):
+@pytest.mark.parametrize("then", ["runs on", "restarts", "compacts and restarts"])
+def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complete_it(then):
     """r0 proposes the change, which only r2 gets. Alone, it gives that up and proposes it again.
 
     r1 and r2 end the epoch with the first entry, and count on r0. Then r1 is lost.
@@ -580,11 +582,16 @@ def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complet
     membership = stage.replicas[1].group.successor
     assert membership is not None
     assert stage.replicas[0].state.proposed_membership() not in (None, membership)
-    if is_restarted:
+    if then == "compacts and restarts":
+        stage.ports[0].records = stage.replicas[0].records()
+    if then != "runs on":
         epochs.restart(places(0)[0])
+        stage.run(5 * MS, lambda flight: isinstance(flight.message, GetWritten | WrittenReply))
     stage.crash(1)
     del epochs.where[places(1)[0]]
     epochs.stage_of(membership)
     read = stage.call(client, CODEC.encode("get", (b"a",)))
+    epochs.tell(0, 0)
+    epochs.succeed()
     epochs.run(3_000 * MS)
     assert CODEC.decode("get", epochs.last.results[read]) == b"1"

@@ -98,6 +98,10 @@ class Sealing:
         if (membership := _membership_in(start_view.entries)) is not None:
             self.ends[membership] = start_view
 
+    def ends_before(self, start_view: StartView) -> list[StartView]:
+        """The `ends` of earlier views, in the order in which we entered those. A compaction keeps them."""
+        return sorted((end for end in self.ends.values() if end.view < start_view.view), key=lambda end: end.view)
+
     def take_up_end(self, membership: Membership) -> None:
         """The epoch has ended with these members. If we have dropped the log that names them, go back to it."""
         state, end = self._shared.state, self.ends.get(membership)
@@ -122,8 +126,8 @@ class Sealing:
     def may_commit(self, entered: dict[int, int]) -> bool:
         """Whether enough members have the log that is to end the epoch. A member that has led with that log counts, even if silent.
 
-        If that member has entered a view without the log since, it has the log only in `ends`, which a compaction and a restart can
-        lose. So one that stays must be in this view.
+        If that member has entered a view without the log since, it has the log only in `ends`, which an earlier release does not keep.
+        So one that stays must be in this view.
         """
         membership, leaders = self.ending
         if membership is None:

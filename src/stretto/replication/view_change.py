@@ -534,7 +534,7 @@ class ViewChange(Part):
     def records(self) -> list[Message]:
         """See `Part`. After `enter_late`, `start_view` lacks the epoch's state, and a restart must not serve with it."""
         group = self.group
-        entered = [self.start_view] if self.start_view.commit_base >= group.begins_after else []
+        entered = [*self.sealing.ends_before(self.start_view), self.start_view] if self.start_view.commit_base >= group.begins_after else []
         return [*entered, StartViewChange(group.incarnations, group.view)] if group.in_service else []
 
     @property
