@@ -635,6 +635,30 @@ def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reorder
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("machines", [("disk", True)], indirect=True)
+def test_a_replica_takes_an_edited_address_though_the_former_process_has_spoken_since_the_edit(machines):
+    """With keys, the others follow a process that proves its place, and stay there when it ends."""
+    *others, former, new = machines.places[:4]
+    file = machines.folder / "cluster.toml"
+    machines.begin_alone(1)
+    machines.start(former, "--config", str(shutil.copy(file, machines.folder / "unedited.toml")))
+    wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
+    machines.member("add", others[1], former)
+    machines.run("call", "add_to_counter", "calls", "7")
+    machines.end(*others)
+    file.write_text(file.read_text().replace(f"port = {former.split(':')[1]}", f"port = {new.split(':')[1]}"))
+    shutil.copy(file, machines.folder / "first.toml")
+    for place in others:
+        machines.start(place)
+    edited = load_config(file)
+    wait_for(lambda: all((metrics_or_none(edited, index) or {}).get("endpoints", {}).get("2") == former for index in (0, 1)), "it is heard")
+    machines.end(former)
+    machines.start(new)
+    wait_for(machines.serving, "the replica at the new address stays an observer")
+    assert machines.run("call", "read_counter", "calls") == "7\n"
+
+
+@pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", False), ("disk", True)], ids=["open", "sealed"], indirect=True)
 def test_all_addresses_are_edited_after_the_members_have_changed(machines):
     former, file = machines.places[:3], machines.folder / "cluster.toml"

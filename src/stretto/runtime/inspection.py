@@ -80,6 +80,7 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
         ignored_messages=dict(sorted(ignored.items())),
         endpoint=text_of(host.sockets.endpoint),
         endpoints={str(member): text_of(host.endpoints[member]) for member in host.other_replicas},
+        listed_endpoints={str(member): text_of(endpoint) for member, endpoint in host.sockets.names.known().items()},
         address=host.address,
         pid=os.getpid(),
         clock_error_ms=clock_error_ms(),

@@ -53,15 +53,16 @@ def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: 
 
 
 async def confirmed(config: ClusterConfig, place: Place, endpoint: str) -> Membership:
-    """Wait until a majority of the members has `endpoint` as the new address of the member that `config` has at `place`.
+    """Wait until the files of a majority of the members list `endpoint` as the new address of the member that `config` has at `place`.
 
-    A process without data learns only so that it is that member, and no stranger whom somebody has written into one file.
+    A process without data learns only so that it is that member, and no stranger whom somebody has written into one file. The members may
+    still send to the former address; they follow when this process speaks as the member.
     """
     index = str(config.places.index(place))
     while True:
         with suppress(RuntimeError, OSError):  # there is no thread or file now
             answers = [member["metrics"] or {} for member in await asyncio.to_thread(ask_members, config)]
-            known = [members_in(metrics) for metrics in answers if metrics.get("endpoints", {}).get(index) == endpoint]
+            known = [members_in(metrics) for metrics in answers if metrics.get("listed_endpoints", {}).get(index) == endpoint]
             moved = [each for each in known if each is not None and place not in each.replicas and config.with_members(each) == config]
             if len(moved) > config.n // 2:
                 return moved[0]
