@@ -11,6 +11,7 @@ from threading import Event
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
+import msgspec
 import pytest
 
 import stretto
@@ -20,6 +21,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Limits, Member, Multicast
 from stretto.core.http import Http
+from stretto.core.membership import Membership
 from stretto.dashboard.history import History
 from stretto.dashboard.server import data
 from stretto.lab.torture.namespaces import CLIENTS, host_address, replica_port
@@ -222,3 +224,18 @@ def test_a_replica_that_differs_from_the_others_is_named(name, first, others, sa
     odd, usual = ({"metrics": {"status": "normal", "in_service": True, **metrics}} for metrics in (first, others))
     assert said in "".join(kind.find(Seen(config, [odd, usual, usual])))
     assert not list(kind.find(Seen(config, [usual] * 3)))
+
+
+def test_the_removed_members_are_named_if_no_member_has_the_state_from_before_a_change():
+    first = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
+    membership = Membership(1, first.cluster_digest(), b"life", first.places, (1, 2, 3), 0, 20, b"")
+    (kind,) = (kind for kind in KINDS if kind.name == "lost_state")
+
+    def said(*positions):
+        known = {"status": "view change", "in_service": True, "epoch": 1, "membership": msgspec.to_builtins(membership)}
+        members = [{"metrics": None if position is None else known | {"committed": position}} for position in positions]
+        return "".join(kind.find(Seen(first.with_members(membership), members)))
+
+    assert "Do not end the removed members" in said(19, 0, 0)
+    assert not said(20, 0, 0)
+    assert not said(19, 0, None)

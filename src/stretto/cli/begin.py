@@ -76,7 +76,7 @@ def _runs(config: ClusterConfig) -> bool:
         raise StrettoError(
             f"nothing begins: no majority of the members serves, but {serving[0]} has state. Keep it running, and start the others. If"
             f" their state is lost, copy what is left before you end it: stretto backup rescue {' '.join(serving)} FILE,"
-            " with the address of any observer before FILE"
+            " with the address of any removed member or observer before FILE"
         )
     raise StrettoError(_CHANGED)
 

@@ -75,8 +75,8 @@ def advice(n: int, without: Collection[Address], having: Collection[Address]) ->
     if having:
         lost = f"{_names(sorted(without))} have lost their state, and only {_names(sorted(having))}"
         if len(having) == 1:
-            return f"{lost} has it: do not end that one; copy it with stretto backup rescue, and name any observer there too"
-        return f"{lost} have it: do not end those; name them all in one stretto backup rescue, and any observer too"
+            return f"{lost} has it: do not end that one; copy it with stretto backup rescue, and name any removed member or observer too"
+        return f"{lost} have it: do not end those; name them all in one stretto backup rescue, and any removed member or observer too"
     if silent := [member for member in range(n) if member not in without]:
         return (
             f"{_names(sorted(without))} have no state, and {_names(silent)} may have it. If this cluster is new: start all replicas, then"

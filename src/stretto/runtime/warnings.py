@@ -16,7 +16,7 @@ from stretto.core.beginning import advice
 from stretto.core.config import OBSERVER, ClusterConfig
 from stretto.core.http import host_and_port
 from stretto.core.leases import STEERING
-from stretto.runtime.inquiry import other_life
+from stretto.runtime.inquiry import lacks_beginning, other_life
 from stretto.runtime.inspection import WAITING_FOR_DISK, WAITING_FOR_ROOM
 from stretto.runtime.metrics import is_normal, spoken_name
 from stretto.runtime.status import DOING, clocks_ms, role_of
@@ -170,6 +170,11 @@ def lost_state(seen: Seen) -> Iterator[str]:
     if len(lost) > seen.config.n - seen.replicas_needed:
         having = [address for address, metrics in seen.replicas.items() if metrics.get("in_service")]
         yield f"no call completes: {advice(seen.config.n, lost, having)}"
+    elif seen.replicas_needed and len(seen.replicas) == seen.config.n and not any(map(_has_beginning, seen.replicas.values())):
+        yield (
+            "no call completes: no member has the state from before the last change of members. Do not end the removed members; if this"
+            " lasts, name them and the members in one stretto backup rescue"
+        )
 
 
 @_kind("critical", "15s", "no call completes, because no sequencer answers.")
@@ -415,6 +420,11 @@ def began_empty(seen: Seen) -> Iterator[str]:
     if ages_s and max(ages_s) < _DAY_SECONDS:
         when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(time.time() - max(ages_s)))
         yield f"the cluster began empty at {when}, by --bootstrap; if it had state before, that is lost. Remove the flag from start lines"
+
+
+def _has_beginning(metrics: dict[str, Any]) -> bool:
+    """Whether a replica has the state with which its epoch began. One that is busy may not say."""
+    return "committed" not in metrics or not lacks_beginning(metrics, metrics["committed"])
 
 
 def _duration(seconds: float) -> str:
