@@ -560,7 +560,7 @@ def test_an_epoch_does_not_end_without_the_only_member_that_stays():
     assert (epochs.last.config.n, CODEC.decode("get", epochs.last.results[read])) == (1, b"1")
 
 
-@pytest.mark.parametrize("then", ["runs on", "restarts", "compacts and restarts"])
+@pytest.mark.parametrize("then", ["runs on", "restarts", "compacts and restarts", "restarts in the next epoch"])
 def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complete_it(then):
     """r0 proposes the change, which only r2 gets. Alone, it gives that up and proposes it again.
 
@@ -584,7 +584,7 @@ def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complet
     assert stage.replicas[0].state.proposed_membership() not in (None, membership)
     if then == "compacts and restarts":
         stage.ports[0].records = stage.replicas[0].records()
-    if then != "runs on":
+    if then in ("restarts", "compacts and restarts"):
         epochs.restart(places(0)[0])
         stage.run(5 * MS, lambda flight: isinstance(flight.message, GetWritten | WrittenReply))
     stage.crash(1)
@@ -592,6 +592,11 @@ def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complet
     epochs.stage_of(membership)
     read = stage.call(client, CODEC.encode("get", (b"a",)))
     epochs.tell(0, 0)
+    synced = list(stage.ports[0].records)
     epochs.succeed()
+    if then == "restarts in the next epoch":  # it has written the epoch file, and nothing since
+        epochs.last.ports[0].records = synced
+        epochs.last.lose(source=0)
+        epochs.restart(places(0)[0])
     epochs.run(3_000 * MS)
     assert CODEC.decode("get", epochs.last.results[read]) == b"1"

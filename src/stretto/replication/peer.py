@@ -130,6 +130,8 @@ class PeerReplica(Replica):
         """See `Replica`."""
         self._membership, self._remembered = start.membership, start.incarnation
         self._is_copy = self.state is start.observed and self.state.log.start > 0
+        if start.membership is not None and not self.view_change.has_entered:
+            self.view_change.sealing.take_up_end(start.membership, start.records)
         if start.membership is None and not self.view_change.has_entered:
             go_on, keeps_incarnation = partial(self.startup.begin, start), self.startup.bootstrapping
         else:

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from stretto.core.membership import Membership
+from stretto.core.node import Message
 from stretto.replication.configurations import configuration_in, is_sealed
 from stretto.replication.log import chain
 from stretto.replication.merging import hash_after
@@ -102,9 +103,13 @@ class Sealing:
         """The `ends` of earlier views, in the order in which we entered those. A compaction keeps them."""
         return sorted((end for end in self.ends.values() if end.view < start_view.view), key=lambda end: end.view)
 
-    def take_up_end(self, membership: Membership) -> None:
-        """The epoch has ended with these members. If we have dropped the log that names them, go back to it."""
-        state, end = self._shared.state, self.ends.get(membership)
+    def take_up_end(self, membership: Membership, records: Sequence[Message] = ()) -> None:
+        """The epoch has ended with these members. If we have dropped the log that names them, go back to it.
+
+        `records`: after a restart, what is persisted. The last start may have ended before it had gone back.
+        """
+        stored = (record for record in records if isinstance(record, StartView) and _membership_in(record.entries) == membership)
+        state, end = self._shared.state, next(stored, self.ends.get(membership))
         if end is None or not 0 <= state.committed - end.commit_base < len(end.entries):
             return
         known = state.committed - end.commit_base
