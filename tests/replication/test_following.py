@@ -70,7 +70,7 @@ def test_an_observer_that_has_something_else_is_told_so_wherever_its_log_ends() 
     log, committed = followed.replica.state.log, followed.replica.state.committed
     assert 0 < log.start < committed - 1
     for position in (log.start, committed - 1, committed):
-        assert followed.follow(position, bytes(16)) == [Origin(position, followed.replica.group.life)]
+        assert followed.follow(position, bytes(16)) == [Origin(position, followed.replica.group.life, bytes(16))]
     assert followed.replica.following.followers == {}
 
 

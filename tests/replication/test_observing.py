@@ -143,6 +143,18 @@ def test_an_observer_that_has_become_a_member_leaves_the_state_to_the_replica():
     assert node.state.log.last == 0
 
 
+def test_an_observer_takes_only_an_answer_about_its_own_log():
+    """A late question of a former life can name the same position."""
+    port = RecordingPort(OWN)
+    node = observe(port)
+    node.on_message(0, Origin(0, bytes(16)))
+    node.on_message(0, Entries(1, [Request(OWN, OPEN_SESSION, 7, 0, 0, ())]))
+    node.on_message(0, Origin(1, bytes(16), b"another history."))
+    assert port.stopped is None
+    node.on_message(0, Origin(1, bytes(16), node.state.log.last_hash))
+    assert "has lost what this observer has" in port.stopped
+
+
 def test_an_observer_stops_at_a_version_that_its_code_does_not_have():
     port = RecordingPort(OWN)
     node = observe(port)

@@ -37,7 +37,7 @@ class Following(Part):
         if self.group.successor is not None:
             self.group.redirect(source)
         elif message.life != self.group.life or (log.start <= position <= committed and log.hash_at(position) != message.hash):
-            self.port.send(source, Origin(position, self.group.life))
+            self.port.send(source, Origin(position, self.group.life, message.hash))
         elif position < committed:
             self.transfer.on_fetch(source, Fetch(position + 1, committed))
         else:

@@ -351,10 +351,14 @@ class Follow(Message, frozen=True, array_like=True, tag=104, gc=False):
 
 
 class Origin(Message, frozen=True, array_like=True, tag=105, gc=False):
-    """The answer to an observer whose log up to `position` is not the beginning of the replica's: `life` is that of the cluster."""
+    """The answer to an observer whose log up to `position` is not the beginning of the replica's: `life` is that of the cluster.
+
+    `hash`: that of the `Follow`, which may have been a late one; None from an earlier release.
+    """
 
     position: Position
     life: bytes
+    hash: bytes | None = None
 
 
 class NewEpoch(Message, frozen=True, array_like=True, tag=95, gc=False):

@@ -185,7 +185,7 @@ class Observer:
                     self._take(source, chunk)
         elif type(message) is JoinReply and message.incarnation == self._incarnation:
             self._tickets[source] = message.ticket
-        elif type(message) is Origin and message.position == self.state.log.last:
+        elif type(message) is Origin and message.position == self.state.log.last and message.hash in (None, self.state.log.last_hash):
             self._begin(message.life)
         elif type(message) is NewEpoch and self._life in (b"", message.membership.life):
             self._port.succeed(message.membership)
