@@ -129,6 +129,7 @@ def test_a_rescue_compares_directories_with_different_checkpoints(tmp_path, caps
 
 def test_a_single_replica_is_not_repaired_from_others(tmp_path, capsys):
     cluster = LocalCluster(unpacked("a670420-unreplicated.tar.xz", tmp_path))
+    (cluster.data[0] / "distrusted").write_text("its state differs")
     assert run(["replica", "--config", str(cluster.file), "--index", "0", "--data", str(cluster.data[0]), "--repair"]) == 2
     assert "a single replica has no others to recover from" in capsys.readouterr().err
 

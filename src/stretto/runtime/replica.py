@@ -27,7 +27,7 @@ from stretto.runtime.accepting import allow_connections
 from stretto.runtime.addresses import text_of
 from stretto.runtime.batching import BATCHED
 from stretto.runtime.client_host import ClientHost
-from stretto.runtime.disk import Disk, open_disk
+from stretto.runtime.disk import Disk, is_damaged, open_disk
 from stretto.runtime.epochs import EPOCH, LastEpoch, check_same_cluster, read_epoch, write_epoch
 from stretto.runtime.failures import Failures
 from stretto.runtime.files import DirectoryFiles
@@ -103,15 +103,15 @@ def run_replica(
         elif config.durability == "disk":
             known.check_dispensable(place, ask_life(config), data)  # before it is made a member
     check_same_cluster(config)
-    if repair and config.places == (place,):  # by the directory's epoch: the file may be from before the cluster grew or shrank
-        reason = "a single replica has no others to recover from; move its data away, start it with --restore FILE, and run stretto begin"
-        raise ConfigurationError(reason, key="--repair")
+    is_single = config.places == (place,)  # by the directory's epoch: the file may be from before the cluster grew or shrank
+    if repair and is_single and data is not None and data.is_dir() and is_damaged(data):
+        raise ConfigurationError(_NO_REPAIR, key="--repair")
     with (
         _process(log) as (failures, runner),
         _pages(config, place[1]) as show,
         closing(_Member(definition, machine_factory, place, data, file, known, failures, show)) as member,
     ):
-        start = _with_readable_backup(config, member.open(config, start, repair))
+        start = _with_readable_backup(config, member.open(config, start, repair and not is_single))
         if bootstrap:
             logger.warning("--bootstrap can begin an empty cluster after a total loss: remove it, and begin new ones with stretto begin")
         config, following = member.join(runner, config, start)
@@ -308,6 +308,10 @@ class _Role(NamedTuple):
     sockets: NodeSockets | None = None
 
 
+_NO_REPAIR = (
+    "the data is damaged, and a single replica has no others to recover from. To go back to a backup, which loses all later calls, move"
+    " the data away, start the replica with --restore FILE, and run stretto begin"
+)
 _NEEDS_DATA = '"disk" needs a directory for the replica\'s data; name one with --data'
 
 
