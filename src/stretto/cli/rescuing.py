@@ -126,7 +126,7 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
         writer.finish()
     if missing := before["last_position"] - position:
         reason = f"replica {index} is of an earlier release, which sends only committed entries"
-        advice = "if it has a data directory, end it and rescue that instead"
+        advice = 'if its durability is "disk", end it and rescue its directory instead'
         click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
     if before["status"] == "observer" or lacks_beginning(before, position):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before["committed"], 0)

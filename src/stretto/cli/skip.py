@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 
 _PAUSE_SECONDS = 0.1
 _PROBE_SECONDS = 1.0
+_IN_MEMORY = (
+    'wait until it ends. With durability "memory", a restart loses the replica\'s state, so restart one only while a majority serves'
+    " without it; restarting all loses everything"
+)
 
 
 class Stuck(NamedTuple):
@@ -124,5 +128,6 @@ def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> s
         time.sleep(_PAUSE_SECONDS)
     state = "is skipped" if reasons else f"is not skipped after {timeout_s:g} seconds, and may be yet"
     if inside:
-        raise StrettoError(f"{stuck} {state}, but cannot be interrupted on {', '.join(inside)}: end these replicas, and start them again")
+        advice = "end these replicas, and start them again" if config.durability == "disk" else _IN_MEMORY
+        raise StrettoError(f"{stuck} {state}, but cannot be interrupted on {', '.join(inside)}: {advice}")
     raise StrettoError(f"{stuck} {state}: the replicas have not agreed; see stretto cluster status")

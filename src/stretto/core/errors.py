@@ -170,5 +170,8 @@ class ResultTooLarge(ApplicationError):
 
     def __str__(self) -> str:
         """The replicas' text, which is part of their result, followed by a remedy."""
-        remedy = "ask for less at a time, or raise max_result_bytes, under [limits] in the cluster.toml of each replica, and restart them"
+        remedy = (
+            "ask for less at a time, or raise max_result_bytes, under [limits] in the cluster.toml of each replica, and restart them"
+            " one at a time; a single one in memory needs a backup and restore"
+        )
         return f"{super().__str__()}: {remedy}"

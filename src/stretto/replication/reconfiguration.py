@@ -183,7 +183,10 @@ class Reconfiguration(Part):
             return f"{len(staying)} of these are members now; at least {needed} must stay, so change the others one after the other"
         if sum(map(self._is_heard, range(group.n))) < group.quorums.majority:
             own = _text(self._config.places[group.index])
-            return f"{own} answers as the leader, but hears no majority: start the other members. If they run, it is cut off: end it first"
+            return (
+                f"{own} answers as the leader, but hears no majority: start the other members, or mend the network. It may have the"
+                " only copy of answered calls, so end it only if stretto status shows a majority that serves under another leader"
+            )
         absent = [_text(place) for place in wanted if place not in self._config.places and not self._is_joining(place)]
         if absent:
             return (

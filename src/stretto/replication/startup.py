@@ -293,7 +293,8 @@ class Startup(Part):
             return group.ignore("answer to an earlier question")
         if message.backup not in (None, self._backup_name):
             return self.port.stop(
-                f"replica {source} begins with another backup than this one, or only one of them with any: end all replicas, move"
+                f"replica {source} begins with another backup than this one, or only one of them with any. If the cluster has served"
+                " already, start both again without --bootstrap, and leave the others running. If it is new, end all replicas, move"
                 " their data away, and start all of them with the same --restore"
             )
         if {message.first[index], message.incarnations[index]} - {0, group.incarnation}:
@@ -304,9 +305,9 @@ class Startup(Part):
         if all(message.first):
             if group.life and message.first != group.first:
                 return self.port.stop(
-                    f"replica {source} knows other first starts of the replicas than this one, which some of them cannot have forgotten:"
-                    " end all replicas. If one of them has data, copy it first, by stretto backup rescue. Then start all of them with empty"
-                    " directories, and run stretto begin"
+                    f"replica {source} knows other first starts of the replicas than this one, which some of them cannot have forgotten."
+                    " If a majority serves, start this replica empty, without --bootstrap. If not, copy any state by stretto backup rescue."
+                    " Then start all replicas with empty directories, and with that backup, and run stretto begin"
                 )
             self.answered.add(source)
         former = group.first

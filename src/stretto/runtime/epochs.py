@@ -63,7 +63,7 @@ def read_epoch(directory: Path) -> LastEpoch | None:
     except OSError as error:
         raise ConfigurationError(f"cannot be read: {error.strerror}", file=file) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        reason = f"is damaged ({error}); move the whole directory away, and the replica recovers from the others"
+        reason = f"is damaged ({error}); if a majority of the members serves, move the whole directory away, and this one recovers"
         raise ConfigurationError(reason, file=file) from None
 
 

@@ -257,7 +257,7 @@ def _bind_member(sock: socket.socket, host: str, port: int, key: str) -> None:
         sock.bind((host, port))
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
-            reason = f"{kind} port {port} of {host} is in use; end the process that uses it, or configure another"
+            reason = f"{kind} port {port} of {host} is in use; unless this member runs already, end what uses it, or configure another"
             raise ConfigurationError(reason, key=f"{key}.port") from None
         if error.errno == errno.EADDRNOTAVAIL:
             reason = f"{host} is not an address of this machine; start it on the machine that has it"
