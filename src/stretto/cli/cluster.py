@@ -105,9 +105,9 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
     which = _count(cluster.config.n, len(cluster.config.sequencers))
     click.echo(f"{which} up{'' if started else ' already'}, durability {cluster.config.durability}; logs are in {directory}")
     if others := cluster.with_another_durability():
-        advice = "end one after the other, and start it with this command"
+        advice = "end one, start it with this command, and only then end the next"
         if cluster.config.n == 1:
-            advice = "it has no others to recover from, so make a backup, and restore that"
+            advice = "it has no others to recover from, so stop the programs that write, make a backup, and restore that"
         click.echo(f"not yet with that durability: replica {', '.join(map(str, others))}; {advice}", err=True)
 
 

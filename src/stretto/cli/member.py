@@ -177,7 +177,9 @@ def _change(
     from stretto.runtime.inquiry import present_members
 
     if protocol_for(config).observer is None:
-        raise click.UsageError(f"the protocol {config.protocol} cannot change its members; restore a backup in a new cluster")
+        raise click.UsageError(
+            f"the protocol {config.protocol} cannot change its members; stop its writers, and restore a backup elsewhere"
+        )
     places = tuple(dict.fromkeys(wanted))
     if len(places) % 2 == 0:
         raise click.UsageError(f"that would make {len(places)} members; their number must be odd, so add or remove two at once")

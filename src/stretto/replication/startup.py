@@ -390,8 +390,8 @@ class Startup(Part):
             self._set_first(first)
         elif first != group.first:
             return self.port.stop(
-                "the others are of another life of the cluster, which was started anew since: move this replica's identity or data away,"
-                " and start it again, to recover from them"
+                "the others are of another life of the cluster, which was started anew since. If theirs is the right state, move this"
+                " replica's identity or data away, and start it again, to recover from them"
             )
         for told in witnesses:
             if told.first == first and group.is_of_this_life(told.incarnations):

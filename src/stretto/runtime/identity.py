@@ -24,7 +24,7 @@ def refuse_stored_log(directory: Path) -> None:
     """Raise ConfigurationError if a replica with a disk has left its data here: it would become stale, and might later be trusted."""
     for file in sorted(directory.glob("*")):
         if is_data_file(file.name):
-            reason = f'holds {file.name}, data of durability "disk": set that durability again, or move the directory away'
+            reason = f'holds {file.name}, data of durability "disk": set that durability again, or give that data up and move it away'
             raise ConfigurationError(reason, file=directory)
 
 

@@ -507,7 +507,7 @@ class LocalCluster:
     def _refuse_to_ignore_data(self, addresses: list[int]) -> None:
         """Raise ConfigurationError if replicas would run in memory, and have the state on disk."""
         if not self._on_disk and (data := [self.data[index] for index in addresses if _holds_state(self.data[index])]):
-            reason = f'is "memory", but {data[0]} holds the data of a replica with "disk": set that again, or move the data away'
+            reason = f'is "memory", but {data[0]} holds the data of a replica with "disk": set that again, or give it up and move it away'
             raise ConfigurationError(reason, key="durability", file=self.file)
 
     def _refuse_if_lost(self, dead: list[int], present: ClusterConfig) -> None:
