@@ -16,7 +16,7 @@ from stretto.core.beginning import advice
 from stretto.core.config import OBSERVER, ClusterConfig
 from stretto.core.http import host_and_port
 from stretto.core.leases import STEERING
-from stretto.runtime.inquiry import lacks_beginning, other_life
+from stretto.runtime.inquiry import members_in, other_life
 from stretto.runtime.inspection import WAITING_FOR_DISK, WAITING_FOR_ROOM
 from stretto.runtime.metrics import is_normal, spoken_name
 from stretto.runtime.status import DOING, clocks_ms, role_of
@@ -424,7 +424,8 @@ def began_empty(seen: Seen) -> Iterator[str]:
 
 def _has_beginning(metrics: dict[str, Any]) -> bool:
     """Whether a replica has the state with which its epoch began. One that is busy may not say."""
-    return "committed" not in metrics or not lacks_beginning(metrics, metrics["committed"])
+    members = members_in(metrics)
+    return members is None or metrics.get("committed", members.position) >= members.position
 
 
 def _duration(seconds: float) -> str:
