@@ -172,6 +172,7 @@ class ResultTooLarge(ApplicationError):
         """The replicas' text, which is part of their result, followed by a remedy."""
         remedy = (
             "ask for less at a time, or raise max_result_bytes, under [limits] in the cluster.toml of each replica, and restart them"
-            " one at a time; a single one in memory needs a backup and restore, with its writers stopped"
+            " one at a time, each when stretto status exits with 0. A single one in memory needs a backup and restore, with its writers"
+            " stopped"
         )
         return f"{super().__str__()}: {remedy}"
