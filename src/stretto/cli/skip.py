@@ -128,6 +128,7 @@ def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> s
         time.sleep(_PAUSE_SECONDS)
     state = "is skipped" if reasons else f"is not skipped after {timeout_s:g} seconds, and may be yet"
     if inside:
-        advice = "end these replicas, and start them again" if config.durability == "disk" else _IN_MEMORY
+        have_disks = all("fsyncs" in known[int(index)] for index in inside)  # the file may have been edited since they started
+        advice = "end these replicas, and start them again" if have_disks else _IN_MEMORY
         raise StrettoError(f"{stuck} {state}, but cannot be interrupted on {', '.join(inside)}: {advice}")
     raise StrettoError(f"{stuck} {state}: the replicas have not agreed; see stretto cluster status")
