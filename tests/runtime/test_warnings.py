@@ -239,3 +239,10 @@ def test_the_removed_members_are_named_if_no_member_has_the_state_from_before_a_
     assert "Do not end the removed members" in said(19, 0, 0)
     assert not said(20, 0, 0)
     assert not said(19, 0, None)
+
+
+def test_the_only_replica_with_state_is_named_while_another_one_still_recovers():
+    config = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
+    (kind,) = (kind for kind in KINDS if kind.name == "lost_state")
+    members = [{"metrics": {"status": status, "in_service": status == "normal"}} for status in ("recovering", "lost state", "normal")]
+    assert "only replica 2 has it: do not end that one" in "".join(kind.find(Seen(config, members)))

@@ -166,9 +166,10 @@ def no_majority(seen: Seen) -> Iterator[str]:
 
 @_kind("critical", "15s", "no call completes, because a majority of the replicas has lost its state.")
 def lost_state(seen: Seen) -> Iterator[str]:
-    lost = [address for address, metrics in seen.replicas.items() if metrics.get("status") == "lost state"]
+    having = [address for address, metrics in seen.replicas.items() if metrics.get("in_service")]
+    without = ("lost state", "recovering") if having else ("lost state",)  # `stretto begin` refuses a replica that recovers
+    lost = [address for address, metrics in seen.replicas.items() if metrics.get("status") in without]
     if len(lost) > seen.config.n - seen.replicas_needed:
-        having = [address for address, metrics in seen.replicas.items() if metrics.get("in_service")]
         yield f"no call completes: {advice(seen.config.n, lost, having)}"
     elif seen.replicas_needed and len(seen.replicas) == seen.config.n and not any(map(_has_beginning, seen.replicas.values())):
         yield (
