@@ -424,7 +424,7 @@ def began_empty(seen: Seen) -> Iterator[str]:
 
 
 def _has_beginning(metrics: dict[str, Any]) -> bool:
-    """Whether a replica has the state with which its epoch began. One that is busy may not say."""
+    """Whether a replica has the state with which its epoch began. True if its metrics name no members."""
     members = members_in(metrics)
     return members is None or metrics.get("committed", members.position) >= members.position
 
