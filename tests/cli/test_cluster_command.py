@@ -279,7 +279,7 @@ def test_another_durability_is_said_and_loses_nothing(directory: Path, capsys: p
     for index in range(3):
         assert run(["cluster", "up", str(directory)]) == 0
         left = ", ".join(map(str, range(index, 3)))
-        assert f"not yet with that durability: replica {left}; end one, start it" in capsys.readouterr().err
+        assert f"not yet with that durability: replica {left}; end them one at a time" in capsys.readouterr().err
         cluster.end(index)
     assert run(["cluster", "up", str(directory)]) == 0
     assert "not yet" not in capsys.readouterr().err

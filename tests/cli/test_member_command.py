@@ -119,7 +119,7 @@ def test_no_change_begins_while_a_replica_runs_with_addresses_from_before_an_edi
     config = parse(tomllib.loads(TABLES))
     said = [{"epoch": 0, "places": ["a:1", "b:2", last]} for last in ("c:3", "c:3", "former:3")]
     monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: [{"metrics": metrics} for metrics in said])
-    with pytest.raises(StrettoError, match="first restart c:3 with"):
+    with pytest.raises(StrettoError, match=r"first restart c:3 with .* only while stretto status exits with 0"):
         member_command._begin_change(config, config.places[2:], member_command._Patience(0))
 
 

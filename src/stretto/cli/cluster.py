@@ -13,7 +13,7 @@ from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.options import durability_option, json_option, multicast_option, protocol_option, service_option
 from stretto.cli.status import show, watch_option
 from stretto.core.config import FILE_NAME, Durability
-from stretto.core.errors import ConfigurationError
+from stretto.core.errors import IN_TURN, ConfigurationError
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
@@ -105,7 +105,7 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
     which = _count(cluster.config.n, len(cluster.config.sequencers))
     click.echo(f"{which} up{'' if started else ' already'}, durability {cluster.config.durability}; logs are in {directory}")
     if others := cluster.with_another_durability():
-        advice = "end one, start it with this command, and only then end the next"
+        advice = f"end them {IN_TURN}, and start each with this command"
         if cluster.config.n == 1:
             advice = "it has no others to recover from, so stop the programs that write, make a backup, and restore that"
         click.echo(f"not yet with that durability: replica {', '.join(map(str, others))}; {advice}", err=True)

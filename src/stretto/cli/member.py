@@ -16,7 +16,7 @@ import click
 from stretto.cli.asking import ask_leader, refuse_other_members
 from stretto.cli.options import MemberPlace, config_option, json_option
 from stretto.cli.output import print_json
-from stretto.core.errors import ClusterUnavailable, StrettoError
+from stretto.core.errors import IN_TURN, ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
@@ -274,7 +274,10 @@ def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[dict[str, Any
     if len(set(map(tuple, known.values()))) > 1:
         present = list(map(_text, config.places))
         outdated = ", ".join(present[index] for index, places in known.items() if places != present)
-        raise StrettoError(f"the replicas were started with different addresses: first restart {outdated} with this file, one at a time")
+        raise StrettoError(
+            f"the replicas were started with different addresses: first restart {outdated} with this file, {IN_TURN}. If a member's"
+            " machine is gone, give it the address of a new one in all files beforehand, and start it empty there"
+        )
 
 
 def _of_other_lives(config: ClusterConfig, new: Sequence[Place], lives: set[str]) -> list[str]:

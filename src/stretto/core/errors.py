@@ -78,6 +78,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+IN_TURN = "one at a time, each only while stretto status exits with 0"
+"""How replicas are restarted without a loss, in the words of every error that advises it."""
+
 
 class StrettoError(Exception):
     """The base of all errors that Stretto reports to its users."""
@@ -172,7 +175,6 @@ class ResultTooLarge(ApplicationError):
         """The replicas' text, which is part of their result, followed by a remedy."""
         remedy = (
             "ask for less at a time, or raise max_result_bytes, under [limits] in the cluster.toml of each replica, and restart them"
-            " one at a time, each when stretto status exits with 0. A single one in memory needs a backup and restore, with its writers"
-            " stopped"
+            f" {IN_TURN}. A single one in memory needs a backup and restore, with its writers stopped"
         )
         return f"{super().__str__()}: {remedy}"
