@@ -344,6 +344,13 @@ def test_objections(odd, said):
     assert said in objections({0: usual, 1: BeginReply(0, 7, WAITING, **odd)}, 2, lost=True)[0]
 
 
+def test_a_replica_whose_recovery_cannot_end_is_not_said_to_have_state():
+    answers = {0: BeginReply(0, 7, WAITING), 1: BeginReply(0, 0, "recovering")}
+    assert objections(answers, 2, lost=True) == [
+        "replica 1 recovers from others that had state; if theirs is lost for good, start it again"
+    ]
+
+
 def test_a_silent_member_may_have_the_state():
     assert advice(3, {0, 1}, ()).startswith("replicas 0, 1 have no state, and replica 2 may have it")
 

@@ -52,7 +52,9 @@ def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool) -> 
     """Why no cluster of `n` may begin after these answers. `lost`: the operator accepts that a former state is lost."""
     found = []
     for member, answer in sorted(answers.items()):
-        if not answer.ticket:
+        if answer.status == "recovering":
+            found.append(f"replica {member} recovers from others that had state; if theirs is lost for good, start it again")
+        elif not answer.ticket:
             found.append(f"replica {member} has state, or a part of it (its status is {answer.status})")
         elif answer.problem:
             found.append(f"replica {member} cannot begin with its backup: {answer.problem}")
