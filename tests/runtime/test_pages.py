@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -39,6 +40,7 @@ from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.pages import Pages, _NodePages
 from stretto.runtime.ports import free_ports
+from stretto.runtime.supervisor import tell_once_recovered
 from stretto.runtime.warnings import warned
 from waiting import wait_for
 
@@ -357,6 +359,15 @@ def test_a_replica_tells_its_supervisor_that_it_is_ready(start_stretto: Callable
         supervisor.bind(str(tmp_path / "notify"))
         start_stretto(*line.split(), env={**os.environ, "NOTIFY_SOCKET": str(tmp_path / "notify")})
         assert supervisor.recv(100) == b"READY=1"
+
+
+def test_a_replica_that_recovers_is_not_ready_before_it_has_the_state(monkeypatch):
+    statuses, told = ["normal", "recovering", "recovering", "lost state"], []
+    monkeypatch.setenv("NOTIFY_SOCKET", "@unused")
+    monkeypatch.setattr("stretto.runtime.supervisor._ANSWERS_S", 600)
+    monkeypatch.setattr("stretto.runtime.supervisor.tell_supervisor", lambda: told.append(list(statuses)))
+    asyncio.run(tell_once_recovered(statuses.pop))
+    assert told == [[]]
 
 
 @pytest.mark.thorough

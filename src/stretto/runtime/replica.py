@@ -47,7 +47,7 @@ from stretto.runtime.shortage import machine_for_disk
 from stretto.runtime.sockets import NodeSockets, await_network, check_is_ours, open_member_sockets
 from stretto.runtime.status import ask_members
 from stretto.runtime.streams import MOST_CONNECTIONS
-from stretto.runtime.supervisor import tell_supervisor
+from stretto.runtime.supervisor import tell_once_recovered
 from stretto.runtime.threads import notice_failed_starts
 from stretto.runtime.tripwires import Tripwires
 from stretto.runtime.watchdog import Watchdog
@@ -358,7 +358,7 @@ async def _serve(
         with collected_between_turns(loop, partial(work_of, host)), ExitStack() as threads:
             if role.kind == "replica":
                 patiently(partial(threads.enter_context, Watchdog(host, config, report)))
-            tell_supervisor()
+            opened.callback(loop.create_task(tell_once_recovered(lambda: node.metrics().get("status"))).cancel)
             reason = await ended
         if disk is not None:
             with suppress(NoRoom):  # nothing was promised that is not on the disk

@@ -2,9 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
+from collections.abc import Callable
 from contextlib import suppress
+from time import monotonic
+
+_ANSWERS_S = 3.0
+"""The time for which a replica without state waits for members to recover from, before it says that it is ready anyway, in seconds."""
+_PAUSE_S = 0.05
+"""The time between two looks at a replica's status, in seconds."""
+
+
+async def tell_once_recovered(status: Callable[[], str | None]) -> None:
+    """Say that a replica is ready once it has recovered, so that a script which restarts the units in turn waits for each.
+
+    A replica that finds nobody to recover from is ready too: it waits for an operator, and must not hold up the boot.
+    """
+    if not os.environ.get("NOTIFY_SOCKET"):
+        return
+    deadline = monotonic() + _ANSWERS_S
+    while (now := status()) == "recovering" or (now == "lost state" and monotonic() < deadline):
+        await asyncio.sleep(_PAUSE_S)
+    tell_supervisor()
 
 
 def tell_supervisor() -> None:
