@@ -149,6 +149,13 @@ def test_keys_that_are_there_are_only_replaced_if_asked(cluster: Server, real: r
     assert cluster.client().lrange("a", 0, -1) == [b"1", b"2"]
 
 
+def test_keys_that_only_the_target_has_are_counted(cluster, real):
+    real.mset({"kept": "old", "deleted since": "old"})
+    cluster.client().set("kept", "new")
+    done = stretto(cluster.cluster.folder, "export", url_of(real), "--replace")
+    assert done == (0, "1 key copied", "the target has 1 key more than the source: a copy deletes nothing")
+
+
 def test_what_cannot_be_copied_is_named(cluster: Server, real: redis.Redis) -> None:
     real.config_set("proto-max-bulk-len", 64 << 20)
     real.setrange("large", 17 << 20, "x")

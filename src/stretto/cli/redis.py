@@ -181,6 +181,10 @@ async def _copied(config: ClusterConfig, url: str, replace: bool, is_export: boo
         except asyncio.CancelledError:
             click.echo(f"ended after {_count(copying.copied)}; begin again with --replace", err=True)
             raise
+        in_source, in_target = await source.sizes(), await target.sizes()
+        surplus = (size - in_source.get(number, 0) for number, size in in_target.items() if database in (None, number))
+        if more := sum(max(each, 0) for each in surplus):
+            click.echo(f"the target has {_count(more)} more than the source: a copy deletes nothing", err=True)
         return copying
 
 
