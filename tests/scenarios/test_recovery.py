@@ -14,6 +14,7 @@ from stretto.replication.messages import (
     DoViewChange,
     Entries,
     GetIncarnations,
+    GetLog,
     IncarnationsReply,
     Recover,
     Request,
@@ -342,9 +343,49 @@ def test_an_incarnation_that_never_came_into_service_blocks_no_later_one() -> No
     r0.group.learn(former)
     complete(stage, client, b"a")
     assert r1.group.in_service
-    assert start_number(r1.group.incarnation) == start_number(former[1]) + 1
+    assert r1.group.incarnation > former[1]
     assert r0.group.incarnations[1] == r1.group.incarnation
     assert r1.state.log.hash_at(r1.state.committed) == r0.state.log.hash_at(r0.state.committed)
+
+
+def test_a_process_that_wakes_cannot_recover_with_the_number_of_one_that_has_served(monkeypatch):
+    """It would answer clients, and the other process, which lacks those calls, would vote as the same replica."""
+    stage, _ = stage_of(3)
+    open_sessions(stage, 1)
+    stage.crash(2)
+    hung = restart(stage, 2)
+    monkeypatch.setattr(stage.ports[2].random, "getrandbits", lambda bits: 1)
+    learn_an_incarnation(stage, 2)
+    port, timers = stage.ports[2], dict(stage.ports[2].timers)
+    stage.lose(source=2)
+    stage.crash(2)
+    second = restart(stage, 2)
+    monkeypatch.setattr(stage.ports[2].random, "getrandbits", lambda bits: 0)
+    stage.run(500 * MS)
+    assert second.group.in_service
+    assert second.group.incarnation + 1 == hung.group.incarnation
+    second_port = stage.ports[2]
+    stage.nodes[2], stage.replicas[2], stage.ports[2], port.timers = hung, hung, port, timers
+    stage.run(2_000 * MS)
+    assert hung.group.in_service
+    second.on_message(0, StartViewChange(hung.group.incarnations, hung.view))
+    assert "there must be one of it" in (second_port.stopped or "")
+
+
+def test_a_replica_that_takes_a_new_incarnation_does_not_enter_the_view_of_its_former_one():
+    """Another process may have served as this replica in a later view."""
+    stage, (r0, _, _) = stage_of(3)
+    (client,) = open_sessions(stage, 1)
+    complete(stage, client, b"a")
+    stage.crash(2)
+    r2 = restart(stage, 2)
+    while not stage.waiting(Entries, to=2):
+        stage.deliver_one(stage.in_flight[0])
+    r2.on_message(0, StartViewChange(later(r2, 2), r0.view + 1))
+    while stage.deliver(Entries, GetLog):
+        assert not r2.group.in_service
+    stage.run(2_000 * MS)
+    assert r2.group.in_service
 
 
 def test_with_the_state_of_all_others_lost_the_next_view_is_our_own() -> None:

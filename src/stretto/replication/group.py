@@ -73,6 +73,15 @@ def start_number(incarnation: int) -> int:
     return incarnation >> LIFE_BITS + RANDOM_BITS
 
 
+def _merged(known: int, heard: int) -> int:
+    """The higher of two incarnations of a member. If that replaces one with the same number, it is the highest with this number instead.
+
+    So no two views admit different starts with one number: they share a voter, and that names neither start once it has heard of both.
+    """
+    is_tie = heard > known and heard >> RANDOM_BITS == known >> RANDOM_BITS and start_number(known) > FIRST
+    return heard | (1 << RANDOM_BITS) - 1 if is_tie else max(known, heard)
+
+
 def life_of(first: Sequence[int]) -> bytes:
     """The name of the life of a cluster whose members had these first incarnations. It is the hash at position 0 of every log."""
     return blake2b(msgspec.msgpack.encode(first), digest_size=HASH_BYTES).digest()
@@ -182,7 +191,7 @@ class Group:
 
     def learn(self, incarnations: Sequence[int]) -> None:
         """Merge another replica's incarnations into ours: for each member, keep the higher one."""
-        joined = tuple(map(max, self.incarnations, incarnations))
+        joined = tuple(map(_merged, self.incarnations, incarnations))
         if joined != self.incarnations:
             self.incarnations = joined
             self._persist()

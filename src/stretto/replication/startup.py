@@ -177,20 +177,19 @@ class Startup(Part):
         self.port.report(group.status.value, incarnation=number)
 
     def learn(self, incarnations: tuple[int, ...]) -> None:
-        """Learn which incarnations a peer knows. If it knows a higher one of this replica, take an incarnation that is higher still.
+        """Learn which incarnations a peer knows. Peers ignore this replica if one of them is a higher incarnation of it.
 
-        The higher incarnation can only belong to a start that is over: either that start took the same number, or this replica, which is
-        not in service yet, had not heard of it. That start was not in service when this replica asked. Peers ignore a replica with a lower
-        incarnation, so this replica needs a higher one. Its state stays as it was.
+        A replica that is not in service then takes a higher one still. A replica in service stops if the number is higher: that start may
+        have made promises. If the number is the same, no view admits the other start, so this one goes on as the highest with that number.
         """
         group, own = self.group, self.group.incarnation
         group.learn(incarnations)
         if group.incarnation == own:
             return
-        if group.in_service and start_number(group.incarnation) > start_number(own):
-            self.port.stop(f"replica {group.index} has been started again since this process was: there must be one of it")
-        else:
+        if not group.in_service:
             self._take_incarnation(start_number(group.incarnation) + 1)
+        elif start_number(group.incarnation) > start_number(own):
+            self.port.stop(f"replica {group.index} has been started again since this process was: there must be one of it")
 
     # Asking
 

@@ -431,7 +431,7 @@ class ViewChange(Part):
 
     def go_on(self, source: Address) -> None:
         """Continue the installation or the merge that waited for fetched entries, if there still is one."""
-        if self.installing is not None:
+        if self.installing is not None and (self.group.in_service or self.group.is_among(self.installing.admitted_incarnations)):
             self._install(self.installing, source)
         elif self.merging is not None:
             self._merge()

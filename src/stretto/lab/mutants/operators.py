@@ -89,6 +89,14 @@ MUTANTS = (
         members(),
     ),
     Mutant(
+        "two-starts-with-one-number",
+        "No two views admit different starts of a replica that took the same number",
+        "stretto.replication.group",
+        "if is_tie else max(known, heard)",
+        "if False else max(known, heard)",
+        scenario("test_recovery.py::test_a_process_that_wakes_cannot_recover_with_the_number_of_one_that_has_served"),
+    ),
+    Mutant(
         "old-copy-resumes",
         "A replica does not resume with data that are older than what the others have heard of",
         "stretto.replication.resumption",
