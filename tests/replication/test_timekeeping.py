@@ -141,6 +141,15 @@ def test_a_replica_that_was_away_brings_no_later_stamp_into_a_new_view(away_ns, 
     assert [request.time_ns for request in clock.shared.pending] == kept_ns
 
 
+@pytest.mark.parametrize(("ahead_ms", "taken_ms"), [(230, 0), (500, 500)])
+def test_a_new_leader_takes_an_older_time_only_if_steering_and_drift_do_not_explain_it(ahead_ms, taken_ms):
+    """A holder may have heard only the former leader and the follower whose time is younger."""
+    port, clock = clock_of()
+    clock.keeper.offset_ns, clock.keeper._confirmed_ns = T + ahead_ms * MS, port.now_ns - 2_900 * MS
+    clock.on_time_reply(1, replace(reply(port, FRESH), age_ns=500 * MS))
+    assert clock.keeper.offset_ns == T + taken_ms * MS
+
+
 def test_a_new_leader_does_not_go_back_behind_the_time_of_its_log():
     port, clock = clock_of()
     commit(clock, T + HOUR)

@@ -238,9 +238,14 @@ class Timekeeper:
         return latest, [(age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
 
     def _highest_ns(self, latest: Era, times: list[tuple[int, int]], lowest_ns: int) -> int:
-        """The highest of the `_latest_times`, each less what may have been steered since it was confirmed."""
-        stale_ns = max(0, min(age_ns for age_ns, _ in times) - FRESH_NS)  # none of us has steered for this long
-        highest_ns = max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in times)
+        """The highest of the `_latest_times`, each less what may have been steered since it was confirmed.
+
+        A time counts only if it is further ahead of the youngest than steering and drift explain. Clients may have heard only the youngest.
+        """
+        least_age_ns, youngest_ns = min(times)
+        stale_ns = max(0, least_age_ns - FRESH_NS)  # none of us has steered for this long
+        ahead = [(age_ns, offset_ns) for age_ns, offset_ns in times if offset_ns - youngest_ns >= 2 * (age_ns - least_age_ns) // STEERING]
+        highest_ns = max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
         is_of_former_members = bool(latest) and latest[0] < self._group.epoch
         if len(times) >= self._group.quorums.majority and not is_of_former_members:
             return highest_ns
