@@ -155,7 +155,7 @@ def test_a_lease_ends_while_its_holders_machine_sleeps(monkeypatch: pytest.Monke
         work()
 
 
-@pytest.mark.parametrize(("ttl", "counted_s"), [(10, 8.75), (1, 0.65), (0.5, 0.5)])
+@pytest.mark.parametrize(("ttl", "counted_s"), [(10, 8.5), (1, 0.4), (0.5, 0.5)])
 def test_a_holder_counts_on_less_than_its_lease_if_that_has_room_for_a_margin(monkeypatch, caplog, ttl, counted_s):
     class Cluster:
         life = 1

@@ -5,10 +5,11 @@ from msgspec.structs import replace
 from test_clock import CLIENT, CONFIG, HOUR, MS, ClockPort, T, clock_of, hear
 
 from stretto.core.config import Timeouts
+from stretto.core.leases import SHORTEST_SAFE_S, STEERING, reliable_s
 from stretto.core.membership import short_life
 from stretto.core.state_machine import NullMachine
-from stretto.replication.client_clock import ClientClock
-from stretto.replication.clock import INTERVAL_NS, ClusterClock
+from stretto.replication.client_clock import _BEHIND_NS, _USABLE_NS, ClientClock
+from stretto.replication.clock import _LEAD_NS, INTERVAL_NS, ClusterClock
 from stretto.replication.group import Group, Status
 from stretto.replication.messages import GetTime, Request, TimeQuality, TimeReply
 from stretto.replication.part import Shared, ignore_event
@@ -479,6 +480,13 @@ def test_calls_wait_for_the_steering_that_slow_replicas_may_have_missed(round_tr
         for follower in (1, 2):
             clock.take(follower, answer)
     assert (clock.is_known, clock.wait_ns) == (True, wait_ms * MS)
+
+
+@pytest.mark.parametrize("lease_s", [SHORTEST_SAFE_S, 10, 3_600])
+def test_the_margin_of_a_lease_covers_all_errors_at_once(lease_s):
+    drift = 0.02
+    errors_s = (_LEAD_NS + _BEHIND_NS + _USABLE_NS // STEERING + drift * (FRESH_NS + _USABLE_NS)) / 1e9
+    assert reliable_s(lease_s) * (1 + 1 / STEERING) * (1 + drift) + errors_s < lease_s
 
 
 def test_a_leader_saves_no_steering_for_after_its_answer():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from stretto.core.leases import MARGIN_S, STEERING
+from stretto.core.leases import STEERING
 from stretto.core.membership import short_life
 from stretto.core.node import Address, Port
 from stretto.replication.clock import INTERVAL_NS, ClockSamples
@@ -17,8 +17,8 @@ from stretto.replication.timekeeping import FRESH_NS, Reading, origin_of
 _USABLE_NS = 2_000_000_000
 """The age up to which a client stamps with an answer, in nanoseconds since it sent the question."""
 
-_BEHIND_NS = round(MARGIN_S * 1e9) - _USABLE_NS // STEERING
-"""The most that a new offset may be too low, in nanoseconds: a lease's margin, less what the leader steers while the offset is in use."""
+_BEHIND_NS = 150_000_000
+"""The most that a new offset may be too low, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
 
 _LONGEST_PATIENCE_NS = 250_000_000
 """The longest wait before a client that lacks the time, or repeats a request, asks again, in nanoseconds."""

@@ -95,10 +95,10 @@ def test_clocks_that_are_set_and_machines_that_sleep_violate_nothing():
 @pytest.mark.parametrize(
     ("calls_s", "is_violated"),
     [
-        ([(0, 0), (10, 8.76)], False),
-        ([(0, 0), (10, 8.74)], True),
+        ([(0, 0), (10, 8.51)], False),
+        ([(0, 0), (10, 8.49)], True),
         ([(0, 0), (0.99, 0)], False),
-        ([(0, 0), (5, 20), (6, 20.6), (30, 99)], True),
+        ([(0, 0), (5, 20), (6, 20.35), (30, 99)], True),
         ([(0, 0), (0, 5), (3_600, None)], False),
     ],
 )
