@@ -28,7 +28,7 @@ from stretto.runtime.lifetime import Show, ended_by_signals, fail, report, resol
 from stretto.runtime.loop import DatagramLoop
 from stretto.runtime.renumbering import confirmed
 from stretto.runtime.sockets import await_network, open_client_sockets, open_member_sockets
-from stretto.runtime.supervisor import tell_supervisor
+from stretto.runtime.supervisor import ANSWERS_S, tell_supervisor
 from stretto.runtime.tripwires import Tripwires
 from stretto.runtime.while_busy import answering_on_a_full_disk
 from stretto.security.keys import read_ring
@@ -92,7 +92,7 @@ class Observer:
                 opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
             opened.enter_context(collected_between_turns(loop))
             report("waits to become a member", {"place": f"{self.place[0]}:{self.place[1]}"})
-            tell_supervisor()
+            opened.callback(loop.call_later(ANSWERS_S if self.place in config.places else 0, tell_supervisor).cancel)
             joined = await ended
         return None if signals else joined, node
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from time import monotonic
 
-_ANSWERS_S = 3.0
+ANSWERS_S = 3.0
 """The time for which a replica without state waits for members to recover from, before it says that it is ready anyway, in seconds."""
 _PAUSE_S = 0.05
 """The time between two looks at a replica's status, in seconds."""
@@ -22,7 +22,7 @@ async def tell_once_recovered(status: Callable[[], str | None]) -> None:
     """
     if not os.environ.get("NOTIFY_SOCKET"):
         return
-    deadline = monotonic() + _ANSWERS_S
+    deadline = monotonic() + ANSWERS_S
     while (now := status()) == "recovering" or (now == "lost state" and monotonic() < deadline):
         await asyncio.sleep(_PAUSE_S)
     tell_supervisor()
