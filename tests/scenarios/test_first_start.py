@@ -625,7 +625,12 @@ def test_who_recovers_takes_a_higher_incarnation_than_any_it_hears_of() -> None:
     stage.deliver(GetIncarnations)
     stage.deliver(IncarnationsReply)
     assert (r2.group.status, start_number(r2.group.incarnation)) == (Status.RECOVERING, 2)
-    r2.on_message(0, StartViewChange(later(r2, 2), 1))
+    known = later(r2, 2)
+    for peer in stage.replicas[:2]:
+        peer.group.learn(known)
+    r2.on_message(0, StartViewChange(known, 1))
+    stage.deliver(GetIncarnations)
+    stage.deliver(IncarnationsReply)
     assert stage.ports[2].stopped is None
     assert start_number(r2.group.incarnation) == 4
 

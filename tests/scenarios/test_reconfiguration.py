@@ -469,7 +469,7 @@ def test_a_leader_that_has_lost_its_state_does_not_count_for_the_end_of_an_epoch
     stage.lose(source=0)
     r1, r2 = (epochs.replica(place) for place in places(1, 2))
     for replica in (r1, r2):
-        replica.group.learn_of(0, replica.group.incarnations[0] + (1 << 40))
+        replica.group.learn([replica.group.incarnations[0] + (1 << 40), 0, 0])
     stage.run(500 * MS, lambda flight: 0 not in (flight.source, flight.destination))
     assert r1.state.is_sealed
     assert r1.group.successor is r2.group.successor is None

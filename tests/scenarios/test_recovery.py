@@ -196,6 +196,8 @@ def test_incarnation_used_twice() -> None:
     ignorant_first = sorted(stage.waiting(IncarnationsReply), key=known)
     for flight in ignorant_first[:3]:
         stage.deliver_one(flight)
+    assert r4.group.status is Status.LOST_STATE
+    stage.deliver(IncarnationsReply)
     assert start_number(r4.group.incarnation) > start_number(taken)
 
 
@@ -370,6 +372,32 @@ def test_a_process_that_wakes_cannot_recover_with_the_number_of_one_that_has_ser
     assert hung.group.in_service
     second.on_message(0, StartViewChange(hung.group.incarnations, hung.view))
     assert "there must be one of it" in (second_port.stopped or "")
+
+
+@pytest.mark.parametrize("asks_the_witness", [True, False])
+def test_starts_that_only_one_peer_has_heard_of_do_not_stop_a_later_one(asks_the_witness, monkeypatch):
+    """The second start hears of the first in an answer, or when it recovers already."""
+    stage, replicas = stage_of(5)
+    (client,) = open_sessions(stage, 1)
+    witness = replicas[3]
+    for bits in (1, 0):
+        stage.crash(4)
+        ghost = restart(stage, 4)
+        monkeypatch.setattr(stage.ports[4].random, "getrandbits", lambda _, bits=bits: bits)
+        stage.lose(GetIncarnations, to=0 if asks_the_witness else 3)
+        learn_an_incarnation(stage, 4)
+        ghost.on_message(3, StartViewChange(witness.group.incarnations, witness.view))
+        stage.fire(4, "startup")
+        stage.deliver(Recover, to=3)
+        stage.lose()
+    stage.crash(4)
+    r4 = restart(stage, 4)
+    stage.settle(lambda flight: 3 not in (flight.source, flight.destination))
+    assert r4.group.in_service
+    stage.run(2_000 * MS)
+    complete(stage, client, b"a")
+    assert 4 in stage.nodes
+    assert r4.group.incarnations == witness.group.incarnations
 
 
 def test_a_replica_that_takes_a_new_incarnation_does_not_enter_the_view_of_its_former_one():

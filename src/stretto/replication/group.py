@@ -196,9 +196,11 @@ class Group:
             self.incarnations = joined
             self._persist()
 
-    def learn_of(self, member: int, incarnation: int) -> None:
-        """Learn that `member` has this incarnation, unless a higher one is known."""
-        self.learn([incarnation if peer == member else 0 for peer in range(self.n)])
+    def take(self, incarnation: int) -> None:
+        """Set our own incarnation to a fresh one. It may be lower than one of ours that never came into service."""
+        assert not self.in_service
+        self.incarnations = tuple(incarnation if member == self.index else known for member, known in enumerate(self.incarnations))
+        self._persist()
 
     def set_first(self, first: Sequence[int]) -> None:
         """Set what is known of the first incarnations. Once all are known, and so the life of the cluster, they never change."""

@@ -173,20 +173,22 @@ class Startup(Part):
             if self.port.durable:
                 self.port.persist(Bootstrap(self._backup_mark))
         else:
-            group.learn_of(group.index, incarnation)
+            group.take(incarnation)
         self.port.report(group.status.value, incarnation=number)
 
     def learn(self, incarnations: tuple[int, ...]) -> None:
         """Learn which incarnations a peer knows. Peers ignore this replica if one of them is a higher incarnation of it.
 
-        A replica that is not in service then takes a higher one still. A replica in service stops if the number is higher: that start may
-        have made promises. If the number is the same, no view admits the other start, so this one goes on as the highest with that number.
+        A replica that recovers then asks for a number again. A replica in service stops if the number is higher: that start is a later one.
+        If the number is the same, no view admits the other start, so this one goes on as the highest with that number.
         """
         group, own = self.group, self.group.incarnation
         group.learn(incarnations)
         if group.incarnation == own:
             return
-        if not group.in_service:
+        if group.status is Status.RECOVERING:
+            self._recover()
+        elif not group.in_service:
             self._take_incarnation(start_number(group.incarnation) + 1)
         elif start_number(group.incarnation) > start_number(own):
             self.port.stop(f"replica {group.index} has been started again since this process was: there must be one of it")
@@ -392,12 +394,27 @@ class Startup(Part):
                 "the others are of another life of the cluster, which was started anew since. If theirs is the right state, move this"
                 " replica's identity or data away, and start it again, to recover from them"
             )
+        witnesses = [told for told in witnesses if told.first == first and group.is_of_this_life(told.incarnations)]
+        if (number := self._last_number(witnesses)) is None:
+            return group.ignore("peers know different starts of this replica")
         for told in witnesses:
-            if told.first == first and group.is_of_this_life(told.incarnations):
-                group.learn(told.incarnations)
+            group.learn(told.incarnations)
         group.change_status(Status.RECOVERING)
-        self._take_incarnation(max(start_number(group.incarnation), FIRST) + 1)
+        self._take_incarnation(number + 1)
         return self._ask()
+
+    def _last_number(self, witnesses: list[IncarnationsReply]) -> int | None:
+        """The number of this replica's last start, if f+1 witnesses agree on it. One that is not in service yet may know a lower one.
+
+        A number that only one peer knows would not do. Starts that end early could then climb above a later one, and stop it in service.
+        """
+        known = [(max(start_number(told.incarnations[self.group.index]), FIRST), told.in_service) for told in witnesses]
+        agreed = (
+            number
+            for number, _ in known
+            if sum(other == number or (other < number and not serves) for other, serves in known) >= self.group.quorums.majority
+        )
+        return max(agreed, default=None)
 
     # What is persisted
 
