@@ -151,6 +151,19 @@ def test_a_new_leader_takes_an_older_time_only_if_steering_and_drift_do_not_expl
     assert clock.keeper.offset_ns == T + taken_ms * MS
 
 
+@pytest.mark.parametrize(("round_trip_ms", "keeps_origin"), [(1, True), (40, False)])
+def test_a_time_that_a_new_leader_takes_from_a_slow_answer_gets_a_new_origin(round_trip_ms, keeps_origin):
+    """Each such change loses a message's delay. A replica that was away would bring the sum back in one jump."""
+    port, clock = clock_of()
+    for _ in range(10):
+        clock.on_timer()
+    answer = replace(reply(port, FRESH), era=(0, 0, 0, 77))
+    port.advance(round_trip_ms * MS)
+    clock.on_time_reply(1, answer)
+    assert clock.keeper.offset_ns is not None
+    assert (clock.keeper.era[3:] == (77,)) == keeps_origin
+
+
 def test_a_new_leader_does_not_go_back_behind_the_time_of_its_log():
     port, clock = clock_of()
     commit(clock, T + HOUR)

@@ -9,10 +9,10 @@ margin. A new leader goes on with the highest time that it and f others have. On
 A machine that was paused is behind, and may not know it. So the highest time wins, also one that was not confirmed lately, less what the
 leader may have steered since.
 
-A leader that hears no fresh time may go on with one that is behind. Then a replica that was away has a higher time, which would end all
-leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and everybody
-counts only the times with the origin of the latest era that it hears of. The leader gives such a time to clients only when f others have
-it too, so that the next leader hears of it.
+A leader that hears only stale or slow answers may go on with a time that is behind. Then a replica that was away has a higher time, which
+would end all leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and
+everybody counts only the times with the origin of the latest era that it hears of. The leader gives such a time to clients only when f
+others have it too, so that the next leader hears of it.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -34,6 +34,9 @@ _LAG_NS = 250_000_000
 
 _PROMPT_NS = 50_000_000
 """The longest round trip whose answer is taken without a second question, in nanoseconds."""
+
+_EXACT_NS = 2_000_000
+"""The most that a change of leader may lose of the time unremarked, in nanoseconds. Larger losses could add up to more than steering."""
 
 LATEST_NS = (1 << 62) - 1
 """The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
@@ -209,7 +212,7 @@ class Timekeeper:
         if len(heard) < group.quorums.f:
             return
         latest, times = self._latest_times(heard, now_ns)
-        may_be_behind = all(age_ns > FRESH_NS for age_ns, _ in times) and len(heard) < len(group.peers)
+        may_be_behind = (all(age_ns > FRESH_NS for age_ns, _ in times) or self._may_lose_time(now_ns)) and len(heard) < len(group.peers)
         if may_be_behind and waits_for_all:
             return
         committed_ns, last_ns = log_times_ns
@@ -222,6 +225,11 @@ class Timekeeper:
             self._keep(now_ns, median_ns, median_ns, last_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
+
+    def _may_lose_time(self, now_ns: int) -> bool:
+        """Whether we are about to take the time over from slow answers, which leave it behind by up to their round trip."""
+        recent = (reading for reading in self._readings.values() if now_ns - reading.asked_ns <= FRESH_NS)
+        return self._kept_view != self._group.view and any(reading.most_ns - reading.offset_ns > _EXACT_NS for reading in recent)
 
     def steer(self, now_ns: int, median_ns: int) -> None:
         """Apply the steering that is due, if we keep the time. Whoever hears it next can then bound its error by the answer's age."""
