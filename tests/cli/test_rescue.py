@@ -20,6 +20,7 @@ from stretto.replication.group import life_of
 from stretto.replication.log import chain
 from stretto.replication.messages import OPEN_SESSION, Request, StartView, StoredChunk
 from stretto.replication.records import Committed, EpochBegan, Known, Matched, RolledBack
+from stretto.replication.resumption import MERELY_OLD
 from stretto.replication.sessions import session_from_results
 from stretto.replication.state import ReplicatedState
 from stretto.runtime.epochs import LastEpoch, write_epoch
@@ -186,6 +187,15 @@ def test_a_survivor_that_distrusts_its_data_is_the_last_choice(tmp_path):
     (tmp_path / "bad" / "distrusted").write_text("its results differ")
     assert rescue_all(tmp_path, "bad", "good") == 0
     assert read_header(tmp_path / "rescued").position == 1
+
+
+@pytest.mark.parametrize("reason", MERELY_OLD)
+def test_a_survivor_whose_start_was_refused_as_merely_old_still_counts(tmp_path, reason):
+    store_in(tmp_path, "behind", [FIRST, *entries("a")])
+    store_in(tmp_path, "refused", [FIRST, *entries("ab")])
+    (tmp_path / "refused" / "distrusted").write_text(f"this is not the newest data of this replica: replica 2 {reason}")
+    assert rescue_all(tmp_path, "refused", "behind") == 0
+    assert read_header(tmp_path / "rescued").position == 2
 
 
 def test_survivors_of_two_lives_are_refused_and_nothing_stays_behind(tmp_path, capsys):

@@ -143,6 +143,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     from stretto.cli.old_data import former_digests, records_of_today
     from stretto.replication.group import life_of
     from stretto.replication.records import Known
+    from stretto.replication.resumption import MERELY_OLD
     from stretto.runtime.disk import check_trust
     from stretto.runtime.epochs import check_same_cluster, read_epoch
     from stretto.runtime.files import is_in_use
@@ -166,8 +167,9 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     try:
         check_trust(files)
     except Corrupt as mark:
-        click.echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
-        is_trusted = False
+        is_trusted = any(reason in mark.reason for reason in MERELY_OLD)
+        if not is_trusted:
+            click.echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
     records = records_of_today(files, contents, config)
     check_epoch_file(directory, records)
     lives = [life_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]

@@ -30,6 +30,11 @@ INTERVAL_NS = 1_000_000_000
 OTHER_LIFE = "it is of another life of the cluster than theirs"
 """The reason for stopping a replica whose data belongs to another life of the cluster."""
 
+_LATER_START = "knows a later start of this replica with new state"
+_MORE_WRITTEN = "has heard that more was written into it than it holds"
+MERELY_OLD = (_LATER_START, _MORE_WRITTEN)
+"""The reasons for refusing data whose log is sound. Its replica has forgotten promises, but a rescue may still need that log."""
+
 _NONCE_BITS = 32
 _TICKS_PER_REPORT = 100
 _PATIENT_TICKS = 50
@@ -110,7 +115,7 @@ class Resumption(Part):
             return group.ignore("answer to an earlier question")
         assert self.found is not None
         if message.number > self.found:
-            return self._refuse(f"replica {source} has heard that more was written into it than it holds")
+            return self._refuse(f"replica {source} {_MORE_WRITTEN}")
         log = self.state.log
         if message.committed > 0 and message.committed >= log.start and not log.matches(message.committed, message.hash):
             heard = f"replica {source} has heard what it committed at position {message.committed}"
@@ -127,7 +132,7 @@ class Resumption(Part):
                 return self.port.stop(f"replicas {alike} go on without this data: {OTHER_LIFE}; {advice}", distrust=True)
             return group.ignore("answer from another life")
         if message.incarnation > group.incarnation:
-            return self._refuse(f"replica {source} knows a later start of this replica with new state")
+            return self._refuse(f"replica {source} {_LATER_START}")
         return self._count(source)
 
     def _count(self, source: Address) -> None:
