@@ -276,7 +276,7 @@ def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[dict[str, Any
         outdated = ", ".join(present[index] for index, places in known.items() if places != present)
         raise StrettoError(
             f"the replicas were started with different addresses: first restart {outdated} with this file, {IN_TURN}. If a member's"
-            " machine is gone, give it the address of a new one in all files beforehand, and start it empty there"
+            " machine is dead, first switch it off for good, give the member a new address in all files, and start it empty there"
         )
 
 
