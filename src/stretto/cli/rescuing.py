@@ -116,7 +116,8 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     if before["status"] == "resuming":
         raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
     if not before["in_service"] or not position:
-        raise StrettoError(f"replica {index} has no state to copy: its status is {before['status']}, at position {position}")
+        who = f"the observer at {place[0]}:{place[1]}" if before["status"] == "observer" else f"replica {index}"
+        raise StrettoError(f"{who} has no state to copy: its status is {before['status']}, at position {position}; leave it out")
     header = header_for(config, bytes.fromhex(before["life"]), position)
     with BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
         asyncio.run(copy_state(asked, protocol_for(config).message_types, index, position, writer, progress, rescues=True))
