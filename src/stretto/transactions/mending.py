@@ -207,7 +207,7 @@ def _check_all_owned(ranges: Iterable[MendedRange]) -> None:
     if unowned := _unowned(ranges):
         raise StrettoError(
             f"nothing was changed, because no group owns some keys. The result would be: {'; '.join(unowned)}. That is final."
-            " Finish a move that is under way first."
+            " Finish a move that is under way first, unless that raises GroupReset."
             " If you have named all groups and restored the newest backups, repeat this with --lost, or lost=True"
         )
 
