@@ -33,7 +33,7 @@ OTHER_LIFE = "it is of another life of the cluster than theirs"
 _LATER_START = "knows a later start of this replica with new state"
 _MORE_WRITTEN = "has heard that more was written into it than it holds"
 MERELY_OLD = (_LATER_START, _MORE_WRITTEN)
-"""The reasons for refusing data whose log is sound. Its replica has forgotten promises, but a rescue may still need that log."""
+"""The reasons for refusing data that show no fault in its log. A rescue finds these words in the file `distrusted`, so they must stay."""
 
 _NONCE_BITS = 32
 _TICKS_PER_REPORT = 100

@@ -36,7 +36,7 @@ _PROMPT_NS = 50_000_000
 """The longest round trip whose answer is taken without a second question, in nanoseconds."""
 
 _EXACT_NS = 2_000_000
-"""The most that a change of leader may lose of the time unremarked, in nanoseconds. Larger losses could add up to more than steering."""
+"""The most time that a change of leader may lose without a new origin, in nanoseconds. Larger losses could add up beyond steering."""
 
 LATEST_NS = (1 << 62) - 1
 """The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
