@@ -15,7 +15,7 @@ from stretto.core.membership import Membership
 from stretto.core.node import Message
 from stretto.core.protocol import Start
 from stretto.core.state_machine import NullMachine
-from stretto.replication.group import Status, new_incarnation
+from stretto.replication.group import RANDOM_BITS, Status, new_incarnation
 from stretto.replication.messages import Bootstrap, Commit, GetWritten, Heartbeat, Prepare, Remember, StartView, Written, WrittenReply
 from stretto.replication.records import Known
 from stretto.replication.replica import Replica
@@ -540,3 +540,22 @@ def test_metrics_name_the_next_members_only_when_the_end_of_the_epoch_is_on_the_
     leader.reconfiguration.tell()
     assert leader.metrics()["membership"] is not None
     assert not leader.metrics()["is_ending"]
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_another_start_with_the_same_number_neither_makes_data_old_nor_hides_that_it_is(is_old):
+    """A start that ended before it had recovered can have the number of the one that serves. Only replica 0 has heard of it."""
+    copies = Copies("adaptive")
+    stage = copies.stage
+    stage.crash(2)
+    copies.restore(2, [])
+    stage.restart(2)
+    stage.run(500 * MS)
+    r0, _, r2 = copies.replicas
+    tied = (*r2.group.incarnations[:2], r2.group.incarnation | 2**RANDOM_BITS - 1)
+    stage.crash(2)
+    r0.on_message(2, Written(tied, 100, 0, b""))
+    again = stage._begin_again(2, Start(records=copies.copy(2), written=100 - is_old))
+    stage.deliver(GetWritten, to=0)
+    stage.deliver(WrittenReply)
+    assert (copies.stopped(), again.group.in_service) == (([2], False) if is_old else ([], True))

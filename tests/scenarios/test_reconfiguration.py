@@ -16,7 +16,7 @@ from stretto.core.membership import Membership, Place
 from stretto.core.protocol import Start
 from stretto.core.roles import Role, address_for
 from stretto.protocols.adaptive.messages import AdaptiveReply
-from stretto.replication.group import Status
+from stretto.replication.group import RANDOM_BITS, Status, new_incarnation, start_number
 from stretto.replication.messages import (
     Commit,
     DoViewChange,
@@ -600,3 +600,26 @@ def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complet
         epochs.restart(places(0)[0])
     epochs.run(3_000 * MS)
     assert CODEC.decode("get", epochs.last.results[read]) == b"1"
+
+
+@pytest.mark.parametrize("number", [0, 1], ids=["same number", "next number"])
+def test_a_member_keeps_its_state_if_the_epoch_names_another_start_with_its_number(number):
+    """A start that ended before it had recovered can have the number of the one that serves. Only the leader has heard of it."""
+    epochs = Epochs(protocol("adaptive"), 3, machine)
+    stage = epochs.last
+    stage.crash(2)
+    r2 = stage.restart(2)
+    stage.run(500 * MS)
+    assert r2.group.in_service
+    leader = next(replica for replica in stage.replicas if replica.group.is_leader)
+    leader.group.learn((0, 0, new_incarnation(start_number(r2.group.incarnation) + number, r2.group.life, 2**RANDOM_BITS - 1)))
+    other = 1 - leader.group.index
+    epochs.wait_to_join(places(3)[0])
+    epochs.wait_to_join(places(4)[0])
+    leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(leader.group.index, other, 2, 3, 4))))
+    stage.run(20 * MS, lambda flight: flight.destination != 2)
+    epochs.succeed()
+    epochs.tell(0, 2)
+    epochs.succeed()
+    group = epochs.replica(places(2)[0]).group
+    assert (group.epoch, group.in_service) == (1, not number)

@@ -73,12 +73,17 @@ def start_number(incarnation: int) -> int:
     return incarnation >> LIFE_BITS + RANDOM_BITS
 
 
+def have_one_number(one: int, other: int) -> bool:
+    """Whether two incarnations of a member are equal, or of starts that took the same number. Only one of those can have served."""
+    return one == other or (one >> RANDOM_BITS == other >> RANDOM_BITS and start_number(one) > FIRST)
+
+
 def _merged(known: int, heard: int) -> int:
     """The higher of two incarnations of a member. If that replaces one with the same number, it is the highest with this number instead.
 
     So no two views admit different starts with one number: they share a voter, and that names neither start once it has heard of both.
     """
-    is_tie = heard > known and heard >> RANDOM_BITS == known >> RANDOM_BITS and start_number(known) > FIRST
+    is_tie = heard > known and have_one_number(heard, known)
     return heard | (1 << RANDOM_BITS) - 1 if is_tie else max(known, heard)
 
 

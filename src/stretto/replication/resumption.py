@@ -20,7 +20,7 @@ from collections.abc import Callable
 from typing import Any
 
 from stretto.core.node import Address
-from stretto.replication.group import Status
+from stretto.replication.group import Status, have_one_number
 from stretto.replication.messages import GetWritten, Written, WrittenReply
 from stretto.replication.part import Part, Shared, ignore_event
 
@@ -94,7 +94,8 @@ class Resumption(Part):
     def on_get_written(self, source: Address, message: GetWritten) -> None:
         """Tell a replica the highest counter that it has reported in its incarnation, and the incarnation in which we know it."""
         incarnation, number = self.told.get(source, (0, 0))
-        number, (position, its_hash) = (number, self.committed[source]) if number and incarnation == message.incarnation else (0, (0, b""))
+        is_its_own = number and have_one_number(incarnation, message.incarnation)
+        number, (position, its_hash) = (number, self.committed[source]) if is_its_own else (0, (0, b""))
         self.port.send(source, WrittenReply(message.nonce, self.group.incarnations[source], number, position, its_hash))
 
     def on_timer(self) -> None:
@@ -131,7 +132,7 @@ class Resumption(Part):
                 advice = "if theirs is the right state, --repair sets this data aside and recovers from them"
                 return self.port.stop(f"replicas {alike} go on without this data: {OTHER_LIFE}; {advice}", distrust=True)
             return group.ignore("answer from another life")
-        if message.incarnation > group.incarnation:
+        if message.incarnation > group.incarnation and not have_one_number(message.incarnation, group.incarnation):
             return self._refuse(f"replica {source} {_LATER_START}")
         return self._count(source)
 
