@@ -252,9 +252,6 @@ def test_the_same_seed_gives_the_same_trace_to_the_byte(everything: SimulationSp
 
 @pytest.mark.thorough
 def test_checks_do_not_change_a_run(everything: SimulationSpec) -> None:
-    """There is no restore: the checks wait until all calls are committed, which delays it."""
-    strengths = {name: strength for name, strength in everything.strengths.items() if name != "restore"}
-    everything = msgspec.structs.replace(everything, faults=tuple(strengths), strengths=strengths)
     _, watched = traced(everything)
     unwatched = simulate(msgspec.structs.replace(everything, checks=False), SPECULATIVE)
     for figure in ("operations", "latency_us", "virtual_seconds", "reconciliations", "rolled_back_operations", "committed", "recoveries"):

@@ -155,8 +155,7 @@ class Simulation:
         try:
             self._work_under_faults()
             if RESTORE in self.spec.faults:
-                self._settle()
-                self._restore()
+                self._restore(self._settle() + _QUIET_NS)
                 self._work_under_faults()
             healed = self._so_far()
             self._settle()
@@ -178,9 +177,9 @@ class Simulation:
         self.world.run(self.world.now_ns + self.spec.fault_ns, self._max_events)
         self._faults.heal()
 
-    def _settle(self) -> None:
+    def _settle(self) -> int:
         """Replicas that crashed for good stay down; all others are running. Now every call must complete, pending and new ones, its
-        result must be committed, and every running replica must have committed it.
+        result must be committed, and every running replica must have committed it. Returns when the last call ended.
         """
         began_ns = self.world.now_ns
         deadline_ns = began_ns + self.spec.settle_ns
@@ -189,6 +188,7 @@ class Simulation:
             self._run_until(deadline_ns, lambda: f"{self.load.outstanding} calls that were pending when all was healed")
         self.load.begin_afresh()
         self._run_until(deadline_ns, lambda: "fresh calls, made when all was healed,")
+        called_ns = self.world.now_ns
         if self.spec.checks:
             self.world.at(self.world.now_ns, self._poll_commits)
             self._run_until(deadline_ns, self._uncommitted)
@@ -199,14 +199,15 @@ class Simulation:
             self._check_history()
             check_leases(self._calls.executed[: self._timed_calls])
         self._settled_ms = (self.world.now_ns - began_ns) / 1e6
+        return called_ns
 
-    def _restore(self) -> None:
-        """End the cluster, and begin it again on the first machines, with a backup that has all calls.
+    def _restore(self, at_ns: int) -> None:
+        """End the cluster at `at_ns`, and begin it again on the first machines, with a backup that has all calls.
 
         A client goes on if it knows the last members, and the new cluster has as many. The others are restarted, as the manual says.
         """
         spec, world, lifecycle, members = self.spec, self.world, self.lifecycle, self._members
-        world.run(world.now_ns + _QUIET_NS, self._max_events)
+        world.run(max(at_ns, world.now_ns), self._max_events)
         state = next(machine.node.state for machine in lifecycle.running() if machine.address not in lifecycle.damaged)
         self._backup = Backup(b"backup", state.life, state.records())
         self._calls.on_restore()
