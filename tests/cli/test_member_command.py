@@ -600,8 +600,9 @@ def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, i
     monkeypatch.setattr(member_command._Patience, "left_s", 0.05)  # no time passes before the first question
     monkeypatch.setattr(member_command, "ask_leader", ask_until_timeout)
     leaving = [f"{host}:{port}" for host, port in config.places[1:]]
-    with pytest.raises(stretto.OutcomeUnknown, match="may have changed, or change yet: keep all machines running"):
+    with pytest.raises(stretto.OutcomeUnknown, match="may have changed, or change yet: keep all machines running") as raised:
         member_command.command.main(["remove", *leaving, "--timeout", "0.05", "--config", str(tmp_path)], standalone_mode=False)
+    assert ("raise view_change_timeout_ms" in str(raised.value)) == is_answered
 
 
 def test_the_only_member_that_an_old_file_names_is_replaced(monkeypatch, tmp_path):
