@@ -623,3 +623,17 @@ def test_a_member_keeps_its_state_if_the_epoch_names_another_start_with_its_numb
     epochs.succeed()
     group = epochs.replica(places(2)[0]).group
     assert (group.epoch, group.in_service) == (1, not number)
+
+
+def test_a_number_names_no_start_across_several_epochs():
+    """Former members that missed the end of their epoch admit a start with the number of one that has served among later members."""
+    epochs = Epochs(protocol("adaptive"), 3, machine)
+    stage = epochs.last
+    stage.crash(2)
+    group = stage.restart(2).group
+    stage.run(500 * MS)
+    named = (*group.incarnations[:2], group.incarnation ^ 1)
+    later = Membership(2, stage.config.cluster_digest(), group.life, stage.config.places, named, 0, 9, bytes(16))
+    stage.nodes[2].on_message(0, NewEpoch(later))
+    start = Start(membership=later, incarnation=stage.nodes[2].remembered, former=stage.nodes[2])
+    assert NextStage(stage, later).enter(2, start).group.status is Status.LOST_STATE

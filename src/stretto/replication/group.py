@@ -74,7 +74,7 @@ def start_number(incarnation: int) -> int:
 
 
 def have_one_number(one: int, other: int) -> bool:
-    """Whether two incarnations of a member are equal, or of starts that took the same number. Only one of those can have served."""
+    """Whether two incarnations of a member are equal, or of starts that took the same number. In one epoch, only one of those serves."""
     return one == other or (one >> RANDOM_BITS == other >> RANDOM_BITS and start_number(one) > FIRST)
 
 
@@ -202,8 +202,8 @@ class Group:
             self._persist()
 
     def take(self, incarnation: int) -> None:
-        """Set our own incarnation to a fresh one. It may be lower than one of ours that never came into service."""
-        assert not self.in_service
+        """Set our own incarnation to a fresh one, or to another name of this start. It may be lower than one that never served."""
+        assert not self.in_service or have_one_number(incarnation, self.incarnation)
         self.incarnations = tuple(incarnation if member == self.index else known for member, known in enumerate(self.incarnations))
         self._persist()
 

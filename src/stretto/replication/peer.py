@@ -17,7 +17,7 @@ from stretto.replication.following import Following
 from stretto.replication.forgetting import Forgetting
 from stretto.replication.forwarding import Forwarding
 from stretto.replication.gate import Actions
-from stretto.replication.group import Status, have_one_number
+from stretto.replication.group import Status
 from stretto.replication.handing_over import HandingOver
 from stretto.replication.hearing import Hearing
 from stretto.replication.merging import commit_base, latest
@@ -128,8 +128,7 @@ class PeerReplica(Replica):
 
     def come_into_service(self, start: Start) -> None:
         """See `Replica`."""
-        named = self.group.first[self.group.index]  # the epoch may name us by a start that took our number, and never served
-        self._membership, self._remembered = start.membership, named if have_one_number(start.incarnation, named) else start.incarnation
+        self._membership, self._remembered = start.membership, start.incarnation
         self._is_copy = self.state is start.observed and self.state.log.start > 0
         if start.membership is not None and not self.view_change.has_entered:
             self.view_change.sealing.take_up_end(start.membership, start.records)

@@ -26,7 +26,6 @@ from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.lifecycle import Lifecycle, in_service, status_of
 from stretto.lab.simulation.world import Action, Costs, Machine, World
 from stretto.lab.verify.violation import Violation
-from stretto.replication.group import have_one_number
 from stretto.storage.files import StorageFailure
 
 SPARES = 2
@@ -192,7 +191,7 @@ class Members:
             self._epochs[address], self._incarnations[address] = epoch, incarnation
             written = machine.found if incarnation and former.standing is None else None
             start = Start(membership=membership, incarnation=incarnation, former=former if incarnation else None, written=written)
-            has_state = have_one_number(incarnation, membership.incarnations[self._groups[epoch].index(address)])
+            has_state = incarnation == membership.incarnations[self._groups[epoch].index(address)]
             if not has_state:
                 machine.served = False
                 self._lifecycle.lose_state(machine)
