@@ -400,6 +400,49 @@ def test_starts_that_only_one_peer_has_heard_of_do_not_stop_a_later_one(asks_the
     assert r4.group.incarnations == witness.group.incarnations
 
 
+def answer_as(replica, peer, incarnations, *, in_service=True):
+    """A peer that knows these incarnations answers the question of a replica that has lost its state."""
+    replica.on_message(peer.group.index, IncarnationsReply(replica.startup._nonce, peer.group.first, incarnations, True, in_service))
+
+
+def test_a_number_does_not_count_from_a_peer_that_has_lost_its_state_since():
+    """That peer may have forgotten the number. A later start could then take a lower one than this, and be stopped in service."""
+    stage, (r0, r1, r2, r3, _) = stage_of(5)
+    stage.crash(4)
+    r4 = restart(stage, 4)
+    answer_as(r4, r0, later(r0, 4))
+    for peer in (r1, r2):
+        answer_as(r4, peer, later(peer, 0, 4))
+    assert r4.group.status is Status.LOST_STATE
+    answer_as(r4, r3, later(r3, 0, 4))
+    assert start_number(r4.group.incarnation) == 3
+
+
+def test_peers_that_know_a_lower_number_do_not_confirm_a_higher_one():
+    """Neither a peer in its first start nor one of an earlier release says that it is in service."""
+    stage, (r0, r1, r2, _, _) = stage_of(5)
+    stage.crash(4)
+    r4 = restart(stage, 4)
+    answer_as(r4, r0, later(r0, 4))
+    for peer in (r1, r2):
+        answer_as(r4, peer, peer.group.incarnations, in_service=False)
+    assert r4.group.status is Status.LOST_STATE
+
+
+def test_a_replica_in_its_first_start_learns_the_number_that_another_one_waits_for():
+    """The others lack the last answer of replica 2, which has restarted twice. Only replica 0 has heard of the first restart."""
+    stage = first_start()
+    stage.run(30 * MS, lambda flight: flight.source != 2 or not all(getattr(flight.message, "first", [0])))
+    r0, r1, _ = stage.replicas
+    assert (r0.startup.answered, r1.startup.answered) == ({1}, {0})
+    stage.crash(2)
+    stage.lose()
+    r0.group.learn(later(r0, 2))
+    r2 = restart(stage, 2)
+    stage.run(1_000 * MS)
+    assert start_number(r2.group.incarnation) == 3
+
+
 def test_a_replica_that_takes_a_new_incarnation_does_not_enter_the_view_of_its_former_one():
     """Another process may have served as this replica in a later view."""
     stage, (r0, _, _) = stage_of(3)

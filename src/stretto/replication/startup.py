@@ -214,6 +214,8 @@ class Startup(Part):
         if group.status is Status.BOOTSTRAPPING and self._ticks >= _PATIENT_TICKS:
             # A member that has not replied may have failed, while all others are in service. Then their view can admit this replica.
             group.send_to_peers(Recover(group.incarnations, self.installing))
+            for peer in sorted(self.answered):  # that member recovers only once we know its last start as they do
+                self.port.send(peer, Bootstrap(self._nonce))
         if self._ticks % _TICKS_PER_REPORT == 0:
             self.port.report("waits to come into service", status=group.status.value, **self._what_is_lacking())
         self._ask()
@@ -366,16 +368,16 @@ class Startup(Part):
             return group.ignore("answer to an earlier question")
         self.told[source] = message
         self._knows_of_state |= message.in_service
-        witnesses = [told for told in self.told.values() if told.has_state]
+        witnesses = {peer: told for peer, told in self.told.items() if told.has_state}
         are_enough = len(witnesses) >= group.quorums.majority
         is_unknown = len(self.told) == len(group.peers) and not any(told.first[group.index] for told in self.told.values())
-        if are_enough and any(all(told.first) for told in witnesses):
+        if are_enough and any(all(told.first) for told in witnesses.values()):
             self._take_next_incarnation(witnesses)
         elif is_unknown and (are_enough or self._may_begin) and self._is_blank and not self._knows_of_state:
             self._bootstrap()  # the first start is not complete, and no peer knows an earlier start of this replica
         return None
 
-    def _take_next_incarnation(self, witnesses: list[IncarnationsReply]) -> None:
+    def _take_next_incarnation(self, witnesses: dict[Address, IncarnationsReply]) -> None:
         """After f+1 answers, take a higher incarnation than any that has been in service: at least one of the f+1 members knew that.
 
         Once a first start is complete, all replicas that have not lost their state know all first incarnations, and at least one of f+1 has
@@ -383,7 +385,7 @@ class Startup(Part):
         that fewer than f+1 name may still be forgotten: those replicas may restart before any other has learnt all of them.
         """
         group, majority = self.group, self.group.quorums.majority
-        named = [told.first for told in witnesses]
+        named = [told.first for told in witnesses.values()]
         first = next((first for first in named if all(first) and named.count(first) >= majority), None)
         if first is None:
             return group.ignore("answer of another life of the cluster")
@@ -394,27 +396,24 @@ class Startup(Part):
                 "the others are of another life of the cluster, which was started anew since. If theirs is the right state, move this"
                 " replica's identity or data away, and start it again, to recover from them"
             )
-        witnesses = [told for told in witnesses if told.first == first and group.is_of_this_life(told.incarnations)]
+        witnesses = {peer: told for peer, told in witnesses.items() if told.first == first and group.is_of_this_life(told.incarnations)}
         if (number := self._last_number(witnesses)) is None:
             return group.ignore("peers know different starts of this replica")
-        for told in witnesses:
+        for told in witnesses.values():
             group.learn(told.incarnations)
         group.change_status(Status.RECOVERING)
         self._take_incarnation(number + 1)
         return self._ask()
 
-    def _last_number(self, witnesses: list[IncarnationsReply]) -> int | None:
-        """The number of this replica's last start, if f+1 witnesses agree on it. One that is not in service yet may know a lower one.
+    def _last_number(self, witnesses: dict[Address, IncarnationsReply]) -> int | None:
+        """The number of this replica's last start, if f+1 witnesses agree on it that have not lost their state since, by any answer.
 
-        A number that only one peer knows would not do. Starts that end early could then climb above a later one, and stop it in service.
+        Such a number is never forgotten. After any other, starts that end early could climb above a later one, and stop it in service.
         """
-        known = [(max(start_number(told.incarnations[self.group.index]), FIRST), told.in_service) for told in witnesses]
-        agreed = (
-            number
-            for number, _ in known
-            if sum(other == number or (other < number and not serves) for other, serves in known) >= self.group.quorums.majority
-        )
-        return max(agreed, default=None)
+        known = {peer: list(map(start_number, told.incarnations)) for peer, told in witnesses.items()}
+        current = [numbers for peer, numbers in known.items() if all(numbers[peer] >= other[peer] for other in known.values())]
+        named = [max(numbers[self.group.index], FIRST) for numbers in current]
+        return next((number for number in named if named.count(number) >= self.group.quorums.majority), None)
 
     # What is persisted
 
