@@ -505,7 +505,8 @@ def test_the_margin_of_a_lease_covers_all_errors_at_once(lease_s):
 def test_a_leader_saves_no_steering_for_after_its_answer():
     port, clock = clock_of(0)
     hear(clock, port, 0, 0)
-    hear(clock, port, HOUR, HOUR)
+    for peer in (1, 2):
+        clock.on_time_reply(peer, replace(reply(port, FRESH), wall_ns=port.wall_ns + HOUR, era=clock.keeper.era))
     port.advance(2_900 * MS)
     clock.on_get_time(CLIENT, GetTime(0))
     _, answer = port.take_sent()[-1]
@@ -526,7 +527,8 @@ def test_a_former_leader_does_not_raise_the_time_of_the_others_to_an_uncommitted
     _, clock = clock_of(0)
     clock.state.append(Request(CLIENT, 1, 1, T, 0, ()))
     clock.on_time_reply(1, TimeReply(0, T, T - HOUR, KEPT, era=(0, 1, 0, 7)))
-    assert clock.stamp() == T - HOUR
+    assert clock.stamp() is None
+    assert clock.keeper.latest_offset_ns(0) == T - HOUR
 
 
 def test_a_former_leader_draws_no_origin_in_the_era_of_its_successor():
@@ -535,4 +537,4 @@ def test_a_former_leader_draws_no_origin_in_the_era_of_its_successor():
     for _ in range(8):
         clock.on_timer()
     clock.on_time_reply(1, TimeReply(port.now_ns, T, T, STALE, era=(0, 1, 0, 7), age_ns=2 * FRESH_NS))
-    assert clock.keeper.era == (0, 1, 0, 7)
+    assert clock.keeper.era == ()

@@ -115,8 +115,8 @@ def test_a_client_that_was_idle_asks_before_it_stamps():
     cluster = Cluster()
     cluster.call()
     cluster.set_clocks(HOUR_S)
-    cluster.run(20)
-    assert cluster.ahead_s() == about(0.95)
+    cluster.run(40)
+    assert cluster.ahead_s() == about(1)  # at rest, the time is steered half as fast
 
 
 def test_a_client_that_stands_still_between_question_and_answer_asks_again():

@@ -167,3 +167,34 @@ def test_a_clock_that_is_corrected_behind_a_cut_link_is_not_reported_as_wrong():
         cluster.work(12)
         reports = [replica.node.metrics()["clock_offsets_ms"] for replica in cluster.replicas]
     assert reports == [pytest.approx({"0": 0, "1": 0}, abs=1)] * 2 + [{}]
+
+
+def deafen(monkeypatch, replicas, source):
+    """These replicas lose the answers about the time from one other."""
+    for replica in replicas:
+        keeper = replica.node.clock.keeper
+        monkeypatch.setattr(keeper, "hear", lambda peer, *rest, hear=keeper.hear: peer == source or hear(peer, *rest))
+
+
+def test_a_leader_does_not_steer_a_time_that_its_followers_do_not_get(monkeypatch):
+    cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
+    deafen(monkeypatch, cluster.replicas[1:], 0)
+    cluster.set_clocks(-HOUR_S)
+    cluster.work(30)
+    cluster.lifecycle.crash(cluster.replicas[0])
+    cluster.check_leases()
+
+
+def test_a_leader_that_does_not_know_of_its_successor_is_not_confirmed_by_that_ones_follower(monkeypatch):
+    """A follower with a full disk says that it is busy, in whatever view. So the former leader believes that it hears a majority."""
+    cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
+    former, successor, follower = cluster.replicas
+    monkeypatch.setattr(former.node.detector, "hears_majority", lambda: True)
+    with cluster.links.delayed(former, [successor, *cluster.clients], "both", CUT):
+        with cluster.links.delayed(former, [follower], "both", CUT):
+            cluster.work(2)
+        monkeypatch.setattr(follower.node.view_change, "start_view", former.node.view_change.start_view)  # it tells of no later view
+        successor.wall_offset_ns = follower.wall_offset_ns = -HOUR_S * SECOND
+        cluster.work(30)
+        assert (former.node.view, successor.node.view) == (0, 1)
+    cluster.check_leases()

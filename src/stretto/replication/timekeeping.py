@@ -7,7 +7,8 @@ passes. So a lease is never much shorter or longer than was asked for, whatever 
 margin. A new leader goes on with the highest time that it and f others have. Only if none of them has a time does it use the wall clocks.
 
 A machine that was paused is behind, and may not know it. So the highest time wins, also one that was not confirmed lately, less what the
-leader may have steered since.
+leader may have steered since. A leader steers only while f others have its time fresh: if a majority has only stale times, nobody has
+steered for long. A leader that hears of a later era keeps the time no more.
 
 A leader that hears only stale or slow answers may go on with a time that is behind. Then a replica that was away has a higher time, which
 would end all leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and
@@ -212,6 +213,8 @@ class Timekeeper:
         if len(heard) < group.quorums.f:
             return
         latest, times = self._latest_times(heard, now_ns)
+        if latest[:2] > (group.epoch, group.view):
+            return
         may_be_behind = (all(age_ns > FRESH_NS for age_ns, _ in times) or self._may_lose_time(now_ns)) and len(heard) < len(group.peers)
         if may_be_behind and waits_for_all:
             return
@@ -263,10 +266,8 @@ class Timekeeper:
 
     def _origin_after(self, latest: Era, may_be_behind: bool) -> Era:
         """The origin under which we go on with the time of the `latest` era."""
-        group = self._group
-        is_deposed = latest[:2] > (group.epoch, group.view)  # then an origin of ours could outrank that of the real leader
-        if may_be_behind and not is_deposed:
-            step = group.port.random.randrange(1, _ORIGINS)
+        if may_be_behind:
+            step = self._group.port.random.randrange(1, _ORIGINS)
             self._unshared = (sum(origin_of(latest)) + step,)  # higher, since the rest of the era may stay
             return self._unshared
         return origin_of(latest)
@@ -286,10 +287,17 @@ class Timekeeper:
         if offset_ns is None or steered_ns is None or now_ns - steered_ns > FRESH_NS or highest_ns > offset_ns + lag_ns:
             offset_ns = max(highest_ns, log_time_ns - now_ns) if log_time_ns in PLAUSIBLE_NS else highest_ns
         else:
-            most_ns = (now_ns - steered_ns) // STEERING
+            most_ns = max(0, self._followed_until_ns(now_ns) - steered_ns) // STEERING
             offset_ns += max(-most_ns, min(most_ns, median_ns - offset_ns))
         self.offset_ns = offset_ns if now_ns + offset_ns in PLAUSIBLE_NS else median_ns
         self._steered_ns = now_ns
+
+    def _followed_until_ns(self, now_ns: int) -> int:
+        """The last moment at which we know that f others had our time fresh."""
+        answers = ((self._readings[peer], answer) for peer, answer in self._answers.items() if origin_of(answer.era) == origin_of(self.era))
+        ends_ns = sorted((reading.asked_ns - answer.age_ns + FRESH_NS for reading, answer in answers), reverse=True)
+        f = self._group.quorums.f
+        return min(now_ns, *ends_ns[:f], -_NEVER if len(ends_ns) < f else now_ns)
 
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
