@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterable
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from itertools import chain, cycle
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -439,6 +440,20 @@ def test_a_majority_of_the_former_members_gives_no_backup_of_a_cluster_that_has_
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: cut_off if index < 2 else None)
     with pytest.raises(stretto.ClusterUnavailable, match="members have changed"):
         _wait_until_committed(msgspec.structs.replace(grown, replicas=grown.replicas[:3]), None)
+
+
+@pytest.mark.parametrize("has_present_file", [True, False])
+def test_replicas_that_have_missed_the_end_of_their_epoch_do_not_say_how_far_a_backup_must_go(monkeypatch, has_present_file):
+    """Two members are in the former epoch. Then one of them enters a later one, far behind the third."""
+    config = loopback_config(3, "adaptive", SERVICE)
+    members = Membership(2, config.cluster_digest(), b"\xaa", config.places, (1, 2, 3), 0, 20, b"")
+    sealed = {"status": "sealed", "in_service": True, "life": "aa", "view": 1, "leader": 1, "epoch": 0, "committed": 9, "last_position": 10}
+    behind = sealed | {"epoch": 2, "membership": msgspec.to_builtins(members), "committed": 20, "last_position": 20}
+    answers = chain([sealed, sealed, None], cycle([sealed, behind, None]))
+    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: next(answers))
+    monkeypatch.setattr("stretto.cli.backup._PATIENCE_SECONDS", 1.0)
+    with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
+        _wait_until_committed(config.with_members(members) if has_present_file else config, None)
 
 
 def test_a_replica_that_two_names_lead_to_is_no_majority_for_a_backup(monkeypatch):

@@ -172,17 +172,22 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
 
     With an `observer`, that has it too. Every majority has each call that has returned, so only the most advanced one counts: a replica
     that is cut off may have entries that are never committed. A member that lacks the state with which its epoch began is in no majority.
+    Only the latest epoch counts: replicas that have missed the end of an earlier one know nothing of the calls since.
     """
     from stretto.runtime.inquiry import lacks_beginning, majority_life, members_in
     from stretto.runtime.metrics import fetch_metrics, is_normal, metrics_or_none
 
     target: int | None = None
+    epoch = config.epoch_number
     problem = "no majority of the replicas is in service; to copy what is left: stretto backup rescue"
     deadline = time.monotonic() + _PATIENCE_SECONDS
     while time.monotonic() < deadline:
         known = {index: metrics for index in range(config.n) if (metrics := metrics_or_none(config, index)) and metrics["in_service"]}
         life = majority_life(config, known.values())
         known = _of_these_members(config, {index: metrics for index, metrics in known.items() if metrics["life"] == life})
+        if (latest := max((metrics.get("epoch", 0) for metrics in known.values()), default=0)) > epoch:
+            epoch, target = latest, None
+        known = {index: metrics for index, metrics in known.items() if metrics.get("epoch", 0) == epoch}
         began = max((members.position for members in map(members_in, known.values()) if members is not None), default=0)
         known = {index: metrics for index, metrics in _not_superseded(known).items() if metrics["committed"] >= began}
         known = {index: metrics for index, metrics in known.items() if not lacks_beginning(metrics, metrics["committed"])}
