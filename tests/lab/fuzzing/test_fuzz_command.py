@@ -6,21 +6,23 @@ import json
 import signal
 import subprocess
 from collections.abc import Callable
+from concurrent.futures import wait
 from pathlib import Path
 from time import monotonic, sleep
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from forks import get_context
 from stretto.catalog import protocol, protocol_names
 from stretto.cli.main import run
-from stretto.lab.cli.fuzz import Limits
+from stretto.lab.cli.fuzz import Limits, run_spec
 from stretto.lab.fuzzing.hunt import Hunt
 from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.fuzzing.swarm import DRAW_ALL
 from stretto.lab.fuzzing.totals import Totals
-from stretto.lab.simulation.result import SimulationResult
+from stretto.lab.simulation.result import FoundViolation, SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 
 
@@ -238,3 +240,21 @@ def test_a_run_that_takes_too_long_is_given_up_after_the_deadline() -> None:
     assert list(hunt.outcomes()) == []
     hunt.end()
     assert monotonic() - began < 60
+
+
+VIOLATION = FoundViolation("no progress", "calls have not completed", 1, 3, "stretto simulate --seed 3")
+
+
+def failing(spec):
+    """A run with a violation. Each smaller one takes longer than anybody waits."""
+    if spec.fault_ns < 10:
+        sleep(600)
+    return replace(run_spec(replace(spec, operations=1, faults=(), strengths={})), spec=spec, violation=VIOLATION)
+
+
+def test_a_violation_is_printed_if_the_time_ends_while_it_is_shrunk(monkeypatch, capsys):
+    monkeypatch.setattr("stretto.lab.cli.fuzz.run_spec", failing)
+    monkeypatch.setattr("stretto.lab.fuzzing.hunt.wait", lambda futures, *_: wait(futures, next(patience)))
+    patience = iter([None, 0.1])
+    assert run(["fuzz", "--protocol", "unreplicated", "--seed", "3", "--runs", "1", "--workers", "1"]) == 1
+    assert VIOLATION.command in capsys.readouterr().out

@@ -172,6 +172,9 @@ def _run_all(totals: Totals, keeper: corpus.Keeper, hunt: Hunt, limits: Limits, 
             console.print("interrupted; these are the totals until then")
         finally:
             hunt.end()
+    for finding in hunt.unshrunk()[: violations - len(totals.violations)]:
+        keeper.keep(finding)
+        totals.add(finding)
     totals.features = len(keeper.seen)
     return interrupted
 

@@ -11,7 +11,7 @@ from multiprocessing import active_children, get_context, parent_process
 from multiprocessing.synchronize import Event
 from threading import Thread
 from time import monotonic
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -109,7 +109,7 @@ class Hunt:
         self._executor = ProcessPoolExecutor(workers, context, initializer=_start_worker, initargs=(self._interrupted,))
         self._pending: set[Future[SimulationResult | Finding]] = set()
         self._kinds: Counter[str] = Counter()
-        self._shrinks = 0  # how many violations are being shrunk
+        self._unshrunk: dict[Future[Any], Finding] = {}  # the violations that are being shrunk, as they were found
         self._gave_up = False
 
     def outcomes(self) -> Iterator[SimulationResult | Finding]:
@@ -119,7 +119,7 @@ class Hunt:
                 self._pending.add(self._executor.submit(self._run, spec))
             if not self._pending:
                 return
-            end = self._deadline + _LATE_SECONDS + (2 * _GRACE_SECONDS if self._shrinks else 0)
+            end = self._deadline + _LATE_SECONDS + (2 * _GRACE_SECONDS if self._unshrunk else 0)
             left = None if end == float("inf") else max(0.0, end - monotonic())
             done, self._pending = wait(self._pending, left, FIRST_COMPLETED)
             if not done:
@@ -127,19 +127,25 @@ class Hunt:
                 return
             for future in done:
                 outcome = future.result()
-                self._shrinks -= isinstance(outcome, Finding)
+                self._unshrunk.pop(future, None)
                 yield outcome
                 if isinstance(outcome, SimulationResult) and outcome.violation is not None:
                     yield from self._shrink(outcome.spec, outcome.violation)
 
     def _shrink(self, spec: SimulationSpec, violation: FoundViolation) -> Iterator[Finding]:
         self._kinds[violation.kind] += 1
+        found = Finding(violation, spec, violation.command)
         if self._kinds[violation.kind] > _SHRUNK_PER_KIND or not self._shrinking:
-            yield Finding(violation, spec, violation.command)
+            yield found
         else:
             deadline = min(self._deadline + _GRACE_SECONDS, monotonic() + _SHRINKING_SECONDS)
-            self._shrinks += 1
-            self._pending.add(self._executor.submit(shrink_spec, self._run, spec, violation, self._shrinking, deadline))
+            future: Future[Any] = self._executor.submit(shrink_spec, self._run, spec, violation, self._shrinking, deadline)
+            self._pending.add(future)
+            self._unshrunk[future] = found
+
+    def unshrunk(self) -> list[Finding]:
+        """The violations that have no finding yet, because the time ran out or Ctrl-C came while they were shrunk."""
+        return list(self._unshrunk.values())
 
     def end(self) -> None:
         """End the worker processes, each after its current run; or at once, if that has been given up, or Ctrl-C comes meanwhile."""
