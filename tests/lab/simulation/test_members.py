@@ -12,6 +12,7 @@ from stretto.core.config import Limits
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.core.trace import to_line
+from stretto.lab.cli.simulate import simulation_of
 from stretto.lab.fuzzing.swarm import draw_spec
 from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, check_names, faults_for
 from stretto.lab.simulation.faults.base import Strength
@@ -47,13 +48,13 @@ def test_a_single_replica_survives_failures_once_it_has_grown(durability: str) -
 
 
 def test_a_command_that_ends_before_a_call_has_completed_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    succeed = Members.succeed
+    move = Members._move
 
     def ends_at_once(members: Members, machine: Machine, membership: Membership) -> None:
-        succeed(members, machine, membership)
+        move(members, machine, membership)
         members._end_command()
 
-    monkeypatch.setattr(Members, "succeed", ends_at_once)
+    monkeypatch.setattr(Members, "_move", ends_at_once)
     violation = simulate(run_of("adaptive", replicas=1, seed=1), catalog.protocol("adaptive")).violation
     assert violation is not None
     assert violation.kind == "state with too few"
@@ -95,3 +96,13 @@ def test_the_swarm_draws_it_as_often_as_other_faults() -> None:
         MEMBER not in spec.faults or not set(APART_FROM_MEMBER) & set(spec.faults)
         for spec in (draw_spec("adaptive", "", seed) for seed in range(100))
     )
+
+
+def test_an_epoch_does_not_exist_if_its_leader_fails_before_it_has_told_anybody():
+    simulation = simulation_of(run_of("multipaxos", durability="disk"))
+    world, leader = simulation.world, simulation.lifecycle.replicas[0]
+    places = tuple((f"replica-{address}", 1) for address in (0, 1, 3))
+    world.members.succeed(leader, Membership(1, b"", leader.node.state.life, places, (1, 2, 3), 0, 1, b""))
+    leader.crash()
+    world.run(world.now_ns + 1, 1_000)
+    assert world.members.changes == 0

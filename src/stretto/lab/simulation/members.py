@@ -161,15 +161,9 @@ class Members:
     # What hosts do when the members have changed
 
     def succeed(self, machine: Machine, membership: Membership) -> None:
-        """See `stretto.core.node.Port`. Raises Violation if the epoch has other members already."""
+        """See `stretto.core.node.Port`. Raises Violation if these are members of a former life."""
         if membership.life not in (replica.node.state.life for replica in self._lifecycle.replicas) and machine not in self._replicas:
             raise Violation("members of a former life", f"node {machine.address} follows {membership}")
-        if membership.epoch == len(self._groups):
-            self._groups.append(tuple(self._places.index(place) for place in membership.replicas))
-            self._memberships.append(membership)
-            self._world.at(self._world.now_ns, self._retire)
-        elif self._memberships[membership.epoch] != membership:
-            raise Violation("two memberships", f"epoch {membership.epoch} has {self._memberships[membership.epoch]}, and {membership}")
         self._world.at(self._world.now_ns, self._go_on, machine, membership)
 
     def _go_on(self, machine: Machine, membership: Membership) -> None:
@@ -178,6 +172,13 @@ class Members:
             machine.submit(self._move, machine, membership)
 
     def _move(self, machine: Machine, membership: Membership) -> None:
+        """Only now does the epoch exist: a leader whose disk fails first has told nobody. Raises Violation if it has other members."""
+        if membership.epoch == len(self._groups):
+            self._groups.append(tuple(self._places.index(place) for place in membership.replicas))
+            self._memberships.append(membership)
+            self._world.at(self._world.now_ns, self._retire)
+        elif self._memberships[membership.epoch] != membership:
+            raise Violation("two memberships", f"epoch {membership.epoch} has {self._memberships[membership.epoch]}, and {membership}")
         address, epoch = machine.address, membership.epoch
         if epoch <= self._epochs[address]:
             return
