@@ -538,3 +538,14 @@ def test_a_former_leader_draws_no_origin_in_the_era_of_its_successor():
         clock.on_timer()
     clock.on_time_reply(1, TimeReply(port.now_ns, T, T, STALE, era=(0, 1, 0, 7), age_ns=2 * FRESH_NS))
     assert clock.keeper.era == ()
+
+
+def test_a_leader_whose_log_ends_the_epoch_does_not_keep_the_time(monkeypatch):
+    """The next members may have gone on long ago, with a time that is ahead. A lease with our stamp would end early among them."""
+    port, clock = clock_of(0)
+    hear(clock, port, 0, 0)
+    monkeypatch.setattr(type(clock.state), "proposed_membership", lambda _: "the next members")
+    port.advance(FRESH_NS)
+    hear(clock, port, 0, 0)
+    clock.on_get_time(CLIENT, GetTime(0))
+    assert told(port) == [STALE]

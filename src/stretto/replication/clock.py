@@ -191,7 +191,8 @@ class ClusterClock(Part):
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
         lowest_ns = min(self.samples.offsets_ns().values())
         log_times_ns = self.state.time_at(self.state.committed), self.state.time_ns
-        self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
+        if self.state.proposed_membership() is None:  # else the next members may keep the time already
+            self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
         self.limit_ns = -_NEVER  # the time may have gone back
         if self._waiting and self._serves_clients():
             for client, sent_ns in self._waiting.items():
