@@ -158,6 +158,7 @@ def test_an_observer_with_other_keys_is_named():
     ]
     [line] = observer_warnings(CONFIG, members({"ring": "a"}, {"ring": "a"}, None), observers)
     assert line.startswith("observer 1 has other keys than the members")
+    assert not list(observer_warnings(CONFIG, members({}, {}, None), observers))
 
 
 def test_a_replica_does_not_answer_for_another(monkeypatch):

@@ -118,7 +118,7 @@ def observer_warnings(config: ClusterConfig, members: Sequence[dict[str, Any]], 
     for observer in observers:
         name, own = f"observer {observer['index']}", config.observed_at(host_and_port(observer["address"], "observer"))
         yield from (text.replace(spoken_name(own, 0), name, 1) for text in warnings(own, [observer]))
-        if (ring := observer["metrics"].get("ring")) and ring not in rings:
+        if (ring := observer["metrics"].get("ring")) and ring not in rings and any(rings):  # an earlier release names no ring
             yield f"{name} has other keys than the members, so revoked clients may still read there: copy the newest ring to all"
 
 
