@@ -17,8 +17,8 @@ MUTANTS = (
         "time-steered-by-a-tenth-more",
         "The cluster's time gains at most a twentieth",
         _TIMEKEEPING,
-        "most_ns = (now_ns - steered_ns) // STEERING",
-        "most_ns = 3 * (now_ns - steered_ns) // STEERING",
+        "most_ns = max(0, self._followed_until_ns",
+        "most_ns = 3 * max(0, self._followed_until_ns",
         _seconds_of("clocks_set"),
     ),
     Mutant(
