@@ -40,6 +40,14 @@ def test_a_leader_stays_if_no_majority_has_room(stage, full, monkeypatch):
     assert views_after_a_second(stage, full, monkeypatch) == {0}
 
 
+def test_a_follower_without_room_does_not_hide_from_a_former_leader_that_it_is_deposed(stage, monkeypatch):
+    monkeypatch.setattr(StagePort, "room_bytes", property(lambda port: 0 if port.address == 2 else None))
+    stage.run(500 * MS, lambda flight: 0 not in (flight.source, flight.destination))
+    stage.run(200 * MS, lambda flight: {flight.source, flight.destination} != {0, 1} and flight.source != 0)
+    stage.run(500 * MS, lambda flight: {flight.source, flight.destination} != {0, 1})
+    assert stage.replicas[0].view > 0
+
+
 @pytest.mark.parametrize("protocol", ["adaptive", "multipaxos"])
 def test_compactions_at_any_moment_lose_nothing(protocol):
     """No checkpoint is due in so short a run, and each replica is asked at other positions."""

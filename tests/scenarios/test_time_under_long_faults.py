@@ -186,7 +186,7 @@ def test_a_leader_does_not_steer_a_time_that_its_followers_do_not_get(monkeypatc
 
 
 def test_a_leader_that_does_not_know_of_its_successor_is_not_confirmed_by_that_ones_follower(monkeypatch):
-    """A follower with a full disk says that it is busy, in whatever view. So the former leader believes that it hears a majority."""
+    """The former leader believes that it hears a majority: a replica that says that it is busy names no view."""
     cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
     former, successor, follower = cluster.replicas
     monkeypatch.setattr(former.node.detector, "hears_majority", lambda: True)

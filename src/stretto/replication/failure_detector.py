@@ -178,7 +178,7 @@ class FailureDetector(Part):
         self._on_look()
         self._excuse()
         if self.port.room_bytes is not None:
-            self.group.send_to_peers(Busy(0))
+            self.port.send(self.group.leader, Busy(0))  # it names no view, so a former leader would take it for support
         if self.group.leader in self.group.ended or self.port.now_ns - self._leader_heard_ns >= self._timeout_ns:
             self.suspect()
 
