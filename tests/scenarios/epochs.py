@@ -10,7 +10,7 @@ from stretto.core.membership import Membership, Place
 from stretto.core.node import Address, Client, Follower
 from stretto.core.protocol import ProtocolDefinition, Start
 from stretto.replication.administration import OperatorRequest
-from stretto.replication.group import RANDOM_BITS
+from stretto.replication.group import RANDOM_BITS, carried_over
 from stretto.replication.messages import Join, NewEpoch, Reconfigure, ReconfigureReply
 from stretto.replication.replica import Replica
 from stretto.services.service import ServiceMachine
@@ -134,7 +134,7 @@ class Epochs:
         former = self.replica(place)
         self.stages[epoch].end(index)
         stage = self.stage_of(membership)
-        incarnation = former.remembered
+        incarnation = carried_over(former.remembered, epoch, membership, place)
         index = membership.replicas.index(place)
         self.where[place] = (membership.epoch, index)
         self.incarnations[place] = incarnation

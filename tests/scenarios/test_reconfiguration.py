@@ -16,7 +16,7 @@ from stretto.core.membership import Membership, Place
 from stretto.core.protocol import Start
 from stretto.core.roles import Role, address_for
 from stretto.protocols.adaptive.messages import AdaptiveReply
-from stretto.replication.group import RANDOM_BITS, Status, new_incarnation, start_number
+from stretto.replication.group import RANDOM_BITS, Status, carried_over, new_incarnation, start_number
 from stretto.replication.messages import (
     Commit,
     DoViewChange,
@@ -625,15 +625,10 @@ def test_a_member_keeps_its_state_if_the_epoch_names_another_start_with_its_numb
     assert (group.epoch, group.in_service) == (1, not number)
 
 
-def test_a_number_names_no_start_across_several_epochs():
+@pytest.mark.parametrize(("own", "named", "counts"), [(1, 1, True), (1, 2, False), (-1, -1, False)], ids=["same", "other", "both tied"])
+def test_only_random_bits_name_a_start_across_several_epochs(own, named, counts):
     """Former members that missed the end of their epoch admit a start with the number of one that has served among later members."""
-    epochs = Epochs(protocol("adaptive"), 3, machine)
-    stage = epochs.last
-    stage.crash(2)
-    group = stage.restart(2).group
-    stage.run(500 * MS)
-    named = (*group.incarnations[:2], group.incarnation ^ 1)
-    later = Membership(2, stage.config.cluster_digest(), group.life, stage.config.places, named, 0, 9, bytes(16))
-    stage.nodes[2].on_message(0, NewEpoch(later))
-    start = Start(membership=later, incarnation=stage.nodes[2].remembered, former=stage.nodes[2])
-    assert NextStage(stage, later).enter(2, start).group.status is Status.LOST_STATE
+    own, named = (new_incarnation(2, b"life", bits % 2**RANDOM_BITS) for bits in (own, named))
+    members = Membership(2, b"", b"life", tuple(places(0)), (named,), 0, 9, b"")
+    assert (carried_over(own, 0, members, members.replicas[0]) == named) == counts
+    assert carried_over(own, 1, members, members.replicas[0]) == named

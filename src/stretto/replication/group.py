@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from stretto.core.config import ClusterConfig
-from stretto.core.membership import Membership
+from stretto.core.membership import Membership, Place
 from stretto.core.node import Address, Message, Port
 from stretto.replication.messages import HASH_BYTES, NewEpoch
 from stretto.replication.quorums import Quorums
@@ -53,6 +53,9 @@ ANY_STATUS = tuple(Status)
 RANDOM_BITS = 24
 """The number of random bits in an incarnation, in case two starts take the same number."""
 
+_TIED = (1 << RANDOM_BITS) - 1
+"""What takes the place of the random bits once two starts are known to have taken one number."""
+
 LIFE_BITS = 16
 """The number of bits of the cluster's life in an incarnation, which tell it from the incarnations of an earlier life."""
 
@@ -84,7 +87,19 @@ def _merged(known: int, heard: int) -> int:
     So no two views admit different starts with one number: they share a voter, and that names neither start once it has heard of both.
     """
     is_tie = heard > known and have_one_number(heard, known)
-    return heard | (1 << RANDOM_BITS) - 1 if is_tie else max(known, heard)
+    return heard | _TIED if is_tie else max(known, heard)
+
+
+def carried_over(remembered: int, epoch: int, membership: Membership, place: Place) -> int:
+    """The incarnation with which the member at `place` comes to a later epoch, if it has `remembered` all its promises of `epoch`.
+
+    The next epoch may name it by a start that took its number, and never served. Beyond that, only random bits tell starts apart: former
+    members that have missed the end of their epoch still give numbers out, unknown to later members.
+    """
+    named = membership.incarnations[membership.replicas.index(place)]
+    if membership.epoch == epoch + 1 and have_one_number(remembered, named):
+        return named
+    return 0 if remembered & _TIED == _TIED else remembered
 
 
 def life_of(first: Sequence[int]) -> bytes:
@@ -202,8 +217,8 @@ class Group:
             self._persist()
 
     def take(self, incarnation: int) -> None:
-        """Set our own incarnation to a fresh one, or to another name of this start. It may be lower than one that never served."""
-        assert not self.in_service or have_one_number(incarnation, self.incarnation)
+        """Set our own incarnation to a fresh one. It may be lower than one of ours that never came into service."""
+        assert not self.in_service
         self.incarnations = tuple(incarnation if member == self.index else known for member, known in enumerate(self.incarnations))
         self._persist()
 

@@ -38,7 +38,6 @@ import msgspec
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
-from stretto.replication.group import have_one_number
 from stretto.replication.messages import Join, JoinReply, NewEpoch, Reconfigure, ReconfigureReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import Known
@@ -250,25 +249,14 @@ class Reconfiguration(Part):
         calling |= {record.opening.client: None for record in records[:_MOST_TOLD]}
         for client in calling:
             self.group.redirect(client)
-        self._leave(successor)
+        self.port.succeed(successor)
 
     def on_new_epoch(self, source: Address, message: NewEpoch) -> None:
         """Our epoch is over, though we have not seen its end."""
         if message.membership.epoch > self.group.epoch and self.group.successor is None:
-            self._leave(message.membership)
+            self.port.succeed(message.membership)
         else:
             self.group.ignore("an epoch that is known")
-
-    def _leave(self, membership: Membership) -> None:
-        """Go on to a later epoch. The next one may name us by a start that took our number, and never served.
-
-        A number means one start only within an epoch: former members that missed its end still admit starts, unknown to later members.
-        """
-        group = self.group
-        named = dict(zip(membership.replicas, membership.incarnations, strict=False)).get(self._config.places[group.index], 0)
-        if membership.epoch == group.epoch + 1 and group.last_normal_view >= 0 and have_one_number(named, group.incarnation):
-            group.take(named)
-        self.port.succeed(membership)
 
     # Watching
 

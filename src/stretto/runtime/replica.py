@@ -23,6 +23,7 @@ from stretto.core.membership import Membership, Place
 from stretto.core.node import Address, Node, SucceedingReplica
 from stretto.core.protocol import Backup, ProtocolDefinition, Start
 from stretto.core.state_machine import StateMachine
+from stretto.replication.group import carried_over
 from stretto.runtime.accepting import allow_connections
 from stretto.runtime.addresses import text_of
 from stretto.runtime.batching import BATCHED
@@ -208,12 +209,12 @@ class _Member:
             return config, None
         node, membership, self._sockets = ended
         assert isinstance(node, SucceedingReplica)
-        config = config.with_members(membership)
+        epoch, config = config.epoch_number, config.with_members(membership)
         if self._place not in membership.replicas:
             self._keep(membership, 0, self._place)
             report("left", {"epoch": membership.epoch, "members": len(config.places)})
             return config, None
-        incarnation = node.remembered
+        incarnation = carried_over(node.remembered, epoch, membership, self._place)
         # A replica that has not yet learned whether its data is the newest asks again in the next epoch.
         written = self._disk.found if self._disk is not None and node.standing is None and incarnation else None
         return config, Start(membership=membership, incarnation=incarnation, former=node if incarnation else None, written=written)

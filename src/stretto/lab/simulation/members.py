@@ -26,6 +26,7 @@ from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.lifecycle import Lifecycle, in_service, status_of
 from stretto.lab.simulation.world import Action, Costs, Machine, World
 from stretto.lab.verify.violation import Violation
+from stretto.replication.group import carried_over
 from stretto.storage.files import StorageFailure
 
 SPARES = 2
@@ -188,7 +189,8 @@ class Members:
         elif address not in self._groups[epoch]:
             self._over.add(address)
         else:
-            former, incarnation = machine.node, machine.node.remembered
+            former = machine.node
+            incarnation = carried_over(former.remembered, self._epochs[address], membership, self._places[address])
             self._epochs[address], self._incarnations[address] = epoch, incarnation
             written = machine.found if incarnation and former.standing is None else None
             start = Start(membership=membership, incarnation=incarnation, former=former if incarnation else None, written=written)
