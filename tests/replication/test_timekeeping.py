@@ -445,8 +445,9 @@ def test_a_client_goes_on_with_a_minority_for_as_long_as_no_other_replica_answer
     assert clock.is_known
 
 
-@pytest.mark.parametrize(("step_ns", "lost_ns"), [(0, 0), (-HOUR, 5_000 * MS)])
-def test_the_only_member_that_stays_does_not_undo_the_steering_that_it_has_missed(step_ns, lost_ns):
+@pytest.mark.parametrize("step_ns", [0, -HOUR])
+def test_the_only_member_that_stays_does_not_undo_the_steering_that_it_has_missed(step_ns):
+    """Its own clock says nothing about those towards which the others have steered."""
     _, former = clock_of(n=1)
     port, clock = clock_of(n=1)
     clock.group.epoch = 1
@@ -455,7 +456,7 @@ def test_the_only_member_that_stays_does_not_undo_the_steering_that_it_has_misse
     port.error_ns = step_ns
     port.advance(FRESH_NS + 50_000 * MS)
     clock.on_timer()
-    assert clock.keeper.offset_ns == T - lost_ns
+    assert clock.keeper.offset_ns == T - 5_000 * MS
 
 
 @pytest.mark.parametrize(("told_ns", "judged_by_ns"), [(T - HOUR, T - HOUR), (0, T)], ids=["the others' time", "the clocks"])
@@ -540,12 +541,21 @@ def test_a_former_leader_draws_no_origin_in_the_era_of_its_successor():
     assert clock.keeper.era == ()
 
 
-def test_a_leader_whose_log_ends_the_epoch_does_not_keep_the_time(monkeypatch):
+@pytest.mark.parametrize("end", [(ReplicatedState, "proposed_membership"), (Group, "successor")], ids=["proposed", "committed"])
+def test_a_leader_whose_log_ends_the_epoch_does_not_keep_the_time(monkeypatch, end):
     """The next members may have gone on long ago, with a time that is ahead. A lease with our stamp would end early among them."""
     port, clock = clock_of(0)
     hear(clock, port, 0, 0)
-    monkeypatch.setattr(type(clock.state), "proposed_membership", lambda _: "the next members")
+    monkeypatch.setattr(*end, lambda _: "the next members")
     port.advance(FRESH_NS)
     hear(clock, port, 0, 0)
     clock.on_get_time(CLIENT, GetTime(0))
     assert told(port) == [STALE]
+
+
+def test_a_replica_whose_epoch_is_over_confirms_the_time_of_no_former_leader(monkeypatch):
+    port, clock = clock_of(1)
+    monkeypatch.setattr(Group, "successor", "the next members")
+    port.take_sent()
+    clock.on_get_time(0, GetTime(0))
+    assert not port.take_sent()

@@ -167,6 +167,10 @@ class ClusterClock(Part):
     def _serves_clients(self) -> bool:
         return not self._is_stale() and self.keeper.is_shared
 
+    def _ends_epoch(self) -> bool:
+        """Whether the next members may keep the time already. Then we neither keep it, nor confirm that of a former leader."""
+        return self.group.successor is not None or self.state.proposed_membership() is not None
+
     def _notice_pause(self) -> None:
         """Ask the others for the time at once if this machine may have been paused."""
         if self._pauses.notice():
@@ -191,7 +195,7 @@ class ClusterClock(Part):
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
         lowest_ns = min(self.samples.offsets_ns().values())
         log_times_ns = self.state.time_at(self.state.committed), self.state.time_ns
-        if self.state.proposed_membership() is None:  # else the next members may keep the time already
+        if not self._ends_epoch():
             self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
         self.limit_ns = -_NEVER  # the time may have gone back
         if self._waiting and self._serves_clients():
@@ -201,7 +205,7 @@ class ClusterClock(Part):
 
     def on_get_time(self, source: Address, message: GetTime) -> None:
         """Tell our clocks. Ask a replica in return if it did not run yet when we asked, or if it leads and we lack the time."""
-        if self.port.wall_ns is None:
+        if self.port.wall_ns is None or (source in self._round_trips_ns and self._ends_epoch()):
             return
         self._notice_pause()
         self._tell(source, message.sent_ns)

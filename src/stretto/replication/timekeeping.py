@@ -257,11 +257,12 @@ class Timekeeper:
         stale_ns = max(0, least_age_ns - FRESH_NS)  # none of us has steered for this long
         ahead = [(age_ns, offset_ns) for age_ns, offset_ns in times if offset_ns - youngest_ns >= 2 * (age_ns - least_age_ns) // STEERING]
         highest_ns = max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
-        is_of_former_members = bool(latest) and latest[0] < self._group.epoch
-        if len(times) >= self._group.quorums.majority and not is_of_former_members:
-            return highest_ns
-        # Others may have steered it towards the clocks, and have forgotten that or left the cluster.
         fully_steered_ns = max(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times)
+        if latest and latest[0] < self._group.epoch:  # former members may have steered it towards clocks that we do not know
+            return min(highest_ns, fully_steered_ns)
+        if len(times) >= self._group.quorums.majority:
+            return highest_ns
+        # Others may have steered it towards the clocks, and have forgotten that.
         return min(highest_ns, max(lowest_ns, fully_steered_ns))
 
     def _origin_after(self, latest: Era, may_be_behind: bool) -> Era:
