@@ -7,9 +7,10 @@ from msgspec.msgpack import decode, encode
 
 from stretto import Cell, Service, operation
 from stretto.core.config import Limits
+from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation, start_number
 from stretto.replication.checkpoint import Piece
 from stretto.replication.first_format import FirstCheckpoint, FirstCluster, FirstKnown, FirstRequest, FirstStartView, converted
-from stretto.replication.group import FIRST, RANDOM_BITS, life_of, new_incarnation, start_number
+from stretto.replication.group import life_of
 from stretto.replication.log import chain
 from stretto.replication.messages import Bootstrap, Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, Known, Matched, RolledBack

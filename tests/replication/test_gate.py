@@ -9,13 +9,14 @@ from typing import Any
 import pytest
 
 from stretto.core.config import ClusterConfig, Member
+from stretto.core.incarnations import new_incarnation
 from stretto.core.node import Address, Message
 from stretto.core.roles import Role, address_for
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.nopaxos.messages import SessionOpened, Stamped
 from stretto.protocols.nopaxos.replica import NoPaxosReplica
 from stretto.replication.gate import LEADER_LOG_RULES, PEER_RULES, REQUEST_RULES, Actions, Gate, Rules
-from stretto.replication.group import Group, Status, life_of, new_incarnation
+from stretto.replication.group import Group, Status, life_of
 from stretto.replication.messages import (
     BootstrapReply,
     DoViewChange,

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import cast
 
 from stretto.core.config import Limits
+from stretto.core.incarnations import new_incarnation, start_number
 from stretto.core.membership import Membership
 from stretto.core.node import Client
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.speculative import SPECULATIVE
 from stretto.protocols.speculative.replica import SpeculativeReplica
-from stretto.replication.group import new_incarnation, start_number
 from stretto.replication.replica import Replica
 from stretto.testing.stage import Stage
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import cast
 
 from stretto.core.config import Limits
+from stretto.core.incarnations import RANDOM_BITS, carried_over
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address, Client, Follower
 from stretto.core.protocol import ProtocolDefinition, Start
 from stretto.replication.administration import OperatorRequest
-from stretto.replication.group import RANDOM_BITS, carried_over
 from stretto.replication.messages import Join, NewEpoch, Reconfigure, ReconfigureReply
 from stretto.replication.replica import Replica
 from stretto.services.service import ServiceMachine

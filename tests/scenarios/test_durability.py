@@ -9,12 +9,13 @@ from acting import MS, open_sessions, operations
 
 from stretto.catalog import protocol
 from stretto.core.config import Limits
+from stretto.core.incarnations import start_number
 from stretto.core.node import Client
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.speculative import SPECULATIVE
 from stretto.protocols.speculative.messages import Sync
 from stretto.protocols.speculative.replica import SpeculativeReplica
-from stretto.replication.group import Status, start_number
+from stretto.replication.group import Status
 from stretto.replication.messages import (
     Bootstrap,
     BootstrapReply,

@@ -11,13 +11,14 @@ from acting import MS, later, open_sessions, operations
 
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Limits
+from stretto.core.incarnations import new_incarnation, start_number
 from stretto.core.protocol import Backup, Start
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive import ADAPTIVE
 from stretto.protocols.adaptive.messages import AdaptiveReply
 from stretto.protocols.adaptive.replica import AdaptiveReplica
 from stretto.protocols.unreplicated import UNREPLICATED
-from stretto.replication.group import Status, life_of, new_incarnation, start_number
+from stretto.replication.group import Status, life_of
 from stretto.replication.messages import (
     Bootstrap,
     BootstrapReply,

@@ -11,11 +11,12 @@ from epochs import NextStage
 
 from stretto.catalog import protocol
 from stretto.core.config import Limits
+from stretto.core.incarnations import RANDOM_BITS, new_incarnation
 from stretto.core.membership import Membership
 from stretto.core.node import Message
 from stretto.core.protocol import Start
 from stretto.core.state_machine import NullMachine
-from stretto.replication.group import RANDOM_BITS, Status, new_incarnation
+from stretto.replication.group import Status
 from stretto.replication.messages import Bootstrap, Commit, GetWritten, Heartbeat, Prepare, Remember, StartView, Written, WrittenReply
 from stretto.replication.records import Known
 from stretto.replication.replica import Replica

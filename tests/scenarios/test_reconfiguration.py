@@ -12,11 +12,12 @@ from epochs import MS, OPERATOR, Epochs, NextStage
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
 from stretto.core.config import Limits
+from stretto.core.incarnations import RANDOM_BITS, carried_over, new_incarnation, start_number
 from stretto.core.membership import Membership, Place
 from stretto.core.protocol import Start
 from stretto.core.roles import Role, address_for
 from stretto.protocols.adaptive.messages import AdaptiveReply
-from stretto.replication.group import RANDOM_BITS, Status, carried_over, new_incarnation, start_number
+from stretto.replication.group import Status
 from stretto.replication.messages import (
     Commit,
     DoViewChange,

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from acting import MS, later, open_sessions, operations, stage_of
 
+from stretto.core.incarnations import start_number
 from stretto.core.node import Client
 from stretto.protocols.speculative.replica import SpeculativeReplica
-from stretto.replication.group import Status, start_number
+from stretto.replication.group import Status
 from stretto.replication.messages import (
     Bootstrap,
     BootstrapReply,

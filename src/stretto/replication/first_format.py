@@ -25,9 +25,10 @@ from zlib import crc32
 
 import msgspec
 
+from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation
 from stretto.core.node import Message
 from stretto.replication.checkpoint import Head, Piece
-from stretto.replication.group import FIRST, RANDOM_BITS, life_of, new_incarnation
+from stretto.replication.group import life_of
 from stretto.replication.log import EMPTY_HASH, Log, chain
 from stretto.replication.messages import OPEN_SESSION, Bootstrap, Configuration, Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, Known, Matched, RolledBack

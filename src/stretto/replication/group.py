@@ -10,7 +10,8 @@ from typing import Any
 import msgspec
 
 from stretto.core.config import ClusterConfig
-from stretto.core.membership import Membership, Place
+from stretto.core.incarnations import FIRST, LIFE_BITS, RANDOM_BITS, merged, start_number
+from stretto.core.membership import Membership
 from stretto.core.node import Address, Message, Port
 from stretto.replication.messages import HASH_BYTES, NewEpoch
 from stretto.replication.quorums import Quorums
@@ -49,57 +50,6 @@ ENTERED = (*IN_VIEW, Status.SEALED)
 IN_SERVICE = (Status.NORMAL, Status.REPAIRING, Status.VIEW_CHANGE, Status.SEALED)
 HAS_STATE = (*IN_SERVICE, Status.BOOTSTRAPPING)
 ANY_STATUS = tuple(Status)
-
-RANDOM_BITS = 24
-"""The number of random bits in an incarnation, in case two starts take the same number."""
-
-_TIED = (1 << RANDOM_BITS) - 1
-"""What takes the place of the random bits once two starts are known to have taken one number."""
-
-LIFE_BITS = 16
-"""The number of bits of the cluster's life in an incarnation, which tell it from the incarnations of an earlier life."""
-
-FIRST = 1
-"""The number of a replica's first start."""
-
-
-def new_incarnation(start: int, life: bytes, random_bits: int) -> int:
-    """The incarnation of a replica's start number `start` in this life of the cluster; `life` is empty while that is not known.
-
-    The random bits tell two starts apart that took the same number.
-    """
-    return (start << LIFE_BITS | int.from_bytes(life[-LIFE_BITS // 8 :])) << RANDOM_BITS | random_bits
-
-
-def start_number(incarnation: int) -> int:
-    """The number of the start that an incarnation belongs to: 1 for the first, 0 for an incarnation that is not known."""
-    return incarnation >> LIFE_BITS + RANDOM_BITS
-
-
-def have_one_number(one: int, other: int) -> bool:
-    """Whether two incarnations of a member are equal, or of starts that took the same number. In one epoch, only one of those serves."""
-    return one == other or (one >> RANDOM_BITS == other >> RANDOM_BITS and start_number(one) > FIRST)
-
-
-def _merged(known: int, heard: int) -> int:
-    """The higher of two incarnations of a member. If that replaces one with the same number, it is the highest with this number instead.
-
-    So no two views admit different starts with one number: they share a voter, and that names neither start once it has heard of both.
-    """
-    is_tie = heard > known and have_one_number(heard, known)
-    return heard | _TIED if is_tie else max(known, heard)
-
-
-def carried_over(remembered: int, epoch: int, membership: Membership, place: Place) -> int:
-    """The incarnation with which the member at `place` comes to a later epoch, if it has `remembered` all its promises of `epoch`.
-
-    The next epoch may name it by a start that took its number, and never served. Beyond that, only random bits tell starts apart: former
-    members that have missed the end of their epoch still give numbers out, unknown to later members.
-    """
-    named = membership.incarnations[membership.replicas.index(place)]
-    if membership.epoch == epoch + 1 and have_one_number(remembered, named):
-        return named
-    return 0 if remembered & _TIED == _TIED else remembered
 
 
 def life_of(first: Sequence[int]) -> bytes:
@@ -211,7 +161,7 @@ class Group:
 
     def learn(self, incarnations: Sequence[int]) -> None:
         """Merge another replica's incarnations into ours: for each member, keep the higher one."""
-        joined = tuple(map(_merged, self.incarnations, incarnations))
+        joined = tuple(map(merged, self.incarnations, incarnations))
         if joined != self.incarnations:
             self.incarnations = joined
             self._persist()

@@ -26,6 +26,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import StrettoError
+from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation
 from stretto.core.membership import Membership, Place
 from stretto.core.node import COMPACT_NOW, Address, Client, Message, Port
 from stretto.core.protocol import ObserverDefinition
@@ -35,7 +36,7 @@ from stretto.core.state_machine import QueryableMachine, StateMachine
 from stretto.replication.checkpoint import TornPiece
 from stretto.replication.events import Events
 from stretto.replication.forgetting import Forgetting
-from stretto.replication.group import FIRST, RANDOM_BITS, Group, new_incarnation
+from stretto.replication.group import Group
 from stretto.replication.messages import (
     OBSERVER_MESSAGES,
     CheckpointChunk,

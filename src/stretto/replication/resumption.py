@@ -19,8 +19,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from stretto.core.incarnations import have_one_number
 from stretto.core.node import Address
-from stretto.replication.group import Status, have_one_number
+from stretto.replication.group import Status
 from stretto.replication.messages import GetWritten, Written, WrittenReply
 from stretto.replication.part import Part, Shared, ignore_event
 

@@ -30,9 +30,10 @@ import msgspec
 
 from stretto.core.beginning import Begin, BeginReply, advice
 from stretto.core.errors import ConfigurationError
+from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation, start_number
 from stretto.core.node import Address, Message
 from stretto.core.protocol import Backup, Start
-from stretto.replication.group import FIRST, HAS_STATE, RANDOM_BITS, Status, new_incarnation, start_number
+from stretto.replication.group import HAS_STATE, Status
 from stretto.replication.messages import Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import Known

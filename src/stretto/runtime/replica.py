@@ -19,11 +19,11 @@ import msgspec
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.core.incarnations import carried_over
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address, Node, SucceedingReplica
 from stretto.core.protocol import Backup, ProtocolDefinition, Start
 from stretto.core.state_machine import StateMachine
-from stretto.replication.group import carried_over
 from stretto.runtime.accepting import allow_connections
 from stretto.runtime.addresses import text_of
 from stretto.runtime.batching import BATCHED

@@ -18,6 +18,7 @@ from random import Random
 from typing import Any, cast
 
 from stretto.core.config import ClusterConfig
+from stretto.core.incarnations import carried_over
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address, Client, Message, Node, Port
 from stretto.core.protocol import ObserverDefinition, Start
@@ -26,7 +27,6 @@ from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.lifecycle import Lifecycle, in_service, status_of
 from stretto.lab.simulation.world import Action, Costs, Machine, World
 from stretto.lab.verify.violation import Violation
-from stretto.replication.group import carried_over
 from stretto.storage.files import StorageFailure
 
 SPARES = 2

@@ -1,0 +1,59 @@
+"""Incarnations: the names of a replica's starts. Each has the start's number, some bits of the cluster's life, and random bits.
+
+`stretto.replication.startup` has the protocol by which a start gets its number.
+"""
+
+from __future__ import annotations
+
+from stretto.core.membership import Membership, Place
+
+RANDOM_BITS = 24
+"""The number of random bits in an incarnation, in case two starts take the same number."""
+
+_TIED = (1 << RANDOM_BITS) - 1
+"""What takes the place of the random bits once two starts are known to have taken one number."""
+
+LIFE_BITS = 16
+"""The number of bits of the cluster's life in an incarnation, which tell it from the incarnations of an earlier life."""
+
+FIRST = 1
+"""The number of a replica's first start."""
+
+
+def new_incarnation(start: int, life: bytes, random_bits: int) -> int:
+    """The incarnation of a replica's start number `start` in this life of the cluster; `life` is empty while that is not known.
+
+    The random bits tell two starts apart that took the same number.
+    """
+    return (start << LIFE_BITS | int.from_bytes(life[-LIFE_BITS // 8 :])) << RANDOM_BITS | random_bits
+
+
+def start_number(incarnation: int) -> int:
+    """The number of the start that an incarnation belongs to: 1 for the first, 0 for an incarnation that is not known."""
+    return incarnation >> LIFE_BITS + RANDOM_BITS
+
+
+def have_one_number(one: int, other: int) -> bool:
+    """Whether two incarnations of a member are equal, or of starts that took the same number. In one epoch, only one of those serves."""
+    return one == other or (one >> RANDOM_BITS == other >> RANDOM_BITS and start_number(one) > FIRST)
+
+
+def merged(known: int, heard: int) -> int:
+    """The higher of two incarnations of a member. If that replaces one with the same number, it is the highest with this number instead.
+
+    So no two views admit different starts with one number: they share a voter, and that names neither start once it has heard of both.
+    """
+    is_tie = heard > known and have_one_number(heard, known)
+    return heard | _TIED if is_tie else max(known, heard)
+
+
+def carried_over(remembered: int, epoch: int, membership: Membership, place: Place) -> int:
+    """The incarnation with which the member at `place` comes to a later epoch, if it has `remembered` all its promises of `epoch`.
+
+    The next epoch may name it by a start that took its number, and never served. Beyond that, only random bits tell starts apart: former
+    members that have missed the end of their epoch still give numbers out, unknown to later members.
+    """
+    named = membership.incarnations[membership.replicas.index(place)]
+    if membership.epoch == epoch + 1 and have_one_number(remembered, named):
+        return named
+    return 0 if remembered & _TIED == _TIED else remembered
