@@ -553,9 +553,14 @@ def test_a_leader_whose_log_ends_the_epoch_does_not_keep_the_time(monkeypatch, e
     assert told(port) == [STALE]
 
 
-def test_a_replica_whose_epoch_is_over_confirms_the_time_of_no_former_leader(monkeypatch):
+@pytest.mark.parametrize(("name", "value"), [("successor", "the next members"), ("in_service", False)])
+def test_a_replica_that_has_left_its_epoch_or_may_have_forgotten_that_confirms_no_time(monkeypatch, name, value):
     port, clock = clock_of(1)
-    monkeypatch.setattr(Group, "successor", "the next members")
-    port.take_sent()
+    monkeypatch.setattr(Group, name, value)
     clock.on_get_time(0, GetTime(0))
-    assert not port.take_sent()
+    answer = next(message for _, message in port.take_sent() if isinstance(message, TimeReply))
+    monkeypatch.undo()
+    _, leader = clock_of(0)
+    for peer in (1, 2):
+        leader.on_time_reply(peer, answer)
+    assert leader.stamp() is None

@@ -168,7 +168,7 @@ class ClusterClock(Part):
         return not self._is_stale() and self.keeper.is_shared
 
     def _ends_epoch(self) -> bool:
-        """Whether the next members may keep the time already. Then we neither keep it, nor confirm that of a former leader."""
+        """Whether the next members may keep the time already."""
         return self.group.successor is not None or self.state.proposed_membership() is not None
 
     def _notice_pause(self) -> None:
@@ -205,7 +205,7 @@ class ClusterClock(Part):
 
     def on_get_time(self, source: Address, message: GetTime) -> None:
         """Tell our clocks. Ask a replica in return if it did not run yet when we asked, or if it leads and we lack the time."""
-        if self.port.wall_ns is None or (source in self._round_trips_ns and self._ends_epoch()):
+        if self.port.wall_ns is None:
             return
         self._notice_pause()
         self._tell(source, message.sent_ns)
@@ -233,7 +233,8 @@ class ClusterClock(Part):
         median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0
         quality = self.keeper.quality(now_ns) if self.keeper.is_shared or asker in self.group.peers else TimeQuality.STALE
         times = min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, quality, median_ns
-        self.port.send(asker, TimeReply(sent_ns, *times, self.group.life, self.state.committed, self.keeper.era, age_ns, self.group.n))
+        group, confirms = self.group, self.group.in_service and not self._ends_epoch()
+        self.port.send(asker, TimeReply(sent_ns, *times, group.life, self.state.committed, self.keeper.era, age_ns, group.n, confirms))
 
     def on_time_reply(self, source: Address, message: TimeReply) -> None:
         """Take another replica's clocks. Report when our wall clock is far from the median, and when it is not any more."""
@@ -243,7 +244,8 @@ class ClusterClock(Part):
         self._round_trips_ns[source].append(now_ns - message.sent_ns)
         self._answered_ns[source] = now_ns
         was_stale = self._is_stale()
-        self.keeper.hear(source, message, now_ns)
+        if message.confirms:
+            self.keeper.hear(source, message, now_ns)
         self._update()
         if was_stale and self.keeper.quality(now_ns) is TimeQuality.KEPT:
             self.group.send_to_peers(GetTime(now_ns))  # followers that lack the time ask in return

@@ -498,7 +498,8 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     - `cluster_ns`, `quality`, `era`: the cluster's time, how reliable it is, and when a leader took it over (see `timekeeping`);
     - `life`, `committed`: in this life of the cluster, the log is committed up to this position;
     - `age_ns`: how long ago the cluster's time was last confirmed to the sender;
-    - `replicas`: the number of members, which the digest of a later epoch does not cover.
+    - `replicas`: the number of members, which the digest of a later epoch does not cover;
+    - `confirms`: whether the answer counts for a leader's time. It does not if the sender's epoch ends, or it may have forgotten that.
     """
 
     sent_ns: Nanoseconds
@@ -511,6 +512,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     era: Annotated[tuple[int, ...], Meta(max_length=4)] = ()
     age_ns: Nanoseconds = 0
     replicas: int = 0
+    confirms: bool = True
 
 
 class GetResult(Message, frozen=True, array_like=True, tag=81, gc=False):
