@@ -564,3 +564,15 @@ def test_a_replica_that_has_left_its_epoch_or_may_have_forgotten_that_confirms_n
     for peer in (1, 2):
         leader.on_time_reply(peer, answer)
     assert leader.stamp() is None
+
+
+@pytest.mark.parametrize(("quality", "age_ms", "wait_ms"), [(KEPT, 1_000, 0), (KEPT, 3_000, 150), (FRESH, 0, 210), (FRESH, 3_000, 360)])
+def test_a_client_that_hears_only_a_minority_allows_for_a_leader_that_is_cut_off(quality, age_ms, wait_ms):
+    """That leader may have steered down, and its successor up. A follower does not tell how long its leader had been cut off."""
+    port = ClockPort(CLIENT, replicas=3)
+    clock = ClientClock(port, 3, None)
+    while not clock.is_known:
+        port.advance(10 * MS)
+        clock.ask(10 * MS)
+        clock.take(0, replace(reply(port, quality), age_ns=age_ms * MS))
+    assert clock.wait_ns == wait_ms * MS

@@ -20,6 +20,9 @@ _USABLE_NS = 2_000_000_000
 _BEHIND_NS = 150_000_000
 """The most that a new offset may be too low, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
 
+_CUT_OFF_NS = 360_000_000
+"""The most that a follower's time may be too low because its leader was cut off, in nanoseconds: 3 s of drift and of opposite steering."""
+
 _LONGEST_PATIENCE_NS = 250_000_000
 """The longest wait before a client that lacks the time, or repeats a request, asks again, in nanoseconds."""
 
@@ -160,7 +163,10 @@ class ClientClock:
         if reading.take(message, now_ns):
             reading.most_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
             self._wall_only = self._wall_only & ~bit if message.cluster_ns else self._wall_only | bit
-            self._choose(self._usable(now_ns))
+            usable = self._usable(now_ns)
+            if len(usable) <= self.n // 2 and self._vain_questions == _VAIN_QUESTIONS:  # the others may have another leader
+                reading.most_ns += _CUT_OFF_NS if message.quality is TimeQuality.FRESH else min(message.age_ns, FRESH_NS) // STEERING
+            self._choose(usable)
 
     def _usable(self, now_ns: int) -> dict[Address, Reading]:
         return {replica: reading for replica, reading in self._readings.items() if now_ns - reading.asked_ns < _USABLE_NS}
