@@ -216,8 +216,8 @@ def test_the_last_survivor_is_not_taken_for_a_forgotten_file(tmp_path, monkeypat
 def rescue_running(folder, monkeypatch, **metrics):
     """Rescue a replica that has these metrics, and sends nothing. Returns the exit status and its address."""
     config = loopback_config(3, "adaptive", CONFIG.service)
-    metrics["committed"] = 0
-    metrics |= {"status": "normal", "in_service": True, "life": "aa", "view": 2, "last_normal_view": 2, "rolled_back_operations": 0}
+    usual = {"status": "normal", "in_service": True, "life": "aa", "view": 2, "last_normal_view": 2, "rolled_back_operations": 0}
+    metrics = usual | {"committed": 0} | metrics
     monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: config)
     monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics)
     address = "{}:{}".format(*config.places[1])
@@ -230,6 +230,11 @@ def test_a_new_member_outranks_former_ones_only_with_the_log_that_began_its_epoc
     members = msgspec.to_builtins(msgspec.structs.replace(MEMBERS, position=20))
     rescue_running(tmp_path, monkeypatch, last_position=position, epoch=1, membership=members)
     assert json.loads(capsys.readouterr().out)["epoch"] == epoch
+
+
+def test_a_replica_that_counts_as_lost_is_not_left_out_if_its_disk_has_a_log(tmp_path, monkeypatch, capsys):
+    rescue_running(tmp_path, monkeypatch, status="lost state", in_service=False, last_position=210, fsyncs=3)
+    assert "name its directory instead" in capsys.readouterr().err
 
 
 def test_a_rescue_does_not_follow_the_members_away_from_its_source(tmp_path, monkeypatch):

@@ -113,7 +113,7 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     index = asked.places.index(place)
     before = fetch_metrics(asked, index)
     position = before["last_position" if "last_normal_view" in before else "committed"]  # an earlier release sends nothing else
-    if before["status"] == "resuming":
+    if before["status"] == "resuming" or (before["status"] == "lost state" and position and "fsyncs" in before):
         raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
     if not before["in_service"] or not position:
         who = f"the observer at {place[0]}:{place[1]}" if before["status"] == "observer" else f"replica {index}"
