@@ -246,3 +246,5 @@ def test_the_only_replica_with_state_is_named_while_another_one_still_recovers()
     (kind,) = (kind for kind in KINDS if kind.name == "lost_state")
     members = [{"metrics": {"status": status, "in_service": status == "normal"}} for status in ("recovering", "lost state", "normal")]
     assert "only replica 2 has it: do not end that one" in "".join(kind.find(Seen(config, members)))
+    members[1]["metrics"]["last_position"] = 210
+    assert "End no replica: name replicas 1, 2 in one stretto backup rescue" in "".join(kind.find(Seen(config, members)))

@@ -17,6 +17,7 @@ from stretto.core.membership import Membership, Place
 from stretto.core.protocol import Start
 from stretto.core.roles import Role, address_for
 from stretto.protocols.adaptive.messages import AdaptiveReply
+from stretto.replication.copying import Copying
 from stretto.replication.group import Status
 from stretto.replication.messages import (
     Commit,
@@ -39,6 +40,7 @@ from stretto.replication.messages import (
 from stretto.replication.records import EpochBegan
 from stretto.replication.replica import Replica
 from stretto.replication.sealing import needed_to_end, needed_to_stay
+from stretto.replication.survivors import log_of
 from stretto.services.service import ServiceCodec, ServiceMachine, newest
 from stretto.testing.stage import InFlight, Stage
 
@@ -403,6 +405,28 @@ def test_who_lost_its_data_and_ended_before_it_had_recovered_recovers_again() ->
     again = stage.enter(1, Start(membership=stage.membership, records=records, written=5))
     assert again.group.status is Status.LOST_STATE
     assert {type(flight.message) for flight in stage.waiting(source=1)} == {GetIncarnations}
+
+
+@pytest.mark.parametrize("checkpoint_operations", [4, 1_000])
+@pytest.mark.parametrize("rescues", [False, True])
+def test_only_a_rescue_copies_a_member_that_counts_as_lost(rescues: bool, checkpoint_operations: int) -> None:
+    """The next epoch names an earlier start of r1, though r1 has every call."""
+    epochs = Epochs(protocol("adaptive"), 3, machine, limits=Limits(checkpoint_operations=checkpoint_operations, max_transfer_bytes=512))
+    client = epochs.client()
+    for number in range(20):
+        epochs.last.call(client, CODEC.encode("put", (b"%d" % number, bytes(100))))
+        epochs.run(50 * MS)
+    membership, former = unheard_change(epochs)
+    stage = epochs.stage_of(membership)
+    r1 = stage.enter(1, Start(membership=membership, incarnation=membership.incarnations[1] + (1 << 40), former=former))
+    done, records, life = [], [], membership.life
+    stage.nodes[OPERATOR] = Copying(
+        stage._port(OPERATOR), stage.config, 1, r1.state.log.last, records.clear, records.append, lambda: done.append(1), rescues, life=life
+    )
+    stage.run(1_000 * MS)
+    assert r1.group.status is Status.LOST_STATE
+    assert bool(done) == bool(records) == rescues
+    assert log_of(life, records).last == (membership.position if rescues else 0)
 
 
 def test_a_leader_that_has_ended_an_epoch_does_not_forget_it_in_a_power_cut() -> None:

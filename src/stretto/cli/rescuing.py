@@ -112,10 +112,13 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     asked = _reaching(config, place)
     index = asked.places.index(place)
     before = fetch_metrics(asked, index)
-    position = before["last_position" if "last_normal_view" in before else "committed"]  # an earlier release sends nothing else
-    if before["status"] == "resuming" or (before["status"] == "lost state" and position and "fsyncs" in before):
+    is_earlier_release = "last_normal_view" not in before  # it sends only committed entries, and only while it is in service
+    position = before["committed" if is_earlier_release else "last_position"]
+    counts_as_lost = before["status"] in ("lost state", "recovering")  # after a change of members, it may still have a log
+    sends = before["in_service"] or (counts_as_lost and not is_earlier_release)
+    if before["status"] == "resuming" or (counts_as_lost and not sends and position and "fsyncs" in before):
         raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
-    if not before["in_service"] or not position:
+    if not sends or not position:
         who = f"the observer at {place[0]}:{place[1]}" if before["status"] == "observer" else f"replica {index}"
         raise StrettoError(f"{who} has no state to copy: its status is {before['status']}, at position {position}; leave it out")
     header = header_for(config, bytes.fromhex(before["life"]), position)
@@ -129,7 +132,7 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
         reason = f"replica {index} is of an earlier release, which sends only committed entries"
         advice = 'if its durability is "disk", end it and rescue its directory instead'
         click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
-    if before["status"] == "observer" or lacks_beginning(before, position):  # it has the log of no view
+    if before["status"] == "observer" or counts_as_lost or lacks_beginning(before, position):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before["committed"], 0)
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
     return Rescued(writer.size, position, Entered(before.get("epoch", 0), view), before["committed"], before.get("matched", 0))

@@ -73,7 +73,15 @@ def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool) -> 
 
 
 def advice(n: int, without: Collection[Address], having: Collection[Address]) -> str:
-    """Return advice for the operator when a majority of `n` replicas is `without` state. `having`: the replicas known to have state."""
+    """Return advice for the operator when a majority of `n` replicas is `without` state.
+
+    `having`: the replicas known to have state. After a change of members, that may include some that count as being without it.
+    """
+    if set(having) & set(without):
+        return (
+            f"{_names(sorted(without))} count as having lost their state. End no replica: name {_names(sorted(having))} in one stretto"
+            " backup rescue, and any removed member or observer too"
+        )
     if having:
         lost = f"{_names(sorted(without))} have lost their state, and only {_names(sorted(having))}"
         if len(having) == 1:

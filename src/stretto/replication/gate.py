@@ -156,8 +156,8 @@ client sends it as an operation."""
 
 PEER_RULES: Rules = {
     **COMMON_RULES,
-    Fetch: Rule((Sender.REPLICA, Sender.ADMIN), IN_SERVICE),
-    FetchCheckpoint: Rule((Sender.REPLICA, Sender.ADMIN), IN_SERVICE),
+    Fetch: Rule((Sender.REPLICA, Sender.ADMIN), ANY_STATUS),
+    FetchCheckpoint: Rule((Sender.REPLICA, Sender.ADMIN), ANY_STATUS),
     Entries: Rule(FROM_REPLICA, ANY_STATUS, names_life=True),
     CheckpointChunk: Rule(FROM_REPLICA, ANY_STATUS, names_life=True),
     Bootstrap: Rule(FROM_REPLICA, (*HAS_STATE, Status.RECOVERING)),

@@ -228,7 +228,8 @@ class Startup(Part):
             return {"answered": sorted(self.answered)}
         having = sorted(peer for peer, told in self.told.items() if told.has_state and all(told.first))
         without = {group.index, *self.told} - set(having)
-        reason = advice(group.n, without, having) if len(without) > group.quorums.f else "has no state: recovers from the others"
+        survivors = [*having, group.index] if self.state.log.last else having
+        reason = advice(group.n, without, survivors) if len(without) > group.quorums.f else "has no state: recovers from the others"
         return {"answered": sorted(self.told), "with_state": having, "needed": group.quorums.majority, "reason": reason}
 
     # The first start

@@ -249,8 +249,8 @@ class StateTransfer(Part):
         self.handlers = {
             Entries: self.on_entries,
             CheckpointChunk: self.on_checkpoint_chunk,
-            Fetch: self.on_fetch,
-            FetchCheckpoint: self.on_fetch_checkpoint,
+            Fetch: self._on_question,
+            FetchCheckpoint: self._on_question,
         }
         self.timers = {"fetch": self.on_timer, "give": self._give}
 
@@ -418,6 +418,15 @@ class StateTransfer(Part):
         self._on_complete(source)
 
     # The giver's part
+
+    def _on_question(self, source: Address, message: Fetch | FetchCheckpoint) -> None:
+        """A replica that is not in service answers only a rescue: one that counts as lost may have the last copy of the state."""
+        if isinstance(message, Fetch) and (self.group.in_service or message.uncommitted):
+            self.on_fetch(source, message)
+        elif isinstance(message, FetchCheckpoint) and (self.group.in_service or source in self.given):
+            self.on_fetch_checkpoint(source, message)
+        else:
+            self.group.ignore("not in service")
 
     def on_fetch(self, source: Address, message: Fetch) -> None:
         """Send committed entries, or the checkpoint that stands for them. They are the same in every view."""

@@ -170,6 +170,7 @@ def lost_state(seen: Seen) -> Iterator[str]:
     without = ("lost state", "recovering") if having else ("lost state",)  # `stretto begin` refuses a replica that recovers
     lost = [address for address, metrics in seen.replicas.items() if metrics.get("status") in without]
     if len(lost) > seen.config.n - seen.replicas_needed:
+        having += [address for address in lost if seen.replicas[address].get("last_position")]
         yield f"no call completes: {advice(seen.config.n, lost, having)}"
     elif seen.replicas_needed and len(seen.replicas) == seen.config.n and not any(map(_has_beginning, seen.replicas.values())):
         yield (
