@@ -36,6 +36,7 @@ from stretto.runtime.inquiry import life_in_earlier_epoch, members_to_follow, pr
 from stretto.runtime.local_cluster import loopback_config
 from stretto.runtime.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.ports import free_ports
+from stretto.runtime.status import former_leaders
 from stretto.storage.backup import read_header
 from waiting import wait_for
 
@@ -121,6 +122,13 @@ def test_no_change_begins_while_a_replica_runs_with_addresses_from_before_an_edi
     monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: [{"metrics": metrics} for metrics in said])
     with pytest.raises(StrettoError, match=r"first restart c:3 with .* only while stretto status exits with 0"):
         member_command._begin_change(config, config.places[2:], member_command._Patience(0))
+
+
+@pytest.mark.parametrize(("views", "former"), [((0, 1, 1), [0]), ((3, 3, 3), []), ((3, 1, None), [1]), ((0, None, None), [])])
+def test_a_leader_is_passed_over_only_if_another_leads_a_later_view(monkeypatch, views, former):
+    said = [None if view is None else {"view": view, "leader": view % 3} for view in views]
+    monkeypatch.setattr("stretto.runtime.status.ask_members", lambda *_: [{"index": at, "metrics": said[at]} for at in range(3)])
+    assert former_leaders(parse(tomllib.loads(TABLES))) == former
 
 
 SILENCE = "no member (that .* )?answers|no process waits at|nothing is heard of|hears no majority|no follower is ready"

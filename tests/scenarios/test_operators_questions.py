@@ -16,9 +16,9 @@ from stretto.services.service import newest
 PLACES = tuple(("127.0.0.1", 7_000 + number) for number in range(5))
 
 
-def ask(stage, places):
+def ask(stage, places, passed_over=()):
     answers, question = [], partial(Reconfigure, epoch=0, replicas=places)
-    stage.nodes[OPERATOR] = OperatorRequest(stage._port(OPERATOR), stage.config, question, ReconfigureReply, answers.append)
+    stage.nodes[OPERATOR] = OperatorRequest(stage._port(OPERATOR), stage.config, question, ReconfigureReply, answers.append, passed_over)
     return answers
 
 
@@ -72,3 +72,13 @@ def test_a_former_leader_that_is_cut_off_names_that_as_its_reason():
     stage.run(10 * MS, lambda flight: {flight.source, flight.destination} == {0, OPERATOR})
     (answer,) = answers
     assert answer.reason.startswith("127.0.0.1:7000 answers as the leader, but hears no majority")
+
+
+def test_a_former_leader_that_is_passed_over_does_not_answer_for_the_present_one():
+    stage = Epochs(protocol("adaptive"), 3, lambda: newest(KeyValueStore)).last
+    stage.run(100 * MS)
+    stage.run(3_000 * MS, lambda flight: 0 not in (flight.source, flight.destination))
+    answers = ask(stage, PLACES[1:4], passed_over=[0])
+    stage.run(10 * MS, lambda flight: OPERATOR in (flight.source, flight.destination))
+    (answer,) = answers
+    assert answer.reason.startswith("no process waits")

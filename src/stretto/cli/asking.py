@@ -73,12 +73,13 @@ async def ask_leader(config: ClusterConfig, ask: Callable[[int], Question], repl
     from stretto.replication.administration import OperatorRequest
     from stretto.runtime.host import NodeHost
     from stretto.runtime.sockets import open_client_sockets
+    from stretto.runtime.status import former_leaders
 
-    loop = asyncio.get_running_loop()
+    loop, passed_over = asyncio.get_running_loop(), former_leaders(config)
     answered: asyncio.Future[Reply] = loop.create_future()
     host = NodeHost(loop, config, protocol_for(config).message_types, open_client_sockets(config), member=None, report=_report)
     try:
-        host.start(OperatorRequest(host, config, ask, reply, answered.set_result))
+        host.start(OperatorRequest(host, config, ask, reply, answered.set_result, passed_over))
         async with asyncio.timeout(timeout_s):
             return await answered
     except TimeoutError:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from msgspec.structs import replace
@@ -25,7 +25,7 @@ _ALL = tuple(range(128))
 class OperatorRequest(Generic[Reply]):
     """A node that asks the leader a question until one answers. Then it calls `on_answer`, once.
 
-    `ask` makes the question with a nonce; `reply` is the type of its answer.
+    `ask` makes the question with a nonce; `reply` is the type of its answer. The replicas that are `passed_over` are not asked.
 
     A replica that was paused may obey a copy of the question after another copy was refused. So the node retransmits only a *probe*, which
     the leader of every release refuses: an upgrade without any replica. Whoever answers that gets one copy of the question, with a nonce of
@@ -40,9 +40,10 @@ class OperatorRequest(Generic[Reply]):
         ask: Callable[[int], Question],
         reply: type[Reply],
         on_answer: Callable[[Reply], None],
+        passed_over: Collection[Address] = (),
     ) -> None:
         self._port = port
-        self._replicas = range(config.n)
+        self._replicas = [replica for replica in range(config.n) if replica not in passed_over]
         self._ask = ask
         self._nonce = port.random.getrandbits(32)  # of the probes since the last copy
         self._unanswered: set[int] = set()  # the nonces of the copies
@@ -74,7 +75,7 @@ class OperatorRequest(Generic[Reply]):
 
     def follow(self, membership: Membership) -> None:
         """See `stretto.core.node.Follower`. The present leader may not have been a member when the question was asked first."""
-        self._replicas = range(len(membership.replicas))
+        self._replicas = list(range(len(membership.replicas)))
 
     def snapshot(self) -> Any:
         """See `stretto.core.node.Node`."""

@@ -22,6 +22,9 @@ DOING = {
 }
 """What a replica does in a status in which it is not in service."""
 
+_PROMPT_S = 0.25
+"""The longest wait for the members before a question to the leader, in seconds."""
+
 
 def ask_members(config: ClusterConfig, timeout_s: float = 1.0) -> list[dict[str, Any]]:
     """Ask all replicas, then sequencers, at the same time.
@@ -54,6 +57,13 @@ def ask_present_members(config: ClusterConfig, timeout_s: float = 1.0) -> tuple[
         if later is None:
             return config, members
         config = config.with_members(later)
+
+
+def former_leaders(config: ClusterConfig) -> list[int]:
+    """The replicas that believe that they lead, though another one leads a later view. Those that do not answer at once are left out."""
+    replicas = described(config, ask_members(config, _PROMPT_S))[: config.n]
+    views = {each["index"]: (each["metrics"].get("epoch", 0), each["view"]) for each in replicas if each["role"] == "leader"}
+    return [index for index, view in views.items() if view < max(views.values())]
 
 
 def ask_observers(config: ClusterConfig, members: Sequence[dict[str, Any]], timeout_s: float = 1.0) -> list[dict[str, Any]]:
