@@ -19,6 +19,7 @@ from endless_services import Endless
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
+from stretto.cli.member import _lacking
 from stretto.core.config import ClusterConfig, Limits, Member, Multicast
 from stretto.core.http import Http
 from stretto.core.membership import Membership
@@ -27,7 +28,7 @@ from stretto.dashboard.server import data
 from stretto.lab.torture.namespaces import CLIENTS, host_address, replica_port
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.status import ask_members
-from stretto.runtime.warnings import KINDS, Seen, alerts, warned
+from stretto.runtime.warnings import KINDS, Seen, alerts, completes_calls, is_whole, warned
 from waiting import wait_for
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
@@ -248,3 +249,19 @@ def test_the_only_replica_with_state_is_named_while_another_one_still_recovers()
     assert "only replica 2 has it: do not end that one" in "".join(kind.find(Seen(config, members)))
     members[1]["metrics"]["last_position"] = 210
     assert "End no replica: name replicas 1, 2 in one stretto backup rescue" in "".join(kind.find(Seen(config, members)))
+
+
+def test_a_member_that_has_missed_a_change_of_members_does_not_count_as_serving(monkeypatch):
+    first = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
+    config = first.with_members(Membership(1, first.cluster_digest(), b"life", first.places, (1, 2, 3), 0, 0, b""))
+
+    def members(*epochs):
+        usual = {"status": "normal", "in_service": True, "committed": 9, "joining": []}
+        return [{"address": f"a:{at}", "state": "running", "metrics": usual | {"epoch": epoch}} for at, epoch in enumerate(epochs)]
+
+    assert is_whole(warned(config, members(1, 1, 1)))
+    assert completes_calls(found := warned(config, members(1, 0, 1)))
+    assert not is_whole(found)
+    assert not completes_calls(warned(config, members(0, 0, 1)))
+    monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: members(0, 0, 1))
+    assert _lacking(config)["a:0"] == "has not learned of the last change of members"

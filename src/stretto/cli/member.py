@@ -89,6 +89,8 @@ def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]
             lacking[member["address"]] = "does not answer"
         elif metrics["status"] in DOING:
             lacking[member["address"]] = DOING[metrics["status"]]
+        elif metrics.get("epoch", 0) < config.epoch_number:
+            lacking[member["address"]] = "has not learned of the last change of members"
         elif lacks_beginning(metrics, metrics["committed"]):
             lacking[member["address"]] = DOING["recovering"]
     for observer in ask_observers(config, members) if observers else ():

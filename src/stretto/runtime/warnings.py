@@ -43,6 +43,7 @@ class Seen:
     - `answers`: the metrics of each member that answers, by its address; `replicas`: those of replicas alone;
     - `replicas_needed`: how many replicas must serve. 0 if this is an observer, which is asked alone;
     - `leader`: the address of the replica that leads the latest view; None if none that answers does;
+    - `behind`: the replicas that are still in an epoch before the configuration's, which others have reached;
     - `other_life`: see `stretto.runtime.inquiry.other_life`.
     """
 
@@ -60,6 +61,8 @@ class Seen:
             if role_of(config, address, metrics) == "leader"
         ]
         self.leader = max(leaders)[2] if leaders else None
+        behind = [address for address, metrics in self.replicas.items() if metrics.get("epoch", 0) < config.epoch_number]
+        self.behind = behind if len(behind) < len(self.replicas) else []
         self.other_life = other_life(config, [self.replicas.get(address, {}) for address in range(config.n)])
 
     def name(self, address: int) -> str:
@@ -159,7 +162,7 @@ def alerts() -> str:
 
 @_kind("critical", "15s", "no call completes, because no majority of the replicas serves.")
 def no_majority(seen: Seen) -> Iterator[str]:
-    serving = sum(map(is_normal, seen.replicas.values()))
+    serving = sum(is_normal(metrics) and address not in seen.behind for address, metrics in seen.replicas.items())
     if serving < seen.replicas_needed:
         yield f"no call completes: {serving} of {seen.config.n} replicas serve, and {seen.replicas_needed} must"
 
@@ -264,7 +267,9 @@ def not_in_service(seen: Seen) -> Iterator[str]:
 def cut_off(seen: Seen) -> Iterator[str]:
     least_s = _STANDSTILL_SECONDS + seen.config.timeouts.leader_timeout_ms / 1e3
     for address, metrics in seen.replicas.items():
-        if (for_s := metrics.get("cut_off_s", 0.0)) >= least_s and not metrics.get("busy"):  # a busy replica reads no messages
+        if address in seen.behind:
+            yield f"{seen.name(address)} has not learned of the last change of members, and lacks the calls since"
+        elif (for_s := metrics.get("cut_off_s", 0.0)) >= least_s and not metrics.get("busy"):  # a busy replica reads no messages
             unheard = "majority" if metrics["last_normal_view"] % seen.config.n == address else "leader"
             yield f"{seen.name(address)} is cut off: it has heard no {unheard} for {_duration(for_s)}, and commits nothing"
 
