@@ -265,3 +265,11 @@ def test_a_member_that_has_missed_a_change_of_members_does_not_count_as_serving(
     assert not completes_calls(warned(config, members(0, 0, 1)))
     monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: members(0, 0, 1))
     assert _lacking(config)["a:0"] == "has not learned of the last change of members"
+
+
+def test_an_observer_at_the_place_of_a_member_is_not_blamed_on_a_restore():
+    config = ClusterConfig(tuple(Member("a", port) for port in (1, 2, 3)))
+    serving = {"state": "running", "metrics": {"joining": ["a:1"]}}
+    refusing = {"address": "a:1", "state": "silent", "metrics": None, "problem": "only if the cluster was restored"}
+    (said,) = (text for _, text in warned(config, [refusing, serving, serving]))
+    assert said == "replica 0 at a:1 runs as an observer; if this lasts, start it again with the present file"

@@ -87,10 +87,10 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
     from stretto.runtime.addresses import endpoint_of, member_endpoint
     from stretto.runtime.metrics import ask, metrics_or_none
 
+    if (metrics_or_none(observed := config.observed_at(place), 0) or {}).get("status") == "observer":  # also at a member's place
+        return observed
     if place in config.places:
         return config
-    if metrics_or_none(observed := config.observed_at(place), 0) is not None:
-        return observed
     with suppress(StrettoError):
         metrics = ask(config, "the replica", endpoint_of(member_endpoint(observed, 0)), 1.0)
         places = [host_and_port(text, "member") for text in metrics.get("places", ())]
