@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from stretto.cli.asking import load_present
+from stretto.cli.backup_source import MembersChanged, wait_until_committed
 from stretto.cli.copying import copy_state, header_for
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.log import Entered
@@ -29,11 +30,6 @@ if TYPE_CHECKING:
     from stretto.core.protocol import Backup
 
 file_argument = click.argument("file", type=click.Path(path_type=Path))
-
-_PAUSE_SECONDS = 0.02
-"""The time between two looks at what the replicas have committed, in seconds."""
-_PATIENCE_SECONDS = 30.0
-"""The longest wait for a replica that has committed enough, in seconds."""
 
 
 @click.group()
@@ -59,10 +55,10 @@ def make(file: Path, observer: Place | None, config_file: Path, as_json: bool) -
     config = load_present(config_file)
     require_admin(config, "copy the state")
     try:
-        source, target, life = _wait_until_committed(config, observer)
-    except _MembersChanged:
+        source, target, life = wait_until_committed(config, observer)
+    except MembersChanged:
         config = load_present(config_file)
-        source, target, life = _wait_until_committed(config, observer)
+        source, target, life = wait_until_committed(config, observer)
     asked = config if observer is None else config.observed_at(observer)
     with ended_by_signals(), BackupWriter(file, header_for(config, life, target)) as writer, progress_line(start="copying") as progress:
         try:
@@ -134,84 +130,6 @@ def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered 
     else:
         view = "" if entered is None else f"; {entered}"
         click.echo(f"{file} written: {size:,} bytes, the state at position {position:,}{view}")
-
-
-class _MembersChanged(ClusterUnavailable):
-    """The replicas that were asked are not the members any more."""
-
-
-def _of_these_members(config: ClusterConfig, known: dict[int, dict[str, Any]]) -> dict[int, dict[str, Any]]:
-    """The metrics of the replicas that know of no later members. Raises _MembersChanged if a majority would need the others.
-
-    A replica counts only under its own index: an outdated record of another's name may lead to it too.
-    """
-    from stretto.runtime.inquiry import members_in
-
-    epoch = config.epoch_number
-    named = {index: members for index, metrics in known.items() if (members := members_in(metrics)) is not None}
-    later = {index for index, members in named.items() if members.epoch > epoch and members.replicas != config.places}
-    if later and len(known) - len(later) <= config.n // 2:
-        raise _MembersChanged("the members have changed meanwhile; try again")
-    later |= {index for index, metrics in known.items() if metrics.get("is_ending")}
-    return {index: metrics for index, metrics in known.items() if index not in later and metrics.get("address", index) == index}
-
-
-def _not_superseded(known: dict[int, dict[str, Any]]) -> dict[int, dict[str, Any]]:
-    """The metrics of the replicas of which none knows a later incarnation. A machine that hung and was replaced may wake and run on."""
-    superseded = {
-        index
-        for index, own in known.items()
-        for other in known.values()
-        if "incarnations" in own and other.get("epoch") == own.get("epoch") and other["incarnations"][index] > own["incarnations"][index]
-    }
-    return {index: metrics for index, metrics in known.items() if index not in superseded}
-
-
-def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:
-    """A replica that has committed all that any has now, the position, and the life of the cluster. A follower, if there is one.
-
-    With an `observer`, that has it too. Every majority has each call that has returned, so only the most advanced one counts: a replica
-    that is cut off may have entries that are never committed. A member that lacks the state with which its epoch began is in no majority.
-    Only the latest epoch counts: replicas that have missed the end of an earlier one know nothing of the calls since.
-    """
-    from stretto.runtime.inquiry import lacks_beginning, majority_life, members_in
-    from stretto.runtime.metrics import fetch_metrics, is_normal, metrics_or_none
-
-    target: int | None = None
-    epoch = config.epoch_number
-    problem = "no majority of the replicas is in service; to copy what is left: stretto backup rescue"
-    deadline = time.monotonic() + _PATIENCE_SECONDS
-    while time.monotonic() < deadline:
-        known = {index: metrics for index in range(config.n) if (metrics := metrics_or_none(config, index)) and metrics["in_service"]}
-        life = majority_life(config, known.values())
-        known = _of_these_members(config, {index: metrics for index, metrics in known.items() if metrics["life"] == life})
-        if (latest := max((metrics.get("epoch", 0) for metrics in known.values()), default=0)) > epoch:
-            epoch, target = latest, None
-        known = {index: metrics for index, metrics in known.items() if metrics.get("epoch", 0) == epoch}
-        began = max((members.position for members in map(members_in, known.values()) if members is not None), default=0)
-        known = {index: metrics for index, metrics in _not_superseded(known).items() if metrics["committed"] >= began}
-        known = {index: metrics for index, metrics in known.items() if not lacks_beginning(metrics, metrics["committed"])}
-        ranked = sorted(known.items(), key=lambda item: (is_normal(item[1]), item[1]["view"], item[1]["committed"]), reverse=True)
-        known = dict(ranked[: config.n // 2 + 1])
-        if target is None and len(known) > config.n // 2:
-            target = max(metrics["last_position"] for metrics in known.values())
-        if target == 0:
-            raise StrettoError("the cluster has executed nothing yet, so there is nothing to copy")
-        # What is not committed may be rolled back, so that no log reaches the target. Then all logs end at one committed position.
-        ends = {position for metrics in known.values() for position in (metrics["committed"], metrics["last_position"])}
-        is_quiet = len(known) > config.n // 2 and len(ends) == 1
-        for index, metrics in sorted(known.items(), key=lambda item: item[0] == item[1]["leader"]):
-            if target is not None and (metrics["committed"] >= target or is_quiet):
-                if observer is None:
-                    return index, metrics["committed"], bytes.fromhex(metrics["life"])
-                observed = fetch_metrics(config.observed_at(observer), 0)
-                if observed["life"] not in ("", metrics["life"]):
-                    raise StrettoError("the observer has the state of another life of the cluster; start it again, or leave out --from")
-                if observed["committed"] >= metrics["committed"]:
-                    return 0, observed["committed"], bytes.fromhex(metrics["life"])
-                problem = f"the observer stays at position {observed['committed']:,}, behind the members; leave out --from"
-        time.sleep(_PAUSE_SECONDS)
-    raise ClusterUnavailable(problem)
 
 
 def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:

@@ -1,0 +1,113 @@
+"""From which replica `stretto backup make` copies, and up to which position, so that the backup has every call that has returned."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from stretto.core.errors import ClusterUnavailable, StrettoError
+
+if TYPE_CHECKING:
+    from stretto.core.config import ClusterConfig
+    from stretto.core.membership import Place
+
+_Answers: TypeAlias = dict[int, dict[str, Any]]
+"""The metrics of some replicas, by index."""
+
+_PAUSE_SECONDS = 0.02
+"""The time between two looks at what the replicas have committed, in seconds."""
+_PATIENCE_SECONDS = 30.0
+"""The longest wait for a replica that has committed enough, in seconds."""
+
+
+class MembersChanged(ClusterUnavailable):
+    """The replicas that were asked are not the members any more."""
+
+
+def wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:
+    """A replica that has committed all that any has now, the position, and the life of the cluster. A follower, if there is one.
+
+    With an `observer`, that has it too. Only the latest epoch counts: replicas that have missed the end of an earlier one know nothing of
+    the calls since.
+    """
+    from stretto.runtime.metrics import fetch_metrics
+
+    target: int | None = None
+    epoch = config.epoch_number
+    problem = "no majority of the replicas is in service; to copy what is left: stretto backup rescue"
+    deadline = time.monotonic() + _PATIENCE_SECONDS
+    while time.monotonic() < deadline:
+        known = _of_these_members(config, _in_service(config))
+        if (latest := max((metrics.get("epoch", 0) for metrics in known.values()), default=0)) > epoch:
+            epoch, target = latest, None
+        known = _most_advanced(config, {index: metrics for index, metrics in known.items() if metrics.get("epoch", 0) == epoch})
+        if target is None and len(known) > config.n // 2:
+            target = max(metrics["last_position"] for metrics in known.values())
+        if target == 0:
+            raise StrettoError("the cluster has executed nothing yet, so there is nothing to copy")
+        # What is not committed may be rolled back, so that no log reaches the target. Then all logs end at one committed position.
+        ends = {position for metrics in known.values() for position in (metrics["committed"], metrics["last_position"])}
+        is_quiet = len(known) > config.n // 2 and len(ends) == 1
+        for index, metrics in sorted(known.items(), key=lambda item: item[0] == item[1]["leader"]):
+            if target is not None and (metrics["committed"] >= target or is_quiet):
+                if observer is None:
+                    return index, metrics["committed"], bytes.fromhex(metrics["life"])
+                observed = fetch_metrics(config.observed_at(observer), 0)
+                if observed["life"] not in ("", metrics["life"]):
+                    raise StrettoError("the observer has the state of another life of the cluster; start it again, or leave out --from")
+                if observed["committed"] >= metrics["committed"]:
+                    return 0, observed["committed"], bytes.fromhex(metrics["life"])
+                problem = f"the observer stays at position {observed['committed']:,}, behind the members; leave out --from"
+        time.sleep(_PAUSE_SECONDS)
+    raise ClusterUnavailable(problem)
+
+
+def _in_service(config: ClusterConfig) -> _Answers:
+    """Ask the replicas. Returns those that are in service in the life of a majority."""
+    from stretto.runtime.inquiry import majority_life
+    from stretto.runtime.metrics import metrics_or_none
+
+    known = {index: metrics for index in range(config.n) if (metrics := metrics_or_none(config, index)) and metrics["in_service"]}
+    life = majority_life(config, known.values())
+    return {index: metrics for index, metrics in known.items() if metrics["life"] == life}
+
+
+def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:
+    """The replicas that know of no later members. Raises MembersChanged if a majority would need the others.
+
+    A replica counts only under its own index: an outdated record of another's name may lead to it too.
+    """
+    from stretto.runtime.inquiry import members_in
+
+    epoch = config.epoch_number
+    named = {index: members for index, metrics in known.items() if (members := members_in(metrics)) is not None}
+    later = {index for index, members in named.items() if members.epoch > epoch and members.replicas != config.places}
+    if later and len(known) - len(later) <= config.n // 2:
+        raise MembersChanged("the members have changed meanwhile; try again")
+    later |= {index for index, metrics in known.items() if metrics.get("is_ending")}
+    return {index: metrics for index, metrics in known.items() if index not in later and metrics.get("address", index) == index}
+
+
+def _most_advanced(config: ClusterConfig, known: _Answers) -> _Answers:
+    """The most advanced majority of these replicas of one epoch, or all that count if they are fewer.
+
+    Every majority has each call that has returned, and a replica that is cut off may have entries that are never committed. A member that
+    lacks the state with which its epoch began is in no majority.
+    """
+    from stretto.runtime.inquiry import lacks_beginning, members_in
+    from stretto.runtime.metrics import is_normal
+
+    began = max((members.position for members in map(members_in, known.values()) if members is not None), default=0)
+    counting = [
+        (index, metrics)
+        for index, metrics in known.items()
+        if metrics["committed"] >= began and not lacks_beginning(metrics, metrics["committed"]) and not _is_superseded(index, known)
+    ]
+    counting.sort(key=lambda item: (is_normal(item[1]), item[1]["view"], item[1]["committed"]), reverse=True)
+    return dict(counting[: config.n // 2 + 1])
+
+
+def _is_superseded(index: int, known: _Answers) -> bool:
+    """Whether a replica of its epoch knows a later incarnation of this one. A machine that hung and was replaced may wake and run on."""
+    own = known[index]
+    return "incarnations" in own and any(other["incarnations"][index] > own["incarnations"][index] for other in known.values())
