@@ -239,6 +239,11 @@ def test_a_replica_that_counts_as_lost_is_not_left_out_if_it_has_a_log(tmp_path,
     assert "no data has come from" in capsys.readouterr().err
 
 
+def test_a_replica_that_waits_for_its_disk_is_not_left_out(tmp_path, monkeypatch, capsys):
+    rescue_running(tmp_path, monkeypatch, status="storing", in_service=False, last_position=210)
+    assert "keep it running" in capsys.readouterr().err
+
+
 def test_a_rescue_does_not_follow_the_members_away_from_its_source(tmp_path, monkeypatch):
     followed = []
     monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)

@@ -186,17 +186,20 @@ def test_no_message_waits_for_a_hint_but_it_is_synced_in_the_end(play: Play, syn
     play(config, scenario)
 
 
-def test_a_replica_is_not_in_service_before_its_first_sync(play, synced):
-    """Commands would take a restore for finished, and a start after a crash would begin empty."""
+def test_a_replica_is_not_in_service_before_its_state_is_synced(play, synced):
+    """Commands would take a restore or a recovery for finished, though a crash would undo it."""
     config = local_config(1)
 
     async def scenario(hosting):
         with closing(disk_of(config, synced)) as disk:
             node, question = hosting.replica(0, disk), SimpleNamespace(seal=json.loads)
-            node.metrics = lambda: {"in_service": True}
             disk.persist(Note(1))
+            node.port.bursts.sync()  # while it recovers
+            node.metrics, node.standing = lambda: {"in_service": True}, object()
+            disk.persist(Note(2))
             assert not node.port.answer_while_busy(question, None)["in_service"]
-            disk.sync(asyncio.get_running_loop())
+            node.port.bursts.sync()
+            disk.persist(Note(3))
             assert node.port.answer_while_busy(question, None)["in_service"]
 
     play(config, scenario)

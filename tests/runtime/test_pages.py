@@ -362,7 +362,7 @@ def test_a_replica_tells_its_supervisor_that_it_is_ready(start_stretto: Callable
 
 
 def test_a_replica_that_recovers_is_not_ready_before_it_has_the_state(monkeypatch):
-    statuses, told = ["normal", "recovering", "recovering", "lost state"], []
+    statuses, told = ["normal", "storing", "recovering", "lost state"], []
     monkeypatch.setenv("NOTIFY_SOCKET", "@unused")
     monkeypatch.setattr("stretto.runtime.supervisor.ANSWERS_S", 600)
     monkeypatch.setattr("stretto.runtime.supervisor.tell_supervisor", lambda: told.append(list(statuses)))

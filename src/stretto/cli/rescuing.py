@@ -118,6 +118,8 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     sends = before["in_service"] or (counts_as_lost and not is_earlier_release)
     if before["status"] == "resuming" or (counts_as_lost and not sends and position and "fsyncs" in before):
         raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
+    if before["status"] == "storing":
+        raise StrettoError(f"replica {index} has state, and waits for its disk: keep it running, make room if that is full, and try again")
     if not sends or not position:
         who = f"the observer at {place[0]}:{place[1]}" if before["status"] == "observer" else f"replica {index}"
         raise StrettoError(f"{who} has no state to copy: its status is {before['status']}, at position {position}; leave it out")

@@ -274,7 +274,7 @@ class Bursts:
             return
         self.syncs = True
         try:
-            disk.sync(self._host.loop)
+            self._host.sync_disk()
         except NoRoom:  # the process has been told to end while it waited
             self.wire.stopped = True
         except BaseException as error:

@@ -96,8 +96,6 @@ class Disk:
         self._ask_due_ns = 0
         self._hints_due_ns = monotonic_ns() + _HINTS_NS
         self.persist = self._store.append
-        self.is_empty = not self._store.records
-        """Whether no record is durable yet."""
 
     def compact(self, records: Sequence[Message]) -> None:
         """See `Store.compact`."""
@@ -229,7 +227,6 @@ class Disk:
             except NoRoom:
                 self.give_up()
                 raise
-            self.is_empty = False
             self._hints_due_ns = monotonic_ns() + _HINTS_NS
             if compaction is not None:
                 self._postponed = None  # the new compaction supersedes a postponed one

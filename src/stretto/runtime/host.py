@@ -107,6 +107,8 @@ class NodeHost:
         self._life = b""  # of the last members that a client has followed
         self._report = report
         self.disk = disk
+        self.has_stored_state = disk is None
+        """Whether the state with which the replica came into service is as durable as it gets. Until then, a crash would undo that."""
         self.disk_metrics: Callable[[], dict[str, Any]] = dict if disk is None else disk.metrics
         """What the metrics say of the process's disk. The host that answers for an observer has no disk of its own."""
         self.awaits_membership = False
@@ -149,11 +151,17 @@ class NodeHost:
         if self.sealing is not None and self.address < self._config.n and node.metrics().get("last_position"):
             self.sealing.name_life()  # a replica without state does so when it comes into service
         if self.disk is not None:
-            self.disk.sync(self.loop)
+            self.sync_disk()
         self.serve()
         self.bursts.start(node)
         if self.sealing is not None:
             self.upkeep.look()  # introduce this node to the members before its first message
+
+    def sync_disk(self) -> None:
+        """Make durable what the node has persisted. Raises what `Disk.sync` does."""
+        assert self.disk is not None
+        self.disk.sync(self.loop)
+        self.has_stored_state = self.has_stored_state or getattr(self.node, "standing", None) is not None
 
     def serve(self) -> None:
         """Wait for datagrams on all sockets. If the system has no room for that now, upkeep tries it again."""
@@ -491,8 +499,6 @@ class NodeHost:
         Another thread may ask. The node may go on while its metrics are read, so this may then raise any exception.
         """
         metrics = {**self.metrics(), "busy": busy, "cluster_digest": self._config.cluster_digest().hex()}
-        if self.disk is not None and self.disk.is_empty and metrics.get("in_service"):
-            metrics.update(in_service=False, status="storing")  # a single replica begins before its first sync; a crash would undo that
         return question.seal(msgspec.json.encode(metrics))
 
     def metrics(self) -> dict[str, Any]:

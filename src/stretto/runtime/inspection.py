@@ -64,7 +64,9 @@ def work_of(host: NodeHost) -> int:
 def metrics_of(host: NodeHost) -> dict[str, Any]:
     """The node's metrics and the runtime's counters. `ignored_messages` counts what either of them ignored, by reason."""
     assert host.node is not None
-    metrics = host.node.metrics()
+    has_stored_state, metrics = host.has_stored_state, host.node.metrics()
+    if metrics.get("in_service") and not has_stored_state:
+        metrics.update(in_service=False, status="storing")
     ignored = Counter(metrics.get("ignored_messages", {})) + host.refused
     metrics.update({name: getattr(host.wire, name) for name in _COUNTERS})
     metrics.update(host.disk_metrics())

@@ -17,7 +17,7 @@ DOING = {
     "lost state": "has no state: recovers from the others",
     "recovering": "fetches the state from the others",
     "resuming": "asks the others whether its data is the newest",
-    "storing": "writes its first state to the disk",
+    "storing": "writes the state to its disk",
     "observer": "fetches the state from a replica",
 }
 """What a replica does in a status in which it is not in service."""

@@ -23,7 +23,7 @@ async def tell_once_recovered(status: Callable[[], str | None]) -> None:
     if not os.environ.get("NOTIFY_SOCKET"):
         return
     deadline = monotonic() + ANSWERS_S
-    while (now := status()) == "recovering" or (now == "lost state" and monotonic() < deadline):
+    while (now := status()) in ("recovering", "storing") or (now == "lost state" and monotonic() < deadline):
         await asyncio.sleep(_PAUSE_S)
     tell_supervisor()
 
