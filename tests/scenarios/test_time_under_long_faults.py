@@ -13,6 +13,7 @@ from test_time import HOUR_S, SECOND, Cluster
 from kinds import all_if_thorough
 from stretto.core.config import Timeouts
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
+from stretto.replication.timekeeping import Timekeeper, origin_of
 
 RARE_HEARTBEATS = Timeouts(
     sync_interval_ms=100,
@@ -198,3 +199,22 @@ def test_a_leader_that_does_not_know_of_its_successor_is_not_confirmed_by_that_o
         cluster.work(30)
         assert (former.node.view, successor.node.view) == (0, 1)
     cluster.check_leases()
+
+
+def test_the_members_change_only_when_the_one_that_stays_has_the_time(monkeypatch):
+    """It has missed a new origin. Alone, it would go on with its former time, however far that is ahead."""
+    cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
+    former, leader, staying = cluster.replicas
+    with monkeypatch.context() as deaf:
+        deaf.setattr(staying.node.clock.keeper, "hear", lambda *_: None)
+        deaf.setattr(Timekeeper, "_may_lose_time", lambda *_: True)
+        with monkeypatch.context() as unheard:
+            deafen(unheard, [leader], staying.address)
+            former.submit(former.node.view_change.start_led_by, leader.address, "a test")
+            cluster.work(3)
+        staying.node.clock.keeper.offset_ns += SECOND // 10  # what slow answers have cost the others
+        cluster.work(3)
+        assert origin_of(leader.node.clock.keeper.era) != origin_of(staying.node.clock.keeper.era)
+        assert "do not have the cluster's time" in leader.node.change_members(0, leader.node.config.places[2:])
+    cluster.work(3)
+    assert not leader.node.change_members(0, leader.node.config.places[2:])

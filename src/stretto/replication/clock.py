@@ -266,6 +266,13 @@ class ClusterClock(Part):
             return None
         return self.port.boot_ns + self.keeper.offset_ns
 
+    def is_with(self, members: Sequence[Address], needed: int) -> bool:
+        """Whether `needed` of these members have the time that we keep as the leader. If not, this asks them again."""
+        if self.port.wall_ns is None or sum(self.keeper.agrees(member, self.port.boot_ns) for member in members) >= needed:
+            return True
+        self._ask_now()
+        return False
+
     def allows(self, time_ns: int) -> bool:
         """Whether a request's stamp is not too far ahead of the cluster's time.
 

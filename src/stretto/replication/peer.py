@@ -66,7 +66,7 @@ class PeerReplica(Replica):
         self.add(HandingOver(shared, self.view_change))
         self.forwarding = self.add(Forwarding(shared))
         self.hearing = self.add(Hearing(shared))
-        self.reconfiguration = self.add(Reconfiguration(shared, self.events.subscribers, self._heard_since))
+        self.reconfiguration = self.add(Reconfiguration(shared, self.clock, self.events.subscribers, self._heard_since))
         self.detector = self.add(FailureDetector(shared, self.view_change.on_busy, self._look))
         self.resting = self.add(Resting(shared, self.detector, self.queries))
         self._most_uncommitted = max(_LEAST_UNCOMMITTED, _SYNCHRONISATIONS * limits.sync_operations)

@@ -26,6 +26,8 @@ The leader begins a change only when the new members have nearly caught up, as R
 copy of the state: at once if the cluster grows, and at the next failure or change if a member is replaced. Safety does not rest on this.
 Each must also have brought a recent ticket back. A late Join could otherwise make the entry name a start that is over, and
 the present one would count as having lost its state.
+
+Enough of the members that stay must have the cluster's time too. One that has missed a new origin would go on with a time that is ahead.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ import msgspec
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
+from stretto.replication.clock import ClusterClock
 from stretto.replication.messages import Join, JoinReply, NewEpoch, Reconfigure, ReconfigureReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import Known
@@ -100,8 +103,11 @@ class Reconfiguration(Part):
     member has been heard since that time.
     """
 
-    def __init__(self, shared: Shared, subscribers: Iterable[Address], heard_since: Callable[[Address, int], bool]) -> None:
+    def __init__(
+        self, shared: Shared, clock: ClusterClock, subscribers: Iterable[Address], heard_since: Callable[[Address, int], bool]
+    ) -> None:
         super().__init__(shared)
+        self._clock = clock
         self.pending = shared.pending
         self._subscribers = subscribers
         self._heard_since = heard_since
@@ -161,9 +167,12 @@ class Reconfiguration(Part):
         if reason := self._why_not(epoch, wanted):
             return reason, None
         new = [self.joining[place] for place in wanted if place not in self._config.places]
+        progress = sum(process.join.fetched_bytes - process.log_bytes for process in new)
         if behind := [process for process in new if not self._is_ready(process)]:
-            progress = sum(process.join.fetched_bytes - process.log_bytes for process in new)
             return f"new members still fetch the state: {', '.join(map(str, behind))}", progress
+        staying = [member for member, place in enumerate(self._config.places) if place in wanted]
+        if not self._clock.is_with(staying, needed_to_end(self.group.n, len(wanted))):
+            return "members that stay do not have the cluster's time yet", progress
         configuration = msgspec.structs.replace(self.state.configuration, membership=self._membership(wanted))
         self.shared.want_view("configuration", configuration=configuration)
         return "", None

@@ -13,7 +13,7 @@ steered for long. A leader that hears of a later era keeps the time no more.
 A leader that hears only stale or slow answers may go on with a time that is behind. Then a replica that was away has a higher time, which
 would end all leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and
 everybody counts only the times with the origin of the latest era that it hears of. The leader gives such a time to clients only when f
-others have it too, so that the next leader hears of it.
+others have it too, so that the next leader hears of it. Likewise, the members change only when enough of those that stay have it.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -38,6 +38,9 @@ _PROMPT_NS = 50_000_000
 
 _EXACT_NS = 2_000_000
 """The most time that a change of leader may lose without a new origin, in nanoseconds. Larger losses could add up beyond steering."""
+
+_CLOSE_NS = 20_000_000
+"""The most that a time of a former origin may be ahead when the members change, in nanoseconds. Under load, origins may change often."""
 
 LATEST_NS = (1 << 62) - 1
 """The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
@@ -147,6 +150,17 @@ class Timekeeper:
     def is_shared(self) -> bool:
         """Whether the next leader will hear of our time's origin."""
         return self._unshared != origin_of(self.era) or self.is_median
+
+    def agrees(self, member: Address, now_ns: int) -> bool:
+        """Whether our time is fresh and of the latest origin, and this member's is known to have that origin, or to be hardly ahead."""
+        own_ns, answer = self.offset_ns, self._answers.get(member)
+        if own_ns is None or self.age_ns(now_ns) > FRESH_NS or self.latest_offset_ns(now_ns) != own_ns:
+            return False
+        if member == self._group.index or self.is_median:
+            return True
+        if answer is None or not answer.cluster_ns:
+            return False
+        return origin_of(answer.era) == origin_of(self.era) or self._readings[member].most_ns <= own_ns + _CLOSE_NS
 
     def age_ns(self, now_ns: int) -> int:
         """How long ago the leader, or at the leader a majority, has confirmed our time."""

@@ -126,6 +126,14 @@ MUTANTS = (
         scenario("test_time.py::test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_time_back"),
     ),
     Mutant(
+        "time-of-a-former-origin-stays",
+        "The members change only when enough of those that stay have the leader's time",
+        _TIMEKEEPING,
+        "self._readings[member].most_ns <= own_ns + _CLOSE_NS",
+        "True",
+        scenario("test_time_under_long_faults.py::test_the_members_change_only_when_the_one_that_stays_has_the_time"),
+    ),
+    Mutant(
         "time-era-not-renewed",
         "Each leader begins an era, also if it goes on with the time of the former one",
         _TIMEKEEPING,
