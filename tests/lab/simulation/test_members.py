@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from random import Random
 
 import msgspec
 import pytest
@@ -14,7 +15,7 @@ from stretto.core.membership import Membership
 from stretto.core.trace import to_line
 from stretto.lab.cli.simulate import simulation_of
 from stretto.lab.fuzzing.swarm import draw_spec
-from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, check_names, faults_for
+from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, OLD_FILE, check_names, faults_for
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.members import Members
 from stretto.lab.simulation.run import simulate
@@ -45,6 +46,19 @@ def test_a_single_replica_survives_failures_once_it_has_grown(durability: str) -
     result = simulate(run_of("adaptive", replicas=1, durability=durability, seed=1), catalog.protocol("adaptive"))
     assert (result.violation, result.operations) == (None, 400)
     assert result.restarts > 0
+
+
+def test_members_that_restart_with_old_files_find_the_present_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    give, behind = Members.give_old_file, []
+
+    def noting(members: Members, machine: Machine, random: Random) -> None:
+        give(members, machine, random)
+        behind.append(members.changes - members.epoch_of(machine))
+
+    monkeypatch.setattr(Members, "give_old_file", noting)
+    result = simulate(run_of("adaptive", OLD_FILE, seed=1), catalog.protocol("adaptive"))
+    assert (result.violation, result.operations) == (None, 400)
+    assert max(behind) > 1
 
 
 def test_a_command_that_ends_before_a_call_has_completed_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ import msgspec
 
 from stretto.core.config import Limits, Timeouts
 from stretto.lab.simulation.disk import DiskTimes
-from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, OF_SECONDS, RESTORE, faults_for, weather
+from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, OF_SECONDS, OLD_FILE, RESTORE, faults_for, weather
 from stretto.lab.simulation.faults.base import Strength, log_uniform
 from stretto.lab.simulation.network import Delay, Links
 from stretto.lab.simulation.spec import SimulationSpec
@@ -47,6 +47,9 @@ through, however long they last; but the longest time is long enough for what re
 _SHARE_OF_RESTORES = 0.1
 """The share of runs with a restore, if the faults are drawn. Such a run takes twice as long."""
 
+_SHARE_OF_OLD_FILES = 0.5
+"""The share of runs with old files, among those whose members change."""
+
 _SHARE_OF_SECONDS, _SECONDS_NS, _RARE = 0.03, (5_000_000_000, 30_000_000_000), 0.005
 """The share of runs with faults of time, their shortest and longest time with faults, and the frequency of their other faults."""
 
@@ -77,7 +80,7 @@ def draw_spec(
     durability = fixed.durability or drawn
     likely = 0.7 if fixed.faults else 0.35
     possible = [name for name in faults_for(durability, sequencers) if not fixed.faults or name in fixed.faults]
-    faults = tuple(name for name in possible if name not in (MEMBER, RESTORE, *OF_SECONDS) and random.random() < likely)
+    faults = tuple(name for name in possible if name not in (MEMBER, OLD_FILE, RESTORE, *OF_SECONDS) and random.random() < likely)
     pace = between(0.05, 1)
     timeouts = {name: round(getattr(Timeouts(), name) * pace * between(0.5, 2), 3) for name in Timeouts.__struct_fields__}
     transit = Delay("uniform", round(between(1_000, 200_000)), round(between(10, 50_000)))
@@ -115,7 +118,9 @@ def draw_spec(
         limits = msgspec.structs.replace(spec.limits, max_pending_requests=Limits().max_pending_requests)
         spec = msgspec.structs.replace(spec, costs=msgspec.structs.replace(costs, queue=Costs().queue), limits=limits)
     if MEMBER in possible and (strike := Random(f"{MEMBER}/{seed}")).random() < likely:
-        spec = _with_member(spec, {} if fixed.faults else {MEMBER: _draw_strength(strike)})
+        spec = _with_fault(_without(spec, APART_FROM_MEMBER), MEMBER, strike, fixed)
+        if OLD_FILE in possible and strike.random() < _SHARE_OF_OLD_FILES:
+            spec = _with_fault(spec, OLD_FILE, strike, fixed)
     if has_deadlines and not fixed.faults:
         spec = msgspec.structs.replace(spec, order=Random(f"order/{seed}").choice(("arrival", "arrival", "deadline", "auto")))
     if durability == "memory" and not fixed.faults:
@@ -126,8 +131,7 @@ def draw_spec(
     if slow.random() < (1 if fixed.faults else _SHARE_OF_SECONDS):
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)
     if RESTORE in possible and (strike := Random(f"{RESTORE}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
-        strength = {} if fixed.faults else {RESTORE: _draw_strength(strike)}
-        spec = msgspec.structs.replace(spec, faults=(*spec.faults, RESTORE), strengths=spec.strengths | strength)
+        spec = _with_fault(spec, RESTORE, strike, fixed)
     return spec.with_settings(fixed.settings)
 
 
@@ -153,11 +157,16 @@ def _with_seconds(spec: SimulationSpec, faults: tuple[str, ...], random: Random,
     )
 
 
-def _with_member(spec: SimulationSpec, strength: dict[str, Strength]) -> SimulationSpec:
-    """The same with other members now and then, and without the faults that do not go with that."""
-    faults = *(name for name in spec.faults if name not in APART_FROM_MEMBER), MEMBER
-    strengths = {name: known for name, known in spec.strengths.items() if name in faults}
-    return msgspec.structs.replace(spec, faults=faults, strengths=strengths | strength)
+def _with_fault(spec: SimulationSpec, name: str, random: Random, fixed: Fixed) -> SimulationSpec:
+    """The same with one more fault. Its strength is drawn, unless the faults are fixed."""
+    strength = {} if fixed.faults else {name: _draw_strength(random)}
+    return msgspec.structs.replace(spec, faults=(*spec.faults, name), strengths=spec.strengths | strength)
+
+
+def _without(spec: SimulationSpec, names: tuple[str, ...]) -> SimulationSpec:
+    """The same without these faults."""
+    strengths = {name: known for name, known in spec.strengths.items() if name not in names}
+    return msgspec.structs.replace(spec, faults=tuple(name for name in spec.faults if name not in names), strengths=strengths)
 
 
 def _crowded(spec: SimulationSpec, random: Random, operations: int | None) -> SimulationSpec:

@@ -35,6 +35,8 @@ SPARES = 2
 _LOOK_NS = 5_000_000
 _AGAIN_NS = 10_000_000
 """The nanoseconds after which an operator asks again if the leader has refused a change, or has given it up."""
+_ASKS_NS = 500_000_000
+"""The nanoseconds after which a host that is probed from a later epoch asks for its members, as `stretto.runtime.upkeep` does."""
 _ATTEMPTS = 100
 _GROWTH = 0.3
 _DEATHS, _POWER_CUTS = 0.4, 0.3
@@ -91,6 +93,10 @@ class Members:
         self._down = 0
         """How many members have failed at the end of a command, and were not started again yet."""
         self._random = Random(0)
+        self._asking: set[Address] = set()
+        """The members whose hosts have heard from a later epoch, and ask for its members."""
+        self.answers_hosts = True
+        """Whether a host of an earlier epoch that asks for the present members gets an answer."""
         lifecycle.is_settled = self.is_settled
         world.members = self
 
@@ -152,12 +158,22 @@ class Members:
         known = self._epochs[receiver.address]
         if epoch == known:
             receiver.arrive(source, messages)
-        elif epoch < known:  # the sender's host asks what has become of the members
+        elif epoch < known and self.answers_hosts:  # the sender's host asks what has become of the members
 
             def deliver(asker: Address, arrives_ns: int) -> None:
                 self._world.at(arrives_ns, self.succeed, self._world.machines[asker], self._memberships[known])
 
             self._world.carry(self._world.now_ns, receiver.address, source, 0, deliver)
+        elif epoch > known and source < len(self._replicas) > receiver.address and receiver.address not in self._asking:
+            self._asking.add(receiver.address)
+            self._world.at(self._world.now_ns + _ASKS_NS, self._learn, receiver, self._world.machines[source])
+
+    def _learn(self, member: Machine, asked: Machine) -> None:
+        """The host of a member has asked one that probes it from a later epoch. The member's file may name none of those that serve."""
+        self._asking.discard(member.address)
+        membership = self._memberships[self._epochs[asked.address]]
+        if self.answers_hosts and membership is not None and not asked.crashed:
+            self.succeed(member, membership)
 
     # What hosts do when the members have changed
 
@@ -190,6 +206,7 @@ class Members:
             self._over.add(address)
         else:
             former = machine.node
+            self._over.discard(address)  # with an old file, it may have heard of an epoch without it
             incarnation = carried_over(former.remembered, self._epochs[address], membership, self._places[address])
             self._epochs[address], self._incarnations[address] = epoch, incarnation
             written = machine.found if incarnation and former.standing is None else None
@@ -227,6 +244,12 @@ class Members:
         return replace(start, membership=membership, incarnation=self._incarnations[machine.address])
 
     # What operators do
+
+    def give_old_file(self, machine: Machine, random: Random) -> None:
+        """Let a member that is down, and has no data, start in any epoch so far that has named it."""
+        known = self._epochs[machine.address]
+        if machine in self._lifecycle.replicas:
+            self._epochs[machine.address] = random.choice([epoch for epoch in range(known + 1) if machine.address in self._groups[epoch]])
 
     def draw(self, random: Random) -> tuple[Address, ...]:
         """Draw other members, and let new processes wait to become some of them: one is replaced, or two come or go.

@@ -16,6 +16,7 @@
 - `roll_out`: replicas restart with newer code of the service, one after the other; `skip`: an operator gives up a request;
 - `member`: an operator replaces a member by a new process, or lets the cluster grow by two, and shrink again. It does not strike in runs
   with `attacker`, `old_copy` or `damaged_state`;
+- `old_file`, only with `member`: a member without state restarts in an earlier epoch, and hosts do not learn the present members;
 - `restore`: when the run would end, the cluster begins again with a backup, and the run is repeated. The clients go on, and messages of the
   former life arrive late.
 """
@@ -33,6 +34,7 @@ from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, 
 from stretto.lab.simulation.faults.clocks import ClocksSet, PausedVirtualMachine, Sleep
 from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, LateBegin, PowerCut, Restart, SequencerRestart
 from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
+from stretto.lab.simulation.faults.epochs import NoNews, OldFile
 from stretto.lab.simulation.faults.machines import ClockDrift, DamagedState, Member, Pause, RollOut, Skip, SlowNode, WrongClock
 from stretto.lab.simulation.faults.network import Deaf, Duplication, Loss, OneWayPartition, Partition, Reordering, SlowLink, StalledLink
 from stretto.lab.simulation.faults.notices import Notice
@@ -41,7 +43,7 @@ from stretto.lab.simulation.faults.restores import LateMessages
 ATTACKER = "attacker"
 """A run with this fault has keys."""
 
-MEMBER = "member"
+MEMBER, OLD_FILE = "member", "old_file"
 APART_FROM_MEMBER = (ATTACKER, "old_copy", "damaged_state")
 """The members do not change in runs with these faults."""
 
@@ -81,6 +83,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     "skip": (Skip,),
     "sequencer_restart": (SequencerRestart,),
     MEMBER: (Member,),
+    OLD_FILE: (OldFile, NoNews),
     "notice": (Notice,),
     RESTORE: (LateMessages,),
 }
