@@ -16,6 +16,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from itertools import pairwise
 from pathlib import Path
 from threading import Event
+from types import SimpleNamespace
 
 import click
 import msgspec
@@ -32,7 +33,7 @@ from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.membership import Membership
 from stretto.replication.administration import IN_DOUBT
 from stretto.replication.messages import ReconfigureReply
-from stretto.runtime.inquiry import life_in_earlier_epoch, members_to_follow, present_members
+from stretto.runtime.inquiry import Inquiry, life_in_earlier_epoch, members_to_follow, present_members
 from stretto.runtime.local_cluster import loopback_config
 from stretto.runtime.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.ports import free_ports
@@ -486,6 +487,27 @@ def test_later_members_are_followed_unless_a_majority_serves_another_life_on_pur
     later = Membership(1, config.cluster_digest(), b"real", (("c", 3), ("d", 4), ("e", 5)), (1, 2, 3), 0, 0, b"")
     answers = [{"in_service": True, "life": "aa", **majority}] * 2 + [{"life": later.life.hex(), "membership": msgspec.to_builtins(later)}]
     assert members_to_follow(config, answers) == (later if follows else None)
+
+
+@pytest.mark.parametrize(
+    ("said", "follows"),
+    [
+        ({"busy": {"for_s": 1}}, False),
+        ({}, True),
+        ({"busy": {"for_s": 1}, "epoch": 1}, True),
+        ({"busy": {"for_s": 1}, "is_ending": False}, True),
+    ],
+)
+def test_nobody_follows_the_members_that_an_earlier_release_names_while_it_may_be_storing_them(monkeypatch, said, follows):
+    """After a power cut, that leader would give the change up, and both epochs would serve."""
+    config, followed = parse(tomllib.loads(TABLES)), []
+    later = Membership(1, config.cluster_digest(), b"life", (("a", 1), ("b", 2), ("d", 4)), (1, 2, 3), 0, 0, b"")
+    metrics = {"epoch": 0, "membership": msgspec.to_builtins(later), **said}
+    monkeypatch.setattr("stretto.runtime.inquiry.ask", lambda *_: metrics)
+    monkeypatch.setattr("stretto.runtime.inquiry._answers", lambda _: [metrics, {}, {}])
+    Inquiry(SimpleNamespace(call_soon_threadsafe=lambda news: news()), config, followed.append, print, ("b", 2))._ask([1 << 16], ())
+    assert followed == [later] * follows
+    assert members_to_follow(config, [metrics, {}, {}]) == (later if follows else None)
 
 
 @pytest.mark.thorough
