@@ -254,13 +254,18 @@ class Timekeeper:
             self._keep(now_ns, self.offset_ns, median_ns, 0)
 
     def _latest_times(self, heard: dict[Address, Reading], now_ns: int) -> tuple[Era, list[tuple[int, int]]]:
-        """The latest era that we or these replicas have; and the age and offset of each of their times that has its origin."""
+        """The latest era that we or these replicas have; and the age and offset of each of their times that has its origin.
+
+        A replica that has missed the era of f others may have followed a leader that was cut off, so its time is older than it knows.
+        """
         answers = [(reading, self._answers[peer]) for peer, reading in heard.items()]
         told = [(reading.era, answer.age_ns, reading.offset_ns) for reading, answer in answers if answer.cluster_ns]
         if self.offset_ns is not None:
             told.append((self.era, self.age_ns(now_ns), self.offset_ns))
         latest = max((era for era, _, _ in told), default=())
-        return latest, [(age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
+        unknown_ns = FRESH_NS if sum(reading.era == latest for reading in heard.values()) >= self._group.quorums.f else 0
+        same = [(era, age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
+        return latest, [(age_ns + (era != latest) * unknown_ns, offset_ns) for era, age_ns, offset_ns in same]
 
     def _highest_ns(self, latest: Era, times: list[tuple[int, int]], lowest_ns: int) -> int:
         """The highest of the `_latest_times`, each less what may have been steered since it was confirmed.
