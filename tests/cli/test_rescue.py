@@ -232,8 +232,8 @@ def test_a_new_member_outranks_former_ones_only_with_the_log_that_began_its_epoc
     assert json.loads(capsys.readouterr().out)["epoch"] == epoch
 
 
-@pytest.mark.parametrize("status", ["lost state", "recovering"])
-def test_a_replica_that_counts_as_lost_is_not_left_out_if_it_has_a_log(tmp_path, monkeypatch, capsys, status):
+@pytest.mark.parametrize("status", ["lost state", "recovering", "observer"])
+def test_a_process_that_is_not_in_service_is_not_left_out_if_it_has_a_log(tmp_path, monkeypatch, capsys, status):
     monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)
     rescue_running(tmp_path, monkeypatch, status=status, in_service=False, last_position=210)
     assert "no data has come from" in capsys.readouterr().err

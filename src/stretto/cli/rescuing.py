@@ -115,7 +115,7 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     is_earlier_release = "last_normal_view" not in before  # it sends only committed entries, and only while it is in service
     position = before["committed" if is_earlier_release else "last_position"]
     counts_as_lost = before["status"] in ("lost state", "recovering")  # after a change of members, it may still have a log
-    sends = before["in_service"] or (counts_as_lost and not is_earlier_release)
+    sends = before["in_service"] or before["status"] == "observer" or (counts_as_lost and not is_earlier_release)
     if before["status"] == "resuming" or (counts_as_lost and not sends and position and "fsyncs" in before):
         raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
     if before["status"] == "storing":
