@@ -445,18 +445,25 @@ def test_a_client_goes_on_with_a_minority_for_as_long_as_no_other_replica_answer
     assert clock.is_known
 
 
-@pytest.mark.parametrize("step_ns", [0, -HOUR])
-def test_the_only_member_that_stays_does_not_undo_the_steering_that_it_has_missed(step_ns):
-    """Its own clock says nothing about those towards which the others have steered."""
+def test_a_change_of_members_that_stalls_does_not_set_the_time_back():
+    """Nobody steers meanwhile. If the time fell behind the clocks, it would jump to them at the next restart."""
     _, former = clock_of(n=1)
     port, clock = clock_of(n=1)
     clock.group.epoch = 1
     clock.keeper = type(clock.keeper)(clock.group)
     clock.take_over(former)
-    port.error_ns = step_ns
-    port.advance(FRESH_NS + 50_000 * MS)
+    port.advance(60_000 * MS)
     clock.on_timer()
-    assert clock.keeper.offset_ns == T - 5_000 * MS
+    assert clock.keeper.offset_ns == T
+
+
+@pytest.mark.parametrize(("age_ms", "since_ms", "agrees"), [(1_000, 1_000, True), (4_000, 0, False), (2_000, 2_000, False)])
+def test_a_member_that_may_have_missed_steering_does_not_count_for_a_change_of_members(age_ms, since_ms, agrees):
+    port, clock = clock_of()
+    clock.on_time_reply(1, reply(port, FRESH))
+    clock.on_time_reply(2, replace(reply(port, FRESH), era=clock.keeper.era, age_ns=age_ms * MS))
+    port.advance(since_ms * MS)
+    assert clock.is_with([2], 1) == agrees
 
 
 @pytest.mark.parametrize(("told_ns", "judged_by_ns"), [(T - HOUR, T - HOUR), (0, T)], ids=["the others' time", "the clocks"])

@@ -27,7 +27,7 @@ copy of the state: at once if the cluster grows, and at the next failure or chan
 Each must also have brought a recent ticket back. A late Join could otherwise make the entry name a start that is over, and
 the present one would count as having lost its state.
 
-Enough of the members that stay must have the cluster's time too. One that has missed a new origin would go on with a time that is ahead.
+Enough of the members that stay must have the cluster's time too. One that has missed steering, or a new origin, would let it jump.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ steered for long. A leader that hears of a later era keeps the time no more.
 A leader that hears only stale or slow answers may go on with a time that is behind. Then a replica that was away has a higher time, which
 would end all leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and
 everybody counts only the times with the origin of the latest era that it hears of. The leader gives such a time to clients only when f
-others have it too, so that the next leader hears of it. Likewise, the members change only when enough of those that stay have it.
+others have it too, so that the next leader hears of it. The members change only when enough of those that stay have the time fresh.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -152,7 +152,7 @@ class Timekeeper:
         return self._unshared != origin_of(self.era) or self.is_median
 
     def agrees(self, member: Address, now_ns: int) -> bool:
-        """Whether our time is fresh and of the latest origin, and this member's is known to have that origin, or to be hardly ahead."""
+        """Whether our time is fresh and of the latest origin, and this member's is fresh too, and has that origin or is hardly ahead."""
         own_ns, answer = self.offset_ns, self._answers.get(member)
         if own_ns is None or self.age_ns(now_ns) > FRESH_NS or self.latest_offset_ns(now_ns) != own_ns:
             return False
@@ -160,7 +160,9 @@ class Timekeeper:
             return True
         if answer is None or not answer.cluster_ns:
             return False
-        return origin_of(answer.era) == origin_of(self.era) or self._readings[member].most_ns <= own_ns + _CLOSE_NS
+        reading = self._readings[member]
+        is_fresh = answer.age_ns + now_ns - reading.asked_ns <= FRESH_NS
+        return is_fresh and (origin_of(answer.era) == origin_of(self.era) or reading.most_ns <= own_ns + _CLOSE_NS)
 
     def age_ns(self, now_ns: int) -> int:
         """How long ago the leader, or at the leader a majority, has confirmed our time."""
@@ -235,7 +237,7 @@ class Timekeeper:
         committed_ns, last_ns = log_times_ns
         if times:
             self._enter_era(latest, self._origin_after(latest, may_be_behind))
-            self._keep(now_ns, self._highest_ns(latest, times, lowest_ns), median_ns, committed_ns)
+            self._keep(now_ns, self._highest_ns(times, lowest_ns), median_ns, committed_ns)
         else:
             group.port.report("cluster's time taken from the clocks")
             self._enter_era(latest, (now_ns + median_ns,))
@@ -267,7 +269,7 @@ class Timekeeper:
         same = [(era, age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
         return latest, [(age_ns + (era != latest) * unknown_ns, offset_ns) for era, age_ns, offset_ns in same]
 
-    def _highest_ns(self, latest: Era, times: list[tuple[int, int]], lowest_ns: int) -> int:
+    def _highest_ns(self, times: list[tuple[int, int]], lowest_ns: int) -> int:
         """The highest of the `_latest_times`, each less what may have been steered since it was confirmed.
 
         A time counts only if it is further ahead of the youngest than steering and drift explain. Clients may have heard only the youngest.
@@ -276,12 +278,10 @@ class Timekeeper:
         stale_ns = max(0, least_age_ns - FRESH_NS)  # none of us has steered for this long
         ahead = [(age_ns, offset_ns) for age_ns, offset_ns in times if offset_ns - youngest_ns >= 2 * (age_ns - least_age_ns) // STEERING]
         highest_ns = max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
-        fully_steered_ns = max(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times)
-        if latest and latest[0] < self._group.epoch:  # former members may have steered it towards clocks that we do not know
-            return min(highest_ns, fully_steered_ns)
         if len(times) >= self._group.quorums.majority:
             return highest_ns
         # Others may have steered it towards the clocks, and have forgotten that.
+        fully_steered_ns = max(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times)
         return min(highest_ns, max(lowest_ns, fully_steered_ns))
 
     def _origin_after(self, latest: Era, may_be_behind: bool) -> Era:
