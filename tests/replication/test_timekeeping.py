@@ -585,8 +585,9 @@ def test_a_client_that_hears_only_a_minority_allows_for_a_leader_that_is_cut_off
     assert clock.wait_ns == wait_ms * MS
 
 
+@pytest.mark.parametrize("is_in_doubt", [False, True])
 @pytest.mark.parametrize("has_missed_era", [False, True])
-def test_a_leader_does_not_adopt_the_time_of_a_follower_of_its_cut_off_predecessor(has_missed_era):
+def test_a_leader_does_not_adopt_the_time_of_a_follower_of_its_cut_off_predecessor(has_missed_era, is_in_doubt):
     """That one has confirmed it for 3 s, while each side steered its own way. A follower of our own shows that we were paused."""
     port, clock = clock_of()
     clock.on_time_reply(1, replace(reply(port, FRESH), era=(0, 0, 0, 7)))
@@ -596,6 +597,9 @@ def test_a_leader_does_not_adopt_the_time_of_a_follower_of_its_cut_off_predecess
         clock.on_timer()
         clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
     assert clock.keeper.era == (0, 3, 0, 7)
+    if is_in_doubt:  # only later answers count
+        port.advance(MS)
+        clock.keeper.doubt(port.boot_ns)
     era = (0, 0, 0, 7) if has_missed_era else clock.keeper.era
     clock.on_time_reply(2, replace(reply(port, FRESH, 400 * MS), era=era, age_ns=2_500 * MS))
     assert clock.keeper.offset_ns == T + (0 if has_missed_era else 400 * MS)

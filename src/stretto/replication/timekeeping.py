@@ -265,7 +265,7 @@ class Timekeeper:
         if self.offset_ns is not None:
             told.append((self.era, self.age_ns(now_ns), self.offset_ns))
         latest = max((era for era, _, _ in told), default=())
-        unknown_ns = FRESH_NS if sum(reading.era == latest for reading in heard.values()) >= self._group.quorums.f else 0
+        unknown_ns = FRESH_NS if sum(reading.era == latest for reading in self._readings.values()) >= self._group.quorums.f else 0
         same = [(era, age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
         return latest, [(age_ns + (era != latest) * unknown_ns, offset_ns) for era, age_ns, offset_ns in same]
 
