@@ -500,6 +500,18 @@ def test_a_leader_that_has_lost_its_state_does_not_count_for_the_end_of_an_epoch
     assert r1.group.successor is r2.group.successor is None
 
 
+def test_a_leader_that_was_cut_off_does_not_make_the_change_that_it_wanted_before() -> None:
+    """The others have served meanwhile. It would stay alone, with a time that has missed their steering."""
+    epochs = Epochs(protocol("adaptive"), 3, machine)
+    stage, leader = epochs.last, epochs.replica(places(0)[0])
+    epochs.run(100 * MS)
+    leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0))))
+    stage.run(2_000 * MS, lambda flight: 0 not in (flight.source, flight.destination))
+    assert (leader.view, epochs.replica(places(1)[0]).group.last_normal_view) == (3, 1)
+    epochs.run(2_000 * MS)
+    assert (len(epochs.stages), leader.group.last_normal_view) == (1, 3)
+
+
 def test_a_change_that_was_given_up_is_another_one_than_the_next() -> None:
     """Else a member that has the entry of the first would take it for that of the second, and its log would differ for good."""
     epochs = Epochs(protocol("adaptive"), 3, machine)

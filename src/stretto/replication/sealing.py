@@ -47,7 +47,7 @@ class Sealing:
         """
         if self.is_given_up(merged, votes, voters):
             merged = merged[:-1]
-        configuration = self._next_configuration()
+        configuration = self._next_configuration(votes)
         if configuration is None or is_sealed(merged):
             return tuple(merged)
         return (*merged, self._entry_of(configuration, base + len(merged) + 1, hash_after(base_hash, merged)))
@@ -68,11 +68,17 @@ class Sealing:
             and all(vote.last_normal_view <= brought_by for vote in votes.values())
         )
 
-    def _next_configuration(self) -> Configuration | None:
-        """The configuration with which the view that we start is to end its log; None if it needs none."""
+    def _next_configuration(self, votes: Mapping[int, DoViewChange]) -> Configuration | None:
+        """The configuration with which the view that we start is to end its log; None if it needs none.
+
+        A change of members is dropped if others have served in a later view since we began it: what we checked may not hold any more.
+        """
         if self._group.successor is not None:
             return None
         wanted = self.wanted[1] if self.wanted is not None and self.wanted[0] == self._group.view else None
+        have_served = any(vote.last_normal_view > self._group.last_normal_view for vote in votes.values())
+        if have_served and wanted is not None and wanted.membership is not None:
+            wanted = None
         if self._shared.skipped is None:
             return wanted
         return msgspec.structs.replace(wanted or self._shared.state.configuration, skipped=self._shared.skipped)

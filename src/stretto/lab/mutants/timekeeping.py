@@ -134,6 +134,14 @@ MUTANTS = (
         scenario("test_time_under_long_faults.py::test_the_members_change_only_when_the_one_that_stays_has_the_time"),
     ),
     Mutant(
+        "members-changed-after-others-served",
+        "A leader drops its change of members if others have served since it checked their time",
+        "stretto.replication.sealing",
+        "if have_served and",
+        "if False and",
+        scenario("test_reconfiguration.py::test_a_leader_that_was_cut_off_does_not_make_the_change_that_it_wanted_before"),
+    ),
+    Mutant(
         "time-era-not-renewed",
         "Each leader begins an era, also if it goes on with the time of the former one",
         _TIMEKEEPING,
