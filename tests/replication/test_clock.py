@@ -50,7 +50,7 @@ class ClockPort(RecordingPort):
 def clock_of(index: int = 0, error_ns: int = 0, n: int = 3, **settings: Any) -> tuple[ClockPort, ClusterClock]:
     port = ClockPort(index, replicas=n)
     port.error_ns = error_ns
-    config = msgspec.structs.replace(CONFIG, replicas=CONFIG.replicas[:n], **settings)
+    config = msgspec.structs.replace(CONFIG, replicas=tuple(Member("127.0.0.1", 7_000 + index) for index in range(n)), **settings)
     state = ReplicatedState(NullMachine(), 1, 1)
     group = Group(port, config, index)
     group.enter_view(sealed=False)

@@ -603,3 +603,15 @@ def test_a_leader_does_not_adopt_the_time_of_a_follower_of_its_cut_off_predecess
     era = (0, 0, 0, 7) if has_missed_era else clock.keeper.era
     clock.on_time_reply(2, replace(reply(port, FRESH, 400 * MS), era=era, age_ns=2_500 * MS))
     assert clock.keeper.offset_ns == T + (0 if has_missed_era else 400 * MS)
+
+
+def test_a_follower_gives_a_new_origin_to_clients_only_when_a_majority_has_it():
+    """The three others could go on with a time that is ahead, and would never hear of this one."""
+    port, clock = clock_of(1, n=5)
+    qualities = []
+    for source, quality in ((0, KEPT), (2, FRESH)):
+        clock.on_time_reply(source, replace(reply(port, quality), era=(0, 0, 0, 7)))
+        port.take_sent()
+        clock.on_get_time(CLIENT, GetTime(port.now_ns))
+        qualities += told(port)
+    assert qualities == [STALE, FRESH]

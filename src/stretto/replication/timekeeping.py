@@ -12,7 +12,7 @@ steered for long. A leader that hears of a later era keeps the time no more.
 
 A leader that hears only stale or slow answers may go on with a time that is behind. Then a replica that was away has a higher time, which
 would end all leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and
-everybody counts only the times with the origin of the latest era that it hears of. The leader gives such a time to clients only when f
+everybody counts only the times with the origin of the latest era that it hears of. A replica gives such a time to clients only when f
 others have it too, so that the next leader hears of it. The members change only when enough of those that stay have the time fresh.
 
 All times here are offsets from this machine's boot clock.
@@ -130,7 +130,7 @@ class Timekeeper:
         self._confirmed_ns = -_NEVER
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
         self._kept_view = -1  # the last view in which we have taken the time over
-        self._unshared: Era | None = None  # an origin that we have drawn, until f others have it
+        self._unshared: Era | None = None  # an origin that we have drawn or adopted, until f others have it
         self._led_view = -1  # the last view that we led
         self._since_ns = -_NEVER  # answers to earlier questions do not count
         self._readings = {peer: Reading() for peer in group.peers}
@@ -200,13 +200,14 @@ class Timekeeper:
         if message.sent_ns < self._since_ns or not reading.take(message, now_ns):
             return
         self._answers[source] = message
-        if sum(origin_of(answer.era) == self._unshared for answer in self._answers.values()) >= self._group.quorums.f:
-            self._unshared = None
         if message.quality is TimeQuality.KEPT and source == self._group.leader:
             is_another = self._is_another(reading.era)
             if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self._confirmed_ns, self._steered_ns = reading.offset_ns, message.sent_ns, None
+                self._unshared = origin_of(reading.era) if origin_of(reading.era) != origin_of(self.era) else self._unshared
                 self.era = reading.era
+        if sum(origin_of(answer.era) == self._unshared for answer in self._answers.values()) >= self._group.quorums.f:
+            self._unshared = None
 
     def update(self, now_ns: int, median_ns: int, lowest_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> None:
         """Keep the time, if we lead and f others have answered lately.
