@@ -164,11 +164,11 @@ def test_a_time_that_a_new_leader_takes_from_a_slow_answer_gets_a_new_origin(rou
     assert (clock.keeper.era[3:] == (77,)) == keeps_origin
 
 
-def test_a_new_leader_does_not_go_back_behind_the_time_of_its_log():
+def test_a_new_leader_goes_back_behind_the_time_of_its_log_only_by_the_lead_of_a_stamp():
     port, clock = clock_of()
     commit(clock, T + HOUR)
     clock.on_time_reply(1, reply(port, FRESH))
-    assert clock.keeper.offset_ns == T + HOUR
+    assert clock.keeper.offset_ns == T + HOUR - _LEAD_NS
 
 
 def test_a_follower_does_not_take_the_time_from_the_clocks():
@@ -615,3 +615,11 @@ def test_a_follower_gives_a_new_origin_to_clients_only_when_a_majority_has_it():
         clock.on_get_time(CLIENT, GetTime(port.now_ns))
         qualities += told(port)
     assert qualities == [STALE, FRESH]
+
+
+def test_a_new_leader_does_not_adopt_the_lead_of_a_stamp():
+    """The next stamp could be ahead of that again, and changes of leader would add the leads up."""
+    port, clock = clock_of()
+    commit(clock, T + _LEAD_NS)
+    clock.on_time_reply(1, reply(port, FRESH))
+    assert clock.keeper.offset_ns == T

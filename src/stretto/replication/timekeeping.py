@@ -214,7 +214,8 @@ class Timekeeper:
 
         `median_ns`, `lowest_ns`: the offsets of the wall clocks' median, and of the lowest one. Any majority has a clock that is no higher
         than the true median, whatever has happened to the clocks of the others since we heard them.
-        `log_times_ns`: the times of the last committed entry, and of the last one. That may be of a time which the others have left.
+        `log_times_ns`: the least that the time was at the last committed entry; and the time of the last entry, which may be of a time
+        that the others have left.
         `waits_for_all`: whether more answers may come soon. One of them may have a fresh time, or outvote a wrong clock.
         """
         group = self._group
