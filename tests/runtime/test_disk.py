@@ -186,15 +186,18 @@ def test_no_message_waits_for_a_hint_but_it_is_synced_in_the_end(play: Play, syn
     play(config, scenario)
 
 
-def test_a_replica_is_not_in_service_before_its_state_is_synced(play, synced):
+@pytest.mark.parametrize("is_new_member", [False, True])
+def test_a_replica_is_not_in_service_before_its_state_is_synced(play, synced, is_new_member):
     """Commands would take a restore or a recovery for finished, though a crash would undo it."""
     config = local_config(1)
 
     async def scenario(hosting):
         with closing(disk_of(config, synced)) as disk:
             node, question = hosting.replica(0, disk), SimpleNamespace(seal=json.loads)
+            if is_new_member:  # in service, without the beginning of its epoch
+                node.metrics, node.standing = lambda: {"in_service": True, "epoch": 1}, object()
             disk.persist(Note(1))
-            node.port.bursts.sync()  # while it recovers
+            node.port.bursts.sync()  # while it fetches the state
             node.metrics, node.standing = lambda: {"in_service": True}, object()
             disk.persist(Note(2))
             assert not node.port.answer_while_busy(question, None)["in_service"]

@@ -240,6 +240,8 @@ def test_the_removed_members_are_named_if_no_member_has_the_state_from_before_a_
     assert "Do not end the removed members" in said(19, 0, 0)
     assert not said(20, 0, 0)
     assert not said(19, 0, None)
+    (kind,) = (kind for kind in KINDS if kind.name == "not_in_service")
+    assert said(20, 20, 19) == "replica 2 is not in service: it fetches the state from the others"
 
 
 def test_the_only_replica_with_state_is_named_while_another_one_still_recovers():

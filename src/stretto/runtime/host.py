@@ -28,7 +28,7 @@ from stretto.runtime.disk import Disk
 from stretto.runtime.failures import Failures
 from stretto.runtime.forking import inherited, sever
 from stretto.runtime.inquiry import why_not_to_follow
-from stretto.runtime.inspection import metrics_of
+from stretto.runtime.inspection import has_state, metrics_of
 from stretto.runtime.loop import DatagramLoop
 from stretto.runtime.names import Names
 from stretto.runtime.questions import Question, Questions
@@ -108,7 +108,7 @@ class NodeHost:
         self._report = report
         self.disk = disk
         self.has_stored_state = disk is None
-        """Whether the state with which the replica came into service is as durable as it gets. Until then, a crash would undo that."""
+        """Whether the state that the replica began with, or has fetched, is as durable as it gets. Until then, a crash would undo that."""
         self.disk_metrics: Callable[[], dict[str, Any]] = dict if disk is None else disk.metrics
         """What the metrics say of the process's disk. The host that answers for an observer has no disk of its own."""
         self.awaits_membership = False
@@ -161,7 +161,8 @@ class NodeHost:
         """Make durable what the node has persisted. Raises what `Disk.sync` does."""
         assert self.disk is not None
         self.disk.sync(self.loop)
-        self.has_stored_state = self.has_stored_state or getattr(self.node, "standing", None) is not None
+        if not self.has_stored_state and self.node is not None and getattr(self.node, "standing", None) is not None:
+            self.has_stored_state = has_state(self.node.metrics())
 
     def serve(self) -> None:
         """Wait for datagrams on all sockets. If the system has no room for that now, upkeep tries it again."""

@@ -16,6 +16,7 @@ from stretto.core.state_machine import name_in
 from stretto.runtime.addresses import text_of
 from stretto.runtime.batching import BATCHED
 from stretto.runtime.histogram import Histogram
+from stretto.runtime.inquiry import lacks_beginning
 from stretto.runtime.kernel_clock import clock_error_ms
 from stretto.security.keys import Ring
 
@@ -61,11 +62,16 @@ def work_of(host: NodeHost) -> int:
     return host.wire.messages_received + (0 if state is None else int(state.operations))
 
 
+def has_state(metrics: dict[str, Any]) -> bool:
+    """Whether a replica is in service, and has the state with which its epoch began. A new member may be in service before that."""
+    return bool(metrics.get("in_service")) and not lacks_beginning(metrics, metrics.get("committed", 0))
+
+
 def metrics_of(host: NodeHost) -> dict[str, Any]:
     """The node's metrics and the runtime's counters. `ignored_messages` counts what either of them ignored, by reason."""
     assert host.node is not None
     has_stored_state, metrics = host.has_stored_state, host.node.metrics()
-    if metrics.get("in_service") and not has_stored_state:
+    if not has_stored_state and has_state(metrics):
         metrics.update(in_service=False, status="storing")
     ignored = Counter(metrics.get("ignored_messages", {})) + host.refused
     metrics.update({name: getattr(host.wire, name) for name in _COUNTERS})

@@ -264,6 +264,8 @@ def not_in_service(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
         if not metrics.get("in_service", True):
             yield f"{seen.name(address)} is not in service: it {DOING.get(metrics['status'], metrics['status'])}"
+        elif address in seen.replicas and not _has_beginning(metrics):
+            yield f"{seen.name(address)} is not in service: it {DOING['recovering']}"
 
 
 @_kind("warning", "1m", "a replica runs, but is cut off from the others and falls behind; look at the network.")
