@@ -13,6 +13,7 @@ from test_time import HOUR_S, SECOND, Cluster
 from kinds import all_if_thorough
 from stretto.core.config import Timeouts
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
+from stretto.replication.messages import Join
 from stretto.replication.timekeeping import Timekeeper, origin_of
 
 RARE_HEARTBEATS = Timeouts(
@@ -199,6 +200,19 @@ def test_a_leader_that_does_not_know_of_its_successor_is_not_confirmed_by_that_o
         cluster.work(30)
         assert (former.node.view, successor.node.view) == (0, 1)
     cluster.check_leases()
+
+
+def test_a_cluster_grows_only_when_all_members_that_run_have_the_time(monkeypatch):
+    """One without it would be a majority with the new ones."""
+    cluster = BusyCluster(timeouts=RARE_HEARTBEATS)
+    leader, _, stale = cluster.replicas
+    new = [("new", 1), ("new", 2)]
+    deafen(monkeypatch, [stale], leader.address)
+    cluster.work(5)
+    monkeypatch.setattr(leader.node.reconfiguration, "_is_ready", lambda _: True)
+    for place in new:
+        leader.node.reconfiguration.on_join(cluster.clients[0].address, Join(place, 1))
+    assert "do not have the cluster's time" in leader.node.change_members(0, (*leader.node.config.places, *new))
 
 
 def test_the_members_change_only_when_the_one_that_stays_has_the_time(monkeypatch):

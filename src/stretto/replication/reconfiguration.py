@@ -27,7 +27,8 @@ copy of the state: at once if the cluster grows, and at the next failure or chan
 Each must also have brought a recent ticket back. A late Join could otherwise make the entry name a start that is over, and
 the present one would count as having lost its state.
 
-Enough of the members that stay must have the cluster's time too. One that has missed steering, or a new origin, would let it jump.
+A majority of the next members must have the cluster's time too, or else all that stay and are heard. A member that has missed steering, or
+a new origin, would let it jump.
 """
 
 from __future__ import annotations
@@ -171,7 +172,7 @@ class Reconfiguration(Part):
         if behind := [process for process in new if not self._is_ready(process)]:
             return f"new members still fetch the state: {', '.join(map(str, behind))}", progress
         staying = [member for member, place in enumerate(self._config.places) if place in wanted]
-        if not self._clock.is_with(staying, needed_to_end(self.group.n, len(wanted))):
+        if not self._clock.is_with(staying, min(sum(map(self._is_heard, staying)), len(wanted) // 2 + 1)):
             return "members that stay do not have the cluster's time yet", progress
         configuration = msgspec.structs.replace(self.state.configuration, membership=self._membership(wanted))
         self.shared.want_view("configuration", configuration=configuration)
