@@ -623,3 +623,10 @@ def test_a_new_leader_does_not_adopt_the_lead_of_a_stamp():
     commit(clock, T + _LEAD_NS)
     clock.on_time_reply(1, reply(port, FRESH))
     assert clock.keeper.offset_ns == T
+
+
+def test_a_follower_takes_no_time_from_a_leader_whose_view_it_has_not_entered():
+    port, clock = clock_of(1)
+    clock.group.change_status(Status.VIEW_CHANGE)
+    clock.on_time_reply(0, reply(port, KEPT))
+    assert clock.keeper.offset_ns is None

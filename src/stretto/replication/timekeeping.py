@@ -24,7 +24,7 @@ from typing import Any, TypeAlias
 
 from stretto.core.leases import STEERING
 from stretto.core.node import Address
-from stretto.replication.group import Group
+from stretto.replication.group import Group, Status
 from stretto.replication.messages import TimeQuality, TimeReply
 
 FRESH_NS = 3_000_000_000
@@ -193,14 +193,17 @@ class Timekeeper:
         self._since_ns, self._confirmed_ns = now_ns, min(self._confirmed_ns, now_ns - FRESH_NS - 1)
 
     def hear(self, source: Address, message: TimeReply, now_ns: int) -> None:
-        """Take another replica's answer. Follow it if it is the leader's, unless the leader's machine has stood still."""
+        """Take another replica's answer. Follow it if it is the leader's, unless the leader's machine has stood still.
+
+        We follow only a leader whose view we have entered. Otherwise it could steer while an earlier change of members may still commit.
+        """
         reading = self._readings[source]
         if message.cluster_ns:
             self._rough_ns = message.cluster_ns - now_ns
         if message.sent_ns < self._since_ns or not reading.take(message, now_ns):
             return
         self._answers[source] = message
-        if message.quality is TimeQuality.KEPT and source == self._group.leader:
+        if message.quality is TimeQuality.KEPT and source == self._group.leader and self._group.status is not Status.VIEW_CHANGE:
             is_another = self._is_another(reading.era)
             if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self._confirmed_ns, self._steered_ns = reading.offset_ns, message.sent_ns, None
