@@ -630,3 +630,23 @@ def test_a_follower_takes_no_time_from_a_leader_whose_view_it_has_not_entered():
     clock.group.change_status(Status.VIEW_CHANGE)
     clock.on_time_reply(0, reply(port, KEPT))
     assert clock.keeper.offset_ns is None
+
+
+def test_a_leader_withholds_an_origin_that_it_has_inherited_from_a_single_replica():
+    port, clock = clock_of(n=5)
+    clock.on_time_reply(1, replace(reply(port, STALE), era=(0, 0, 0, 3)))
+    clock.on_time_reply(2, replace(reply(port, FRESH), era=(0, 0, 0, 7)))
+    assert clock.keeper.era == (0, 0, 0, 7)
+    assert not clock.keeper.is_shared
+    clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
+    assert clock.keeper.is_shared
+
+
+def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
+    """A leader that does not hear that clock would go on with the higher time."""
+    port, clock = clock_of(error_ns=-HOUR)
+    for source, era in ((1, (0, 0, 0, 7)), (2, (0, 0, 0, 3))):
+        clock.on_time_reply(source, replace(reply(port, STALE, stale_ns=43_000 * MS), era=era))
+    assert clock.keeper.offset_ns == T - 4_000 * MS
+    assert clock.keeper.era > (0, 0, 0, 7)
+    assert not clock.keeper.is_shared

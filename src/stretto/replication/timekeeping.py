@@ -70,6 +70,17 @@ def _least_ns(offset_ns: int, age_ns: int) -> int:
     return offset_ns - 2 * max(0, age_ns - FRESH_NS) // STEERING
 
 
+def _highest_ns(times: list[tuple[int, int]]) -> int:
+    """The highest of some times of one origin, each an age and an offset, less what may have been steered since it was confirmed.
+
+    A time counts only if it is further ahead of the youngest than steering and drift explain. Clients may have heard only the youngest.
+    """
+    least_age_ns, youngest_ns = min(times)
+    stale_ns = max(0, least_age_ns - FRESH_NS)  # none of them has steered for this long
+    ahead = [(age_ns, offset_ns) for age_ns, offset_ns in times if offset_ns - youngest_ns >= 2 * (age_ns - least_age_ns) // STEERING]
+    return max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
+
+
 class Reading:
     """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
 
@@ -207,8 +218,17 @@ class Timekeeper:
             is_another = self._is_another(reading.era)
             if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self._confirmed_ns, self._steered_ns = reading.offset_ns, message.sent_ns, None
-                self._unshared = origin_of(reading.era) if origin_of(reading.era) != origin_of(self.era) else self._unshared
-                self.era = reading.era
+                self._adopt(reading.era)
+        self._note_sharing()
+
+    def _adopt(self, era: Era) -> None:
+        """Go on in this era. If its origin is new to us, we do not know yet that a majority has it."""
+        if origin_of(era) != origin_of(self.era):
+            self._unshared = origin_of(era)
+        self.era = era
+        self._note_sharing()
+
+    def _note_sharing(self) -> None:
         if sum(origin_of(answer.era) == self._unshared for answer in self._answers.values()) >= self._group.quorums.f:
             self._unshared = None
 
@@ -241,11 +261,14 @@ class Timekeeper:
             return
         committed_ns, last_ns = log_times_ns
         if times:
-            self._enter_era(latest, self._origin_after(latest, may_be_behind))
-            self._keep(now_ns, self._highest_ns(times, lowest_ns), median_ns, committed_ns)
+            highest_ns = _highest_ns(times)
+            safe_ns = min(highest_ns, self._bound_ns(times, lowest_ns))
+            self._enter_era(latest, self._origin_after(latest, may_be_behind or safe_ns < highest_ns))
+            self._keep(now_ns, safe_ns, median_ns, committed_ns)
         else:
             group.port.report("cluster's time taken from the clocks")
             self._enter_era(latest, (now_ns + median_ns,))
+            self._unshared = None  # no member of this majority has a time that could come back
             self._keep(now_ns, median_ns, median_ns, last_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
@@ -274,27 +297,17 @@ class Timekeeper:
         same = [(era, age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
         return latest, [(age_ns + (era != latest) * unknown_ns, offset_ns) for era, age_ns, offset_ns in same]
 
-    def _highest_ns(self, times: list[tuple[int, int]], lowest_ns: int) -> int:
-        """The highest of the `_latest_times`, each less what may have been steered since it was confirmed.
-
-        A time counts only if it is further ahead of the youngest than steering and drift explain. Clients may have heard only the youngest.
-        """
-        least_age_ns, youngest_ns = min(times)
-        stale_ns = max(0, least_age_ns - FRESH_NS)  # none of us has steered for this long
-        ahead = [(age_ns, offset_ns) for age_ns, offset_ns in times if offset_ns - youngest_ns >= 2 * (age_ns - least_age_ns) // STEERING]
-        highest_ns = max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
+    def _bound_ns(self, times: list[tuple[int, int]], lowest_ns: int) -> int:
+        """The most that the time can safely be. Unless a majority has it, others may have steered it, and have forgotten that."""
         if len(times) >= self._group.quorums.majority:
-            return highest_ns
-        # Others may have steered it towards the clocks, and have forgotten that.
-        fully_steered_ns = max(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times)
-        return min(highest_ns, max(lowest_ns, fully_steered_ns))
+            return _NEVER
+        return max(lowest_ns, *(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times))
 
     def _origin_after(self, latest: Era, may_be_behind: bool) -> Era:
         """The origin under which we go on with the time of the `latest` era."""
         if may_be_behind:
             step = self._group.port.random.randrange(1, _ORIGINS)
-            self._unshared = (sum(origin_of(latest)) + step,)  # higher, since the rest of the era may stay
-            return self._unshared
+            return (sum(origin_of(latest)) + step,)  # higher, since the rest of the era may stay
         return origin_of(latest)
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
@@ -303,7 +316,7 @@ class Timekeeper:
         if origin_of(latest) != origin_of(self.era):
             self._steered_ns = None
         begins = (group.epoch, group.view, group.port.written or 0) if self._kept_view != group.view else ()
-        self.era = max(latest[:3], begins) + origin
+        self._adopt(max(latest[:3], begins) + origin)
 
     def _keep(self, now_ns: int, highest_ns: int, median_ns: int, log_time_ns: int) -> None:
         """Steer our time. Adopt the highest time of any replica instead if we have not been keeping it, or our machine was paused."""

@@ -41,8 +41,8 @@ MUTANTS = (
         "time-lower-one-taken-over",
         "A new leader goes on with the highest time that it and f others have",
         _TIMEKEEPING,
-        "highest_ns = max(",
-        "highest_ns = min(",
+        "return max(_least_ns(",
+        "return min(_least_ns(",
         scenario("test_time.py::test_a_new_leader_whose_virtual_machine_was_paused_takes_the_time_of_the_others"),
     ),
     Mutant(
