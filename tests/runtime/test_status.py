@@ -117,7 +117,9 @@ def test_a_configuration_of_a_cluster_that_has_begun_anew() -> None:
     former = msgspec.structs.replace(CONFIG, epoch=Epoch(2, "11265e76ccc96f79"))
     (warning,) = warnings(former, members({}, {"epoch": 0}, {"epoch": 1}))
     assert "remove that table" in warning
-    assert warnings(former, members({"epoch": 2}, {"epoch": 1}, {"epoch": 2})) == []
+    assert warnings(former, members({"epoch": 2}, {"epoch": 1}, {"epoch": 2})) == [
+        "replica 1 has not learned of the last change of members, and lacks the calls since"
+    ]
 
 
 @pytest.mark.parametrize(
