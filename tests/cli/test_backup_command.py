@@ -23,7 +23,7 @@ from hosting import patient
 from large_services import Large
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.backup import _lacking_methods, backup_for
-from stretto.cli.backup_source import wait_until_committed
+from stretto.cli.backup_source import _wait_until_committed
 from stretto.cli.main import run
 from stretto.core.config import Durability
 from stretto.core.membership import Membership
@@ -226,7 +226,7 @@ def test_a_backup_does_not_wait_for_a_leader_that_is_cut_off(monkeypatch):
     answers = [serving | {"view": 0, "leader": 0, "committed": 8, "last_position": 20}, serving, serving]
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: answers[index])
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 5.0)
-    assert wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
+    assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
 
 
 @pytest.mark.parametrize("removed", [False, True])
@@ -245,7 +245,7 @@ def test_no_backup_is_made_from_an_observer_of_another_life(monkeypatch):
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: serving)
     monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda config, index: {"life": "bb", "committed": 500})
     with pytest.raises(stretto.StrettoError, match="the observer has the state of another life"):
-        wait_until_committed(loopback_config(3, "adaptive", SERVICE), ("127.0.0.1", 1))
+        _wait_until_committed(loopback_config(3, "adaptive", SERVICE), ("127.0.0.1", 1))
 
 
 FRAIL = """
@@ -300,9 +300,9 @@ def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoc
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: answers[index])
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="backup rescue"):
-        wait_until_committed(config, None)
+        _wait_until_committed(config, None)
     answers[:2] = [late | {"committed": 20, "last_position": 20, "membership": began}] * 2
-    assert wait_until_committed(config, None) == (0, 20, b"\xaa")
+    assert _wait_until_committed(config, None) == (0, 20, b"\xaa")
 
 
 @pytest.mark.thorough
@@ -312,13 +312,13 @@ def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkey
     former, new = (LocalCluster.create(tmp_path / name, config) for name in ("former", "new"))
 
     def begin_anew_after_the_look(config, observer):
-        seen = wait_until_committed(config, observer)
+        seen = _wait_until_committed(config, observer)
         former.stop()
         new.start()
         assert run(["kv", "put", "b", "2", "--config", str(new.file)]) == 0
         return seen
 
-    monkeypatch.setattr("stretto.cli.backup.wait_until_committed", begin_anew_after_the_look)
+    monkeypatch.setattr("stretto.cli.backup_source._wait_until_committed", begin_anew_after_the_look)
     with running_with_a_key(former, new):
         assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 1
     assert "started anew" in capsys.readouterr().err
@@ -431,7 +431,7 @@ def test_a_backup_is_not_made_from_a_member_of_another_life(monkeypatch):
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     answers = [serving | {"life": "bb", "view": 5, "leader": 2, "committed": 90, "last_position": 90}, serving, serving]
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: answers[index])
-    assert wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
+    assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
 
 
 def test_a_majority_of_the_former_members_gives_no_backup_of_a_cluster_that_has_grown(monkeypatch):
@@ -440,7 +440,7 @@ def test_a_majority_of_the_former_members_gives_no_backup_of_a_cluster_that_has_
     cut_off["membership"] = msgspec.to_builtins(Membership(1, grown.cluster_digest(), b"\xaa", grown.places, (1, 2, 3, 4, 5), 0, 20, b""))
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: cut_off if index < 2 else None)
     with pytest.raises(stretto.ClusterUnavailable, match="members have changed"):
-        wait_until_committed(msgspec.structs.replace(grown, replicas=grown.replicas[:3]), None)
+        _wait_until_committed(msgspec.structs.replace(grown, replicas=grown.replicas[:3]), None)
 
 
 @pytest.mark.parametrize("has_present_file", [True, False])
@@ -454,7 +454,7 @@ def test_replicas_that_have_missed_the_end_of_their_epoch_do_not_say_how_far_a_b
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: next(answers))
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 1.0)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
-        wait_until_committed(config.with_members(members) if has_present_file else config, None)
+        _wait_until_committed(config.with_members(members) if has_present_file else config, None)
 
 
 def test_a_replica_that_two_names_lead_to_is_no_majority_for_a_backup(monkeypatch):
@@ -463,7 +463,7 @@ def test_a_replica_that_two_names_lead_to_is_no_majority_for_a_backup(monkeypatc
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: cut_off if index < 2 else None)
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
-        wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
+        _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
 
 
 def test_no_backup_is_made_from_members_that_are_still_storing_the_end_of_their_epoch(monkeypatch):
@@ -472,7 +472,7 @@ def test_no_backup_is_made_from_members_that_are_still_storing_the_end_of_their_
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda _, index: ending | {"is_ending": True} if index else None)
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable):
-        wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
+        _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
 
 
 def test_two_processes_that_were_replaced_in_turn_are_no_majority_for_a_backup(monkeypatch):
@@ -481,4 +481,4 @@ def test_two_processes_that_were_replaced_in_turn_are_no_majority_for_a_backup(m
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda _, index: answers[index])
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
-        wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
+        _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from stretto.cli.asking import load_present
-from stretto.cli.backup_source import MembersChanged, wait_until_committed
+from stretto.cli.backup_source import choose_source
 from stretto.cli.copying import copy_state, header_for
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.log import Entered
@@ -49,16 +49,9 @@ def command() -> None:
 def make(file: Path, observer: Place | None, config_file: Path, as_json: bool) -> None:
     """Write the state of a running cluster into FILE: everything that calls had returned before this command was started."""
     from stretto.catalog import protocol_for
-    from stretto.runtime.metrics import require_admin
     from stretto.storage.backup import BackupWriter
 
-    config = load_present(config_file)
-    require_admin(config, "copy the state")
-    try:
-        source, target, life = wait_until_committed(config, observer)
-    except MembersChanged:
-        config = load_present(config_file)
-        source, target, life = wait_until_committed(config, observer)
+    config, source, target, life = choose_source(config_file, observer)
     asked = config if observer is None else config.observed_at(observer)
     with ended_by_signals(), BackupWriter(file, header_for(config, life, target)) as writer, progress_line(start="copying") as progress:
         try:

@@ -5,9 +5,12 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from stretto.cli.asking import load_present
 from stretto.core.errors import ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from stretto.core.config import ClusterConfig
     from stretto.core.membership import Place
 
@@ -20,11 +23,24 @@ _PATIENCE_SECONDS = 30.0
 """The longest wait for a replica that has committed enough, in seconds."""
 
 
-class MembersChanged(ClusterUnavailable):
+class _MembersChanged(ClusterUnavailable):
     """The replicas that were asked are not the members any more."""
 
 
-def wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:
+def choose_source(config_file: Path, observer: Place | None) -> tuple[ClusterConfig, int, int, bytes]:
+    """The configuration with the present members, and what `_wait_until_committed` returns for them. Raises StrettoError."""
+    from stretto.runtime.metrics import require_admin
+
+    config = load_present(config_file)
+    require_admin(config, "copy the state")
+    try:
+        return config, *_wait_until_committed(config, observer)
+    except _MembersChanged:
+        config = load_present(config_file)
+        return config, *_wait_until_committed(config, observer)
+
+
+def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:
     """A replica that has committed all that any has now, the position, and the life of the cluster. A follower, if there is one.
 
     With an `observer`, that has it too. Only the latest epoch counts: replicas that have missed the end of an earlier one know nothing of
@@ -73,7 +89,7 @@ def _in_service(config: ClusterConfig) -> _Answers:
 
 
 def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:
-    """The replicas that know of no later members. Raises MembersChanged if a majority would need the others.
+    """The replicas that know of no later members. Raises _MembersChanged if a majority would need the others.
 
     A replica counts only under its own index: an outdated record of another's name may lead to it too.
     """
@@ -83,7 +99,7 @@ def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:
     named = {index: members for index, metrics in known.items() if (members := members_in(metrics)) is not None}
     later = {index for index, members in named.items() if members.epoch > epoch and members.replicas != config.places}
     if later and len(known) - len(later) <= config.n // 2:
-        raise MembersChanged("the members have changed meanwhile; try again")
+        raise _MembersChanged("the members have changed meanwhile; try again")
     later |= {index for index, metrics in known.items() if metrics.get("is_ending")}
     return {index: metrics for index, metrics in known.items() if index not in later and metrics.get("address", index) == index}
 
