@@ -20,7 +20,7 @@ from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.cli.member import _lacking
-from stretto.core.config import ClusterConfig, Limits, Member, Multicast
+from stretto.core.config import OBSERVER, ClusterConfig, Limits, Member, Multicast
 from stretto.core.http import Http
 from stretto.core.membership import Membership
 from stretto.dashboard.history import History
@@ -269,9 +269,12 @@ def test_a_member_that_has_missed_a_change_of_members_does_not_count_as_serving(
     assert _lacking(config)["a:0"] == "has not learned of the last change of members"
 
 
-def test_an_observer_at_the_place_of_a_member_is_not_blamed_on_a_restore():
-    config = ClusterConfig(tuple(Member("a", port) for port in (1, 2, 3)))
-    serving = {"state": "running", "metrics": {"joining": ["a:1"]}}
-    refusing = {"address": "a:1", "state": "silent", "metrics": None, "problem": "only if the cluster was restored"}
-    (said,) = (text for _, text in warned(config, [refusing, serving, serving]))
-    assert said == "replica 0 at a:1 runs as an observer; if this lasts, start it again with the present file"
+def test_an_observer_at_the_place_of_a_member_is_not_blamed_on_a_restore(monkeypatch):
+    def ask(config, *_):
+        if config.protocol != OBSERVER:
+            raise stretto.ClusterUnavailable("replica 0 refused the question: only if the cluster was restored")
+        return {"status": "observer"}
+
+    monkeypatch.setattr("stretto.runtime.metrics.ask", ask)
+    (member,) = ask_members(ClusterConfig((Member("127.0.0.1", 1),)))
+    assert member["problem"].startswith("replica 0 at 127.0.0.1:1 runs as an observer")

@@ -122,7 +122,8 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
         raise StrettoError(f"replica {index} has state, and waits for its disk: keep it running, make room if that is full, and try again")
     if not sends or not position:
         who = f"the observer at {place[0]}:{place[1]}" if before["status"] == "observer" else f"replica {index}"
-        raise StrettoError(f"{who} has no state to copy: its status is {before['status']}, at position {position}; leave it out")
+        advice = "leave it out, or if its data directory is a former member's, end it and name that"
+        raise StrettoError(f"{who} has no state to copy: its status is {before['status']}, at position {position}; {advice}")
     header = header_for(config, bytes.fromhex(before["life"]), position)
     with BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
         asyncio.run(copy_state(asked, protocol_for(config).message_types, index, position, writer, progress, rescues=True))

@@ -19,6 +19,9 @@ from stretto.runtime.questions import questions_of
 from stretto.runtime.sealing import keys_of
 from stretto.runtime.streams import LENGTH_BYTES, with_length
 
+REFUSED = "refused the question"
+"""What an error says of a process that runs, and does not answer for this configuration."""
+
 
 def spoken_name(config: ClusterConfig, address: int) -> str:
     """The name of a member in messages."""
@@ -72,7 +75,7 @@ def ask(
         reason = f"it {what}, or has other keys"
         if config.epoch is not None:
             reason = f"{reason}; only if the cluster was restored or begins anew, remove [epoch] from all its files"
-        raise ClusterUnavailable(f"{who} refused the question: {reason}") from None
+        raise ClusterUnavailable(f"{who} {REFUSED}: {reason}") from None
     return with_former_keys(metrics)
 
 

@@ -9,7 +9,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import StrettoError
 from stretto.core.http import host_and_port
 from stretto.runtime.inquiry import members_to_follow
-from stretto.runtime.metrics import fetch_metrics, is_normal
+from stretto.runtime.metrics import REFUSED, fetch_metrics, is_normal, metrics_or_none
 from stretto.runtime.threads import side_by_side
 
 DOING = {
@@ -40,13 +40,24 @@ def ask_members(config: ClusterConfig, timeout_s: float = 1.0) -> list[dict[str,
         try:
             metrics = fetch_metrics(config, address, timeout_s)
         except StrettoError as error:
-            return {**known, "state": "silent", "metrics": None, "problem": str(error)}
+            return {**known, "state": "silent", "metrics": None, "problem": _problem(config, address, str(error), timeout_s)}
         if metrics.get("epoch") == config.epoch_number and (other := metrics.get("address", address)) != address:
             problem = f"replica {other} answers at {known['address']}: the record of that name is out of date here, or the files differ"
             return {**known, "state": "silent", "metrics": None, "problem": problem}
         return {**known, "state": "running", "metrics": metrics}
 
     return side_by_side(ask, range(len(config.members)))
+
+
+def _problem(config: ClusterConfig, address: int, error: str, timeout_s: float) -> str:
+    """Why a member has not answered. A process that waits at its place as an observer refuses the question for a member."""
+    host, port = place = config.members[address].host, config.members[address].port
+    if REFUSED in error and (metrics_or_none(config.observed_at(place), 0, timeout_s) or {}).get("status") == "observer":
+        return (
+            f"replica {address} at {host}:{port} runs as an observer: no member has told it that it is one. If a majority serves, start it"
+            " again with the present file; if not, keep its data directory"
+        )
+    return error
 
 
 def ask_present_members(config: ClusterConfig, timeout_s: float = 1.0) -> tuple[ClusterConfig, list[dict[str, Any]]]:

@@ -247,11 +247,8 @@ def forgotten_members(seen: Seen) -> Iterator[str]:
 
 @_kind("warning", "1m", "a member does not answer. Of three replicas, one may be lost.")
 def replica_down(seen: Seen) -> Iterator[str]:
-    observers = {place for metrics in seen.replicas.values() for place in metrics.get("joining", ())}
     for address, member in enumerate(seen.members):
-        if "problem" in member and member["address"] in observers:
-            yield f"{seen.name(address)} at {member['address']} runs as an observer; if this lasts, start it again with the present file"
-        elif "problem" in member:
+        if "problem" in member:
             yield member["problem"]
         elif member["state"] == "died":
             yield f"{seen.name(address)} has died; its log is {member['log']}"
