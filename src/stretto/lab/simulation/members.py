@@ -36,7 +36,7 @@ _LOOK_NS = 5_000_000
 _AGAIN_NS = 10_000_000
 """The nanoseconds after which an operator asks again if the leader has refused a change, or has given it up."""
 _ASKS_NS = 500_000_000
-"""The nanoseconds after which a host that is probed from a later epoch asks for its members, as `stretto.runtime.upkeep` does."""
+"""The nanoseconds after which a host that is probed from a later epoch learns its members. A real one asks at most this often."""
 _ATTEMPTS = 100
 _GROWTH = 0.3
 _DEATHS, _POWER_CUTS = 0.4, 0.3
@@ -164,7 +164,7 @@ class Members:
                 self._world.at(arrives_ns, self.succeed, self._world.machines[asker], self._memberships[known])
 
             self._world.carry(self._world.now_ns, receiver.address, source, 0, deliver)
-        elif epoch > known and source < len(self._replicas) > receiver.address and receiver.address not in self._asking:
+        elif epoch > known and max(source, receiver.address) < len(self._replicas) and receiver.address not in self._asking:
             self._asking.add(receiver.address)
             self._world.at(self._world.now_ns + _ASKS_NS, self._learn, receiver, self._world.machines[source])
 
