@@ -244,9 +244,9 @@ def test_a_limit_that_was_allowed_once_is_not_computed_again() -> None:
     hear(clock, port, 0, 0)
     assert clock.allows(T)
     limit = clock.limit_ns
-    port.advance(HOUR)
+    port.advance(2_000 * MS)
     assert clock.limit_ns == limit
-    assert clock.allows(T + HOUR)
+    assert clock.allows(T + 2_000 * MS)
 
 
 def test_a_replica_that_has_just_started_allows_no_stamp_until_it_has_heard_the_others() -> None:

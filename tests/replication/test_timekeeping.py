@@ -637,9 +637,9 @@ def test_a_leader_withholds_an_origin_that_it_has_inherited_from_a_single_replic
     clock.on_time_reply(1, replace(reply(port, STALE), era=(0, 0, 0, 3)))
     clock.on_time_reply(2, replace(reply(port, FRESH), era=(0, 0, 0, 7)))
     assert clock.keeper.era == (0, 0, 0, 7)
-    assert not clock.keeper.is_shared
+    assert not clock.keeper.is_shared(port.now_ns)
     clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
-    assert clock.keeper.is_shared
+    assert clock.keeper.is_shared(port.now_ns)
 
 
 def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
@@ -649,4 +649,35 @@ def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
         clock.on_time_reply(source, replace(reply(port, STALE, stale_ns=43_000 * MS), era=era))
     assert clock.keeper.offset_ns == T - 4_000 * MS
     assert clock.keeper.era > (0, 0, 0, 7)
-    assert not clock.keeper.is_shared
+    assert not clock.keeper.is_shared(port.now_ns)
+
+
+def test_a_leader_withholds_a_time_that_has_drifted_ahead_of_the_others():
+    """They may go on without it. A call with its stamp would then be ahead of the time, and wait for a replica that accepts it."""
+    port, clock = clock_of()
+    era = (0, 0, 0, 7)
+    clock.keeper.offset_ns, clock.keeper.era = T, era
+    for source in (1, 2):
+        clock.on_time_reply(source, replace(reply(port, STALE, -20_000 * MS, stale_ns=1 << 63), era=era))
+    assert (clock.keeper.offset_ns, clock.keeper.era[3:]) == (T, (7,))
+    clock.on_get_time(CLIENT, GetTime(port.now_ns))
+    assert told(port) == [STALE]
+    clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
+    assert told(port) == [KEPT]
+
+
+def test_a_replica_that_was_away_allows_no_stamp_that_the_others_may_have_left_behind():
+    port, clock = clock_of(1)
+    clock.on_time_reply(0, reply(port, KEPT))
+    port.advance(FRESH_NS + 100_000 * MS)
+    assert not clock.allows(T + port.now_ns - 9_000 * MS)
+    assert clock.allows(T + port.now_ns - 10_000 * MS)
+
+
+def test_a_leader_withholds_a_time_that_the_others_have_only_stale():
+    """The next leader would lower it by what may have been steered since, far below the stamps of calls."""
+    port, clock = clock_of()
+    for source in (1, 2):
+        clock.on_time_reply(source, replace(reply(port, STALE, stale_ns=200_000 * MS), era=(0, 0, 0, 7)))
+    assert (clock.keeper.offset_ns, clock.keeper.era[3:]) == (T, (7,))
+    assert not clock.keeper.is_shared(port.now_ns)

@@ -165,7 +165,7 @@ class ClusterClock(Part):
         return self.keeper.quality(self.port.boot_ns) is TimeQuality.STALE
 
     def _serves_clients(self) -> bool:
-        return not self._is_stale() and self.keeper.is_shared
+        return not self._is_stale() and self.keeper.is_shared(self.port.boot_ns)
 
     def _ends_epoch(self) -> bool:
         """Whether the next members may keep the time already."""
@@ -231,7 +231,7 @@ class ClusterClock(Part):
         offset_ns = self.keeper.offset_ns
         cluster_ns, age_ns = (0, 0) if offset_ns is None else (now_ns + offset_ns, self.keeper.age_ns(now_ns))
         median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0
-        quality = self.keeper.quality(now_ns) if self.keeper.is_shared or asker in self.group.peers else TimeQuality.STALE
+        quality = self.keeper.quality(now_ns) if asker in self.group.peers or self.keeper.is_shared(now_ns) else TimeQuality.STALE
         times = min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, quality, median_ns
         group, confirms = self.group, self.group.in_service and not self._ends_epoch()
         self.port.send(asker, TimeReply(sent_ns, *times, group.life, self.state.committed, self.keeper.era, age_ns, group.n, confirms))

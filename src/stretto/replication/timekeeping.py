@@ -12,8 +12,10 @@ steered for long. A leader that hears of a later era keeps the time no more.
 
 A leader that hears only stale or slow answers may go on with a time that is behind. Then a replica that was away has a higher time, which
 would end all leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and
-everybody counts only the times with the origin of the latest era that it hears of. A replica gives such a time to clients only when f
-others have it too, so that the next leader hears of it. The members change only when enough of those that stay have the time fresh.
+everybody counts only the times with the origin of the latest era that it hears of.
+
+A replica gives its time to clients only while f others have it too, so the next leader hears of every time that has stamped a call. The
+members change only when enough of those that stay have the time fresh.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -141,7 +143,6 @@ class Timekeeper:
         self._confirmed_ns = -_NEVER
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
         self._kept_view = -1  # the last view in which we have taken the time over
-        self._unshared: Era | None = None  # an origin that we have drawn or adopted, until f others have it
         self._led_view = -1  # the last view that we led
         self._since_ns = -_NEVER  # answers to earlier questions do not count
         self._readings = {peer: Reading() for peer in group.peers}
@@ -157,10 +158,17 @@ class Timekeeper:
         """Whether the time is the median of the wall clocks: a member of an earlier release tells that, and all must tell the same."""
         return any(answer.cluster_ns and answer.quality is TimeQuality.MEDIAN for answer in self._answers.values())
 
-    @property
-    def is_shared(self) -> bool:
-        """Whether the next leader will hear of our time's origin."""
-        return self._unshared != origin_of(self.era) or self.is_median
+    def is_shared(self, now_ns: int) -> bool:
+        """Whether the next leader will go on with our time, since f others have it."""
+        return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f or self.is_median
+
+    def _has_our_time(self, peer: Address, now_ns: int) -> bool:
+        """Whether a replica has lately told a fresh time of our origin that is hardly lower. A next leader may lower a stale one."""
+        reading = self._readings[peer]
+        since_ns = now_ns - reading.asked_ns
+        is_fresh = max(since_ns, self._answers[peer].age_ns) <= FRESH_NS
+        is_close = self.offset_ns is not None and reading.most_ns + since_ns // STEERING >= self.offset_ns - _LAG_NS
+        return is_fresh and is_close and origin_of(reading.era) == origin_of(self.era)
 
     def agrees(self, member: Address, now_ns: int) -> bool:
         """Whether our time is fresh and of the latest origin, and this member's is fresh too, and has that origin or is hardly ahead."""
@@ -191,9 +199,11 @@ class Timekeeper:
         return max((offset_ns for _, offset_ns in times), default=self._rough_ns)
 
     def latest_offset_ns(self, now_ns: int) -> int | None:
-        """Our time; or that of the others, if we have heard that they have gone on with another origin."""
+        """Our time, less what may have been steered since; or that of the others, if they have gone on with another origin."""
         latest = max((reading.era for reading in self._readings.values()), default=())
-        return self.told_offset_ns(now_ns) if self._is_another(latest) else self.offset_ns
+        if self.offset_ns is None or self._is_another(latest):
+            return self.told_offset_ns(now_ns)
+        return _least_ns(self.offset_ns, self.age_ns(now_ns))
 
     def _is_another(self, era: Era) -> bool:
         """Whether this era is later than ours, and does not continue our time."""
@@ -217,20 +227,7 @@ class Timekeeper:
         if message.quality is TimeQuality.KEPT and source == self._group.leader and self._group.status is not Status.VIEW_CHANGE:
             is_another = self._is_another(reading.era)
             if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
-                self.offset_ns, self._confirmed_ns, self._steered_ns = reading.offset_ns, message.sent_ns, None
-                self._adopt(reading.era)
-        self._note_sharing()
-
-    def _adopt(self, era: Era) -> None:
-        """Go on in this era. If its origin is new to us, we do not know yet that a majority has it."""
-        if origin_of(era) != origin_of(self.era):
-            self._unshared = origin_of(era)
-        self.era = era
-        self._note_sharing()
-
-    def _note_sharing(self) -> None:
-        if sum(origin_of(answer.era) == self._unshared for answer in self._answers.values()) >= self._group.quorums.f:
-            self._unshared = None
+                self.offset_ns, self.era, self._confirmed_ns, self._steered_ns = reading.offset_ns, reading.era, message.sent_ns, None
 
     def update(self, now_ns: int, median_ns: int, lowest_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> None:
         """Keep the time, if we lead and f others have answered lately.
@@ -268,7 +265,6 @@ class Timekeeper:
         else:
             group.port.report("cluster's time taken from the clocks")
             self._enter_era(latest, (now_ns + median_ns,))
-            self._unshared = None  # no member of this majority has a time that could come back
             self._keep(now_ns, median_ns, median_ns, last_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
@@ -316,7 +312,7 @@ class Timekeeper:
         if origin_of(latest) != origin_of(self.era):
             self._steered_ns = None
         begins = (group.epoch, group.view, group.port.written or 0) if self._kept_view != group.view else ()
-        self._adopt(max(latest[:3], begins) + origin)
+        self.era = max(latest[:3], begins) + origin
 
     def _keep(self, now_ns: int, highest_ns: int, median_ns: int, log_time_ns: int) -> None:
         """Steer our time. Adopt the highest time of any replica instead if we have not been keeping it, or our machine was paused."""
@@ -341,5 +337,5 @@ class Timekeeper:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
         answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
-        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns, self._unshared]
+        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns]
         return [*own, self._kept_view, self._led_view, self._since_ns, readings, answers]
