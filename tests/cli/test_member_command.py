@@ -1081,3 +1081,15 @@ def test_a_removed_member_that_still_runs_is_rescued(machines):
     machines.processes[removed].send_signal(signal.SIGCONT)
     fetch_metrics(config, 2, 30)
     restores_seven(machines, removed)
+
+
+@pytest.mark.parametrize("machines", [("memory", False), ("memory", True)], ids=["open", "sealed"], indirect=True)
+@pytest.mark.thorough
+def test_a_member_is_rescued_with_the_file_of_an_epoch_that_it_has_missed(machines):
+    machines.begin_alone(0)
+    machines.run("call", "add_to_counter", "calls", "7")
+    file = machines.folder / "cluster.toml"
+    cluster = load_config(file).cluster_digest().hex()
+    added = "".join(f'[[replicas]]\nhost = "127.0.0.1"\nport = {place.partition(":")[2]}\n' for place in machines.places[1:3])
+    file.write_text(f'{file.read_text()}{added}[epoch]\nnumber = 1\ncluster = "{cluster}"\n')
+    restores_seven(machines, machines.places[0])

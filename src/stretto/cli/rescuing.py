@@ -77,7 +77,7 @@ def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -
 
 
 def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
-    """The configuration of the member, removed member or observer at `place`. Raises ConfigurationError if it is none of these."""
+    """The configuration of the observer at `place`, or of the replica in its own epoch. Raises ConfigurationError if there is neither."""
     from contextlib import suppress
 
     from msgspec.structs import replace
@@ -89,14 +89,14 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
 
     if (metrics_or_none(observed := config.observed_at(place), 0) or {}).get("status") == "observer":  # also at a member's place
         return observed
-    if place in config.places:
-        return config
     with suppress(StrettoError):
         metrics = ask(config, "the replica", endpoint_of(member_endpoint(observed, 0)), 1.0)
         places = [host_and_port(text, "member") for text in metrics.get("places", ())]
-        if place in places:
+        if place in places and (place not in config.places or metrics["epoch"] != config.epoch_number):
             epoch = Epoch(metrics["epoch"], config.cluster_digest().hex()) if metrics["epoch"] else None
             return replace(config, replicas=tuple(Member(*each) for each in places), epoch=epoch)
+    if place in config.places:
+        return config
     members = ", ".join(f"{host}:{port}" for host, port in config.places)
     raise ConfigurationError(f"{place[0]}:{place[1]} is no directory, and none of the replicas answers there; the members are {members}")
 
