@@ -1062,6 +1062,7 @@ def test_an_observer_that_survives_all_members_is_rescued(machines):
     machines.run("call", "add_to_counter", "calls", "7")
     machines.run("backup", "make", "caught-up", "--from", observer)
     machines.end(member)
+    assert "its data directory may have more" in machines.outcome("backup", "rescue", observer, "warned")[2]
     restores_seven(machines, observer)
 
 

@@ -135,6 +135,9 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
         reason = f"replica {index} is of an earlier release, which sends only committed entries"
         advice = 'if its durability is "disk", end it and rescue its directory instead'
         click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
+    if before["status"] == "observer" and "fsyncs" not in before:
+        reason = f"the observer at {place[0]}:{place[1]} has only what it has copied since it started"
+        click.echo(f"warning: {reason}. If it was a member, its data directory may have more: name a copy of that too", err=True)
     if before["status"] == "observer" or counts_as_lost or lacks_beginning(before, position):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before["committed"], 0)
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
