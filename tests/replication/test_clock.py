@@ -122,7 +122,7 @@ def test_a_replica_that_starts_later_is_asked_as_soon_as_it_asks() -> None:
     port, clock = clock_of()
     port.take_sent()
     clock.on_get_time(2, GetTime(5))
-    assert port.take_sent() == [(2, TimeReply(5, T, 0, TimeQuality.STALE, replicas=3)), (2, GetTime(0))]
+    assert port.take_sent() == [(2, TimeReply(5, T, 0, TimeQuality.STALE, replicas=3, view=0)), (2, GetTime(0))]
     hear(clock, port, 0, 0)
     port.take_sent()
     clock.on_get_time(2, GetTime(5))
@@ -149,7 +149,7 @@ def test_a_replica_that_is_alone_steers_towards_its_clock_when_that_is_set() -> 
     clock.on_timer()
     clock.on_get_time(CLIENT, GetTime(0))
     times = port.wall_ns, T + HOUR + 950 * MS, TimeQuality.KEPT, port.wall_ns
-    assert port.take_sent() == [(CLIENT, TimeReply(0, *times, era=(0, 0, 0, T + HOUR), replicas=1))]
+    assert port.take_sent() == [(CLIENT, TimeReply(0, *times, era=(0, 0, 0, T + HOUR), replicas=1, view=0))]
     assert clock.metrics()["time_ahead_s"] == 3_599.95
 
 
@@ -275,7 +275,7 @@ def test_a_server_drops_a_request_of_another_century() -> None:
     assert len(port.take_sent()) == 1
     assert server.clock.limit_ns == limit_ns, "clocks are compared only for a stamp that was not allowed yet"
     server.on_message(CLIENT, GetTime(5))
-    told = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1)
+    told = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1, view=0)
     assert port.take_sent() == [(CLIENT, told)]
     assert server.metrics()["clock_offsets_ms"] == {"0": 0.0}
 

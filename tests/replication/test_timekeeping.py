@@ -681,3 +681,13 @@ def test_a_leader_withholds_a_time_that_the_others_have_only_stale():
         clock.on_time_reply(source, replace(reply(port, STALE, stale_ns=200_000 * MS), era=(0, 0, 0, 7)))
     assert (clock.keeper.offset_ns, clock.keeper.era[3:]) == (T, (7,))
     assert not clock.keeper.is_shared(port.now_ns)
+
+
+def test_a_leader_takes_the_time_over_only_from_replicas_that_have_left_the_former_view():
+    """The others may still take a new origin from the former leader, and make a majority for it that this one does not hear of."""
+    port, clock = clock_of(1)
+    clock.group.view = clock.group.last_normal_view = 1
+    clock.on_time_reply(2, replace(reply(port, FRESH), view=0))
+    assert clock.keeper.offset_ns is None
+    clock.on_time_reply(2, replace(reply(port, FRESH), view=1))
+    assert clock.keeper.offset_ns == T

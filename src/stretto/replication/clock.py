@@ -232,9 +232,9 @@ class ClusterClock(Part):
         cluster_ns, age_ns = (0, 0) if offset_ns is None else (now_ns + offset_ns, self.keeper.age_ns(now_ns))
         median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0
         quality = self.keeper.quality(now_ns) if asker in self.group.peers or self.keeper.is_shared(now_ns) else TimeQuality.STALE
-        times = min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, quality, median_ns
         group, confirms = self.group, self.group.in_service and not self._ends_epoch()
-        self.port.send(asker, TimeReply(sent_ns, *times, group.life, self.state.committed, self.keeper.era, age_ns, group.n, confirms))
+        times = sent_ns, min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, quality, median_ns
+        self.port.send(asker, TimeReply(*times, group.life, self.state.committed, self.keeper.era, age_ns, group.n, confirms, group.view))
 
     def on_time_reply(self, source: Address, message: TimeReply) -> None:
         """Take another replica's clocks. Report when our wall clock is far from the median, and when it is not any more."""

@@ -499,7 +499,8 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     - `life`, `committed`: in this life of the cluster, the log is committed up to this position;
     - `age_ns`: how long ago the cluster's time was last confirmed to the sender;
     - `replicas`: the number of members, which the digest of a later epoch does not cover;
-    - `confirms`: whether the answer counts for a leader's time. It does not if the sender's epoch ends, or it may have forgotten that.
+    - `confirms`: whether the answer counts for a leader's time. It does not if the sender's epoch ends, or it may have forgotten that;
+    - `view`: the sender's. It takes no time from the leader of an earlier one.
     """
 
     sent_ns: Nanoseconds
@@ -513,6 +514,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     age_ns: Nanoseconds = 0
     replicas: int = 0
     confirms: bool = True
+    view: View | None = None
 
 
 class GetResult(Message, frozen=True, array_like=True, tag=81, gc=False):
