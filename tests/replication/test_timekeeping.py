@@ -691,3 +691,12 @@ def test_a_leader_takes_the_time_over_only_from_replicas_that_have_left_the_form
     assert clock.keeper.offset_ns is None
     clock.on_time_reply(2, replace(reply(port, FRESH), view=1))
     assert clock.keeper.offset_ns == T
+
+
+def test_replicas_of_a_later_view_do_not_keep_the_time_of_a_former_leader_fresh():
+    """Its successor would take that for a follower's, and steer away from it."""
+    port, clock = clock_of()
+    clock.on_time_reply(1, replace(reply(port, FRESH), view=0))
+    port.advance(FRESH_NS + 1)
+    clock.on_time_reply(1, replace(reply(port, STALE), view=1, era=clock.keeper.era))
+    assert clock.keeper.quality(port.now_ns) is STALE

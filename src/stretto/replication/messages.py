@@ -500,7 +500,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     - `age_ns`: how long ago the cluster's time was last confirmed to the sender;
     - `replicas`: the number of members, which the digest of a later epoch does not cover;
     - `confirms`: whether the answer counts for a leader's time. It does not if the sender's epoch ends, or it may have forgotten that;
-    - `view`: the sender's. It takes no time from the leader of an earlier one.
+    - `view`: the sender's. It takes the time from that view's leader alone.
     """
 
     sent_ns: Nanoseconds

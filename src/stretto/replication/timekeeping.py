@@ -247,7 +247,7 @@ class Timekeeper:
         if self._led_view != group.view:
             self._led_view, self._since_ns = group.view, now_ns
         since_ns = max(self._since_ns, now_ns - FRESH_NS)
-        heard = {peer: reading for peer, reading in self._readings.items() if reading.asked_ns >= since_ns and self._has_come(peer)}
+        heard = {peer: reading for peer, reading in self._readings.items() if reading.asked_ns >= since_ns and self._is_in_view(peer)}
         if len(heard) < group.quorums.f:
             return
         latest, times = self._latest_times(heard, now_ns)
@@ -269,10 +269,9 @@ class Timekeeper:
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
         self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
 
-    def _has_come(self, peer: Address) -> bool:
-        """Whether a replica had reached our view when it answered. Otherwise the former leader may have given it another time since."""
-        view = self._answers[peer].view
-        return view is None or view >= self._group.view
+    def _is_in_view(self, peer: Address) -> bool:
+        """Whether a replica was in our view when it answered. In any other, that view's leader may give it another time."""
+        return self._answers[peer].view in (None, self._group.view)
 
     def _may_lose_time(self, now_ns: int) -> bool:
         """Whether we are about to take the time over from slow answers, which leave it behind by up to their round trip."""
