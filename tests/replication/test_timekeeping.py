@@ -700,3 +700,13 @@ def test_replicas_of_a_later_view_do_not_keep_the_time_of_a_former_leader_fresh(
     port.advance(FRESH_NS + 1)
     clock.on_time_reply(1, replace(reply(port, STALE), view=1, era=clock.keeper.era))
     assert clock.keeper.quality(port.now_ns) is STALE
+
+
+def test_a_leader_stamps_its_own_entry_only_with_a_time_that_it_gives_to_clients():
+    """An upgrade may enter the log views later, and nobody judges its stamp."""
+    port, clock = clock_of()
+    clock.on_time_reply(1, replace(reply(port, STALE), era=(0, 0, 0, 7)))
+    clock.on_time_reply(2, replace(reply(port, STALE), era=(0, 0, 0, 7)))
+    assert clock.stamp() is None
+    clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
+    assert clock.stamp() == T

@@ -261,7 +261,7 @@ class ClusterClock(Part):
         """The cluster's time, for an entry of this replica; 0 without a wall clock. None if the others must be asked, which this does."""
         if self.port.wall_ns is None:
             return 0
-        if self.keeper.offset_ns is None or self._is_stale():
+        if self.keeper.offset_ns is None or not self._serves_clients():
             self._ask_now()
             return None
         return self.port.boot_ns + self.keeper.offset_ns
