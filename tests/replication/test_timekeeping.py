@@ -710,3 +710,19 @@ def test_a_leader_stamps_its_own_entry_only_with_a_time_that_it_gives_to_clients
     assert clock.stamp() is None
     clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
     assert clock.stamp() == T
+
+
+def test_a_silent_member_of_an_earlier_release_lets_no_clock_move_the_time():
+    """Its link may have failed while it was upgraded."""
+    port, clock = clock_of()
+    clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
+    for _ in range(11):
+        assert clock.keeper.is_median
+        port.advance(INTERVAL_NS)
+        clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
+    port.error_ns = HOUR
+    for _ in range(2):
+        port.advance(MS)
+        clock.on_time_reply(1, replace(reply(port, FRESH), wall_ns=T + HOUR + port.now_ns, era=clock.keeper.era))
+    assert clock.keeper.quality(port.now_ns) is KEPT
+    assert T <= clock.keeper.offset_ns < T + MS

@@ -32,6 +32,9 @@ from stretto.replication.messages import TimeQuality, TimeReply
 FRESH_NS = 3_000_000_000
 """The age up to which a replica gives its time to clients, in nanoseconds since the leader, or at the leader a majority, confirmed it."""
 
+_MEDIAN_NS = 10_000_000_000
+"""The age up to which an answer of an earlier release counts, in nanoseconds. A member that is silent may have been upgraded."""
+
 _LAG_NS = 250_000_000
 """The largest difference that steering and delays cause between two fresh times, in nanoseconds. A lower time is of a paused machine."""
 
@@ -156,7 +159,9 @@ class Timekeeper:
     @property
     def is_median(self) -> bool:
         """Whether the time is the median of the wall clocks: a member of an earlier release tells that, and all must tell the same."""
-        return any(answer.cluster_ns and answer.quality is TimeQuality.MEDIAN for answer in self._answers.values())
+        since_ns = self._group.port.boot_ns - _MEDIAN_NS
+        recent = (answer for answer in self._answers.values() if answer.sent_ns >= since_ns)
+        return any(answer.cluster_ns and answer.quality is TimeQuality.MEDIAN for answer in recent)
 
     def is_shared(self, now_ns: int) -> bool:
         """Whether the next leader will go on with our time, since f others have it."""
