@@ -726,3 +726,17 @@ def test_a_silent_member_of_an_earlier_release_lets_no_clock_move_the_time():
         clock.on_time_reply(1, replace(reply(port, FRESH), wall_ns=T + HOUR + port.now_ns, era=clock.keeper.era))
     assert clock.keeper.quality(port.now_ns) is KEPT
     assert T <= clock.keeper.offset_ns < T + MS
+
+
+def test_a_leader_judges_no_stamp_by_a_time_that_only_it_has():
+    """A client of an earlier release needs nobody to tell it a time that is too high: its own clock may have drifted."""
+    port, clock = clock_of()
+    clock.on_time_reply(1, reply(port, FRESH))
+    clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
+    port.advance(1_000_000 * MS)
+    for source in (1, 2):
+        clock.on_time_reply(source, replace(reply(port, STALE, -20_000 * MS, stale_ns=1_000_000 * MS), era=clock.keeper.era))
+    assert (clock.keeper.quality(port.now_ns), clock.keeper.offset_ns) == (KEPT, T)
+    assert not clock.allows(T + port.now_ns - 19_000 * MS)
+    clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
+    assert clock.allows(T + port.now_ns)

@@ -197,6 +197,7 @@ class ClusterClock(Part):
         log_times_ns = self.state.time_at(self.state.committed) - _LEAD_NS, self.state.time_ns  # or each leader could add one lead
         if not self._ends_epoch():
             self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
+        self.keeper.note_sharing(now_ns)
         self.limit_ns = -_NEVER  # the time may have gone back
         if self._waiting and self._serves_clients():
             for client, sent_ns in self._waiting.items():
@@ -279,7 +280,7 @@ class ClusterClock(Part):
         Even a follower's entry can enter the log of the next view. So a replica that lacks that time estimates it, unless it has
         executed nothing, as in a new cluster. A stamp that is too far ahead makes us ask the others for the time.
         """
-        if self.keeper.offset_ns is None or (offset_ns := self.keeper.latest_offset_ns(self.port.boot_ns)) is None:
+        if self.keeper.offset_ns is None or (offset_ns := self.keeper.least_offset_ns(self.port.boot_ns)) is None:
             return self.port.wall_ns is None or not (self.state.committed or self.state.time_ns) or self._is_likely(time_ns)
         lead_ns = 2 * self._skew_ns if self.keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
         self.limit_ns = self.port.boot_ns + offset_ns + lead_ns

@@ -14,8 +14,8 @@ A leader that hears only stale or slow answers may go on with a time that is beh
 would end all leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and
 everybody counts only the times with the origin of the latest era that it hears of.
 
-A replica gives its time to clients only while f others have it too, so the next leader hears of every time that has stamped a call. The
-members change only when enough of those that stay have the time fresh.
+A replica gives its time to clients only while f others have it too, so the next leader hears of every time that has stamped a call. It
+judges stamps by such a *shared* time too. The members change only when enough of those that stay have the time fresh.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -146,6 +146,7 @@ class Timekeeper:
         self._confirmed_ns = -_NEVER
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
         self._kept_view = -1  # the last view in which we have taken the time over
+        self._shared: tuple[int, int] | None = None  # the last offset that f others had too, and when it was confirmed
         self._led_view = -1  # the last view that we led
         self._since_ns = -_NEVER  # answers to earlier questions do not count
         self._readings = {peer: Reading() for peer in group.peers}
@@ -154,7 +155,7 @@ class Timekeeper:
 
     def take_over(self, former: Timekeeper) -> None:
         """Go on with the time that this process had in the epoch before."""
-        self.offset_ns, self.era, self._confirmed_ns = former.offset_ns, former.era, former._confirmed_ns
+        self.offset_ns, self.era, self._confirmed_ns, self._shared = former.offset_ns, former.era, former._confirmed_ns, former._shared
 
     @property
     def is_median(self) -> bool:
@@ -204,11 +205,23 @@ class Timekeeper:
         return max((offset_ns for _, offset_ns in times), default=self._rough_ns)
 
     def latest_offset_ns(self, now_ns: int) -> int | None:
-        """Our time, less what may have been steered since; or that of the others, if they have gone on with another origin."""
+        """Our time; or that of the others, if we have heard that they have gone on with another origin."""
         latest = max((reading.era for reading in self._readings.values()), default=())
-        if self.offset_ns is None or self._is_another(latest):
-            return self.told_offset_ns(now_ns)
-        return _least_ns(self.offset_ns, self.age_ns(now_ns))
+        return self.told_offset_ns(now_ns) if self._is_another(latest) else self.offset_ns
+
+    def least_offset_ns(self, now_ns: int) -> int | None:
+        """The least that the cluster's time can be: no more than our last shared time, less what may have been steered since."""
+        self.note_sharing(now_ns)
+        latest_ns = self.latest_offset_ns(now_ns)
+        if latest_ns is None or self._shared is None:
+            return latest_ns
+        offset_ns, confirmed_ns = self._shared
+        return min(latest_ns, _least_ns(offset_ns, now_ns - confirmed_ns))
+
+    def note_sharing(self, now_ns: int) -> None:
+        """Remember our time if it is fresh and shared."""
+        if self.offset_ns is not None and self.age_ns(now_ns) <= FRESH_NS and self.is_shared(now_ns):
+            self._shared = self.offset_ns, self._confirmed_ns
 
     def _is_another(self, era: Era) -> bool:
         """Whether this era is later than ours, and does not continue our time."""
@@ -346,5 +359,5 @@ class Timekeeper:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
         answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
-        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns]
+        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns, self._shared]
         return [*own, self._kept_view, self._led_view, self._since_ns, readings, answers]
