@@ -740,3 +740,11 @@ def test_a_leader_judges_no_stamp_by_a_time_that_only_it_has():
     assert not clock.allows(T + port.now_ns - 19_000 * MS)
     clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
     assert clock.allows(T + port.now_ns)
+
+
+def test_a_minority_of_clocks_is_no_median_beside_a_member_of_an_earlier_release():
+    port, clock = clock_of(1, error_ns=HOUR, n=5)
+    clock.on_time_reply(2, replace(reply(port, TimeQuality.MEDIAN), wall_ns=T + HOUR))
+    assert clock.stamp() is None
+    clock.on_time_reply(3, reply(port, TimeQuality.MEDIAN))
+    assert clock.stamp() == T

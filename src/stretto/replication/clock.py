@@ -195,7 +195,7 @@ class ClusterClock(Part):
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
         lowest_ns = min(self.samples.offsets_ns().values())
         log_times_ns = self.state.time_at(self.state.committed) - _LEAD_NS, self.state.time_ns  # or each leader could add one lead
-        if not self._ends_epoch():
+        if not self._ends_epoch() and (self.samples.known or not self.keeper.is_median):
             self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
         self.keeper.note_sharing(now_ns)
         self.limit_ns = -_NEVER  # the time may have gone back
