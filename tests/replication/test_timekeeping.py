@@ -697,8 +697,9 @@ def test_replicas_of_a_later_view_do_not_keep_the_time_of_a_former_leader_fresh(
     """Its successor would take that for a follower's, and steer away from it."""
     port, clock = clock_of()
     clock.on_time_reply(1, replace(reply(port, FRESH), view=0))
-    port.advance(FRESH_NS + 1)
-    clock.on_time_reply(1, replace(reply(port, STALE), view=1, era=clock.keeper.era))
+    for _ in range(4):
+        port.advance(INTERVAL_NS)
+        clock.on_time_reply(1, replace(reply(port, STALE), view=1, era=clock.keeper.era))
     assert clock.keeper.quality(port.now_ns) is STALE
 
 
