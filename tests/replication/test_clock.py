@@ -183,7 +183,7 @@ def test_beside_a_member_of_an_earlier_release_the_time_is_the_median() -> None:
         port.advance(INTERVAL_NS)
         cluster_ns = port.wall_ns if quality is TimeQuality.MEDIAN else T + HOUR + port.now_ns
         for peer in (1, 2):
-            clock.on_time_reply(peer, TimeReply(port.now_ns, port.wall_ns, cluster_ns, quality))
+            clock.on_time_reply(peer, TimeReply(port.now_ns, port.wall_ns, cluster_ns, quality, era=clock.keeper.era))
         offsets_ns.append(clock.keeper.offset_ns)
     assert offsets_ns == [T, T + HOUR, T + HOUR, T + HOUR - 50 * MS]
 

@@ -749,3 +749,12 @@ def test_a_minority_of_clocks_is_no_median_beside_a_member_of_an_earlier_release
     assert clock.stamp() is None
     clock.on_time_reply(3, reply(port, TimeQuality.MEDIAN))
     assert clock.stamp() == T
+
+
+def test_a_median_from_before_an_upgrade_does_not_come_back():
+    """Its replica was away while the clocks were set back, and the time with them."""
+    port, clock = clock_of()
+    clock.on_time_reply(1, reply(port, TimeQuality.MEDIAN))
+    clock.on_time_reply(1, reply(port, FRESH))
+    clock.on_time_reply(2, reply(port, STALE, HOUR))
+    assert clock.keeper.offset_ns == T

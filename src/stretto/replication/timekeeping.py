@@ -322,8 +322,8 @@ class Timekeeper:
         return max(lowest_ns, *(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times))
 
     def _origin_after(self, latest: Era, may_be_behind: bool) -> Era:
-        """The origin under which we go on with the time of the `latest` era."""
-        if may_be_behind:
+        """The origin under which we go on with the time of the `latest` era. The clocks' median has none, and may have gone back."""
+        if may_be_behind or not origin_of(latest):
             step = self._group.port.random.randrange(1, _ORIGINS)
             return (sum(origin_of(latest)) + step,)  # higher, since the rest of the era may stay
         return origin_of(latest)

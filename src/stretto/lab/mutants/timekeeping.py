@@ -97,8 +97,8 @@ MUTANTS = (
         "time-in-doubt-keeps-its-origin",
         "A leader that goes on with a time that may be behind gives it a new origin",
         _TIMEKEEPING,
-        "if may_be_behind:",
-        "if False:",
+        "if may_be_behind or not",
+        "if not",
         scenario("test_time.py::test_a_time_that_fell_behind_unnoticed_does_not_jump_when_a_witness_returns"),
     ),
     Mutant(
