@@ -758,3 +758,14 @@ def test_a_median_from_before_an_upgrade_does_not_come_back():
     clock.on_time_reply(1, reply(port, FRESH))
     clock.on_time_reply(2, reply(port, STALE, HOUR))
     assert clock.keeper.offset_ns == T
+
+
+def test_a_time_from_before_the_return_of_a_member_of_an_earlier_release_does_not_come_back():
+    port, clock = clock_of()
+    clock.on_time_reply(1, replace(reply(port, FRESH), era=(0, 0, 0, 1 << 40)))
+    former = clock.keeper.era
+    clock.on_time_reply(1, reply(port, TimeQuality.MEDIAN))
+    assert clock.keeper.era == ()
+    clock.on_time_reply(1, reply(port, FRESH))
+    clock.on_time_reply(2, replace(reply(port, STALE, HOUR), era=former))
+    assert clock.keeper.offset_ns == T

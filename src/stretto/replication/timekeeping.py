@@ -147,6 +147,7 @@ class Timekeeper:
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
         self._kept_view = -1  # the last view in which we have taken the time over
         self._shared: tuple[int, int] | None = None  # the last offset that f others had too, and when it was confirmed
+        self._left_origin = 0  # the highest origin that we have left for the clocks' median
         self._led_view = -1  # the last view that we led
         self._since_ns = -_NEVER  # answers to earlier questions do not count
         self._readings = {peer: Reading() for peer in group.peers}
@@ -258,7 +259,8 @@ class Timekeeper:
         """
         group = self._group
         if self.is_median:
-            self.offset_ns, self._confirmed_ns, self._kept_view = median_ns, now_ns, -1
+            self._left_origin = max(self._left_origin, sum(origin_of(self.era)))
+            self.offset_ns, self.era, self._confirmed_ns, self._kept_view = median_ns, (), now_ns, -1
             return
         if not (group.is_leader and group.in_service and group.last_normal_view == group.view):
             return
@@ -325,7 +327,7 @@ class Timekeeper:
         """The origin under which we go on with the time of the `latest` era. The clocks' median has none, and may have gone back."""
         if may_be_behind or not origin_of(latest):
             step = self._group.port.random.randrange(1, _ORIGINS)
-            return (sum(origin_of(latest)) + step,)  # higher, since the rest of the era may stay
+            return (max(sum(origin_of(latest)), self._left_origin) + step,)  # higher, since the rest of the era may stay
         return origin_of(latest)
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
@@ -359,5 +361,5 @@ class Timekeeper:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
         answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
-        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns, self._shared]
+        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns, self._shared, self._left_origin]
         return [*own, self._kept_view, self._led_view, self._since_ns, readings, answers]
