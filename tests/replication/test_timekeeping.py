@@ -769,3 +769,13 @@ def test_a_time_from_before_the_return_of_a_member_of_an_earlier_release_does_no
     clock.on_time_reply(1, reply(port, FRESH))
     clock.on_time_reply(2, replace(reply(port, STALE, HOUR), era=former))
     assert clock.keeper.offset_ns == T
+
+
+def test_a_replica_that_may_have_been_paused_forgets_a_member_of_an_earlier_release():
+    """Its boot clock does not show for how long that one has been silent."""
+    port, clock = clock_of(1)
+    clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
+    port.advance(MS)
+    port.error_ns = HOUR
+    clock.on_time_reply(0, replace(reply(port, KEPT), wall_ns=T + HOUR, era=(0, 0, 0, 7)))
+    assert (clock.keeper.offset_ns, clock.keeper.era) == (T, (0, 0, 0, 7))

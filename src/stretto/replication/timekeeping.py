@@ -161,7 +161,7 @@ class Timekeeper:
     @property
     def is_median(self) -> bool:
         """Whether the time is the median of the wall clocks: a member of an earlier release tells that, and all must tell the same."""
-        since_ns = self._group.port.boot_ns - _MEDIAN_NS
+        since_ns = max(self._since_ns, self._group.port.boot_ns - _MEDIAN_NS)
         recent = (answer for answer in self._answers.values() if answer.sent_ns >= since_ns)
         return any(answer.cluster_ns and answer.quality is TimeQuality.MEDIAN for answer in recent)
 
