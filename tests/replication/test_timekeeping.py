@@ -779,3 +779,12 @@ def test_a_replica_that_may_have_been_paused_forgets_a_member_of_an_earlier_rele
     port.error_ns = HOUR
     clock.on_time_reply(0, replace(reply(port, KEPT), wall_ns=T + HOUR, era=(0, 0, 0, 7)))
     assert (clock.keeper.offset_ns, clock.keeper.era) == (T, (0, 0, 0, 7))
+
+
+def test_the_origin_of_a_dead_replica_does_not_count_against_the_median():
+    """It could not be replaced, since the members change only with the latest time."""
+    port, clock = clock_of()
+    clock.on_time_reply(1, replace(reply(port, FRESH, -HOUR), era=(0, 0, 0, 7)))
+    clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
+    assert clock.is_with([0, 2], 2)
+    assert clock.allows(T)

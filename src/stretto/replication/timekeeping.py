@@ -208,7 +208,7 @@ class Timekeeper:
     def latest_offset_ns(self, now_ns: int) -> int | None:
         """Our time; or that of the others, if we have heard that they have gone on with another origin."""
         latest = max((reading.era for reading in self._readings.values()), default=())
-        return self.told_offset_ns(now_ns) if self._is_another(latest) else self.offset_ns
+        return self.told_offset_ns(now_ns) if self._is_another(latest) and not self.is_median else self.offset_ns
 
     def least_offset_ns(self, now_ns: int) -> int | None:
         """The least that the cluster's time can be: no more than our last shared time, less what may have been steered since."""
