@@ -666,8 +666,9 @@ def test_a_leader_withholds_a_time_that_has_drifted_ahead_of_the_others():
     assert told(port) == [KEPT]
 
 
-def test_a_replica_that_was_away_allows_no_stamp_that_the_others_may_have_left_behind():
-    port, clock = clock_of(1)
+@pytest.mark.parametrize("n", [3, 5], ids=["shared", "never shared"])
+def test_a_replica_that_was_away_allows_no_stamp_that_the_others_may_have_left_behind(n):
+    port, clock = clock_of(1, n=n)
     clock.on_time_reply(0, reply(port, KEPT))
     port.advance(FRESH_NS + 100_000 * MS)
     assert not clock.allows(T + port.now_ns - 9_000 * MS)

@@ -211,12 +211,12 @@ class Timekeeper:
         return self.told_offset_ns(now_ns) if self._is_another(latest) and not self.is_median else self.offset_ns
 
     def least_offset_ns(self, now_ns: int) -> int | None:
-        """The least that the cluster's time can be: no more than our last shared time, less what may have been steered since."""
+        """The least that the cluster's time can be: our last shared time, if any, less what may have been steered since."""
         self.note_sharing(now_ns)
         latest_ns = self.latest_offset_ns(now_ns)
-        if latest_ns is None or self._shared is None:
+        if latest_ns is None or self.offset_ns is None:
             return latest_ns
-        offset_ns, confirmed_ns = self._shared
+        offset_ns, confirmed_ns = self._shared or (self.offset_ns, self._confirmed_ns)
         return min(latest_ns, _least_ns(offset_ns, now_ns - confirmed_ns))
 
     def note_sharing(self, now_ns: int) -> None:
