@@ -166,7 +166,8 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     owner = None if epoch is None or epoch.owner is None else epoch.owner[0]
     files, contents = read_directory(directory)
     if is_in_use(directory):
-        raise ConfigurationError("is in use by a running replica; name its HOST:PORT instead, or use stretto backup make", file=directory)
+        advice = "name its HOST:PORT instead, or use stretto backup make. If stretto status calls it an observer, end it and try again"
+        raise ConfigurationError(f"is in use by a running replica; {advice}", file=directory)
     if contents[0].header.identity.cluster not in {config.data_digest(), config.former_data_digest(), owner, *former_digests(config)}:
         raise ConfigurationError(
             "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's. If it has"
