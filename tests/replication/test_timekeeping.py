@@ -789,3 +789,13 @@ def test_the_origin_of_a_dead_replica_does_not_count_against_the_median():
     clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
     assert clock.is_with([0, 2], 2)
     assert clock.allows(T)
+
+
+@pytest.mark.parametrize("round_trip_ms", [0, 100])
+def test_a_replica_without_a_time_discounts_a_stale_one_that_it_hears(round_trip_ms):
+    port, clock = clock_of(1)
+    commit(clock, T - HOUR)
+    answer = reply(port, STALE, 2_000 * MS, stale_ns=FRESH_NS + 100_000 * MS)
+    port.advance(round_trip_ms * MS)
+    clock.on_time_reply(2, answer)
+    assert (clock.allows(T - 9_000 * MS), clock.allows(T)) == (True, False)

@@ -201,9 +201,11 @@ class Timekeeper:
         return TimeQuality.KEPT if self._kept_view == self._group.view else TimeQuality.FRESH
 
     def told_offset_ns(self, now_ns: int) -> int | None:
-        """The highest time of the latest origin that we have heard of; None if no replica has told one."""
-        _, times = self._latest_times({peer: self._readings[peer] for peer in self._answers}, now_ns)
-        return max((offset_ns for _, offset_ns in times), default=self._rough_ns)
+        """The highest time of the latest origin that others have told, less what may have been steered since; None if there is none."""
+        told = [(self._readings[peer], answer.age_ns) for peer, answer in self._answers.items() if answer.cluster_ns]
+        origin = origin_of(max((reading.era for reading, _ in told), default=()))
+        times = [(reading.offset_ns, age_ns + now_ns - reading.asked_ns) for reading, age_ns in told if origin_of(reading.era) == origin]
+        return max((_least_ns(*time) for time in times), default=self._rough_ns)
 
     def latest_offset_ns(self, now_ns: int) -> int | None:
         """Our time; or that of the others, if we have heard that they have gone on with another origin."""
@@ -239,7 +241,7 @@ class Timekeeper:
         """
         reading = self._readings[source]
         if message.cluster_ns:
-            self._rough_ns = message.cluster_ns - now_ns
+            self._rough_ns = _least_ns(message.cluster_ns - now_ns, message.age_ns)
         if message.sent_ns < self._since_ns or not reading.take(message, now_ns):
             return
         self._answers[source] = message
