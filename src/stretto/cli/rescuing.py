@@ -166,7 +166,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     owner = None if epoch is None or epoch.owner is None else epoch.owner[0]
     files, contents = read_directory(directory)
     if is_in_use(directory):
-        advice = "name its HOST:PORT instead, or use stretto backup make. If stretto status calls it an observer, end it and try again"
+        advice = "name its HOST:PORT instead, or use stretto backup make. If it runs as an observer, name a copy of this directory too"
         raise ConfigurationError(f"is in use by a running replica; {advice}", file=directory)
     if contents[0].header.identity.cluster not in {config.data_digest(), config.former_data_digest(), owner, *former_digests(config)}:
         raise ConfigurationError(
