@@ -252,9 +252,11 @@ def test_the_same_seed_gives_the_same_trace_to_the_byte(everything: SimulationSp
 
 @pytest.mark.thorough
 def test_checks_do_not_change_a_run(everything: SimulationSpec) -> None:
-    _, watched = traced(everything)
-    unwatched = simulate(msgspec.structs.replace(everything, checks=False), SPECULATIVE)
-    for figure in ("operations", "latency_us", "virtual_seconds", "reconciliations", "rolled_back_operations", "committed", "recoveries"):
+    """They only prolong it, until every replica has committed the last call."""
+    whole, watched = traced(everything)
+    beginning, unwatched = traced(msgspec.structs.replace(everything, checks=False))
+    assert whole.startswith(beginning)
+    for figure in ("operations", "latency_us", "virtual_seconds", "failures"):
         assert getattr(watched, figure) == getattr(unwatched, figure), figure
 
 
