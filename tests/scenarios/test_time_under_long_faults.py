@@ -102,7 +102,7 @@ class BusyCluster(Cluster):
 CASES = product(["leader", "follower", "client"], ["out", "in", "both"], [0.9, 4], ["back", "ahead", "back in steps"])
 
 
-@pytest.mark.parametrize(("who", "way", "delay_s", "clocks"), all_if_thorough(CASES, ("follower", "out", 4, "back in steps")))
+@pytest.mark.parametrize(("who", "way", "delay_s", "clocks"), all_if_thorough(CASES, ("follower", "out", 4, "back")))
 def test_the_time_does_not_jump_when_a_slow_link_heals(who, way, delay_s, clocks):
     cluster = BusyCluster()
     step_s, cluster.slew = {"back": (-HOUR_S, 0), "ahead": (HOUR_S, 0), "back in steps": (0, -0.08)}[clocks]
@@ -225,9 +225,10 @@ def test_the_members_change_only_when_the_one_that_stays_has_the_time(monkeypatc
         with monkeypatch.context() as unheard:
             deafen(unheard, [leader], staying.address)
             former.submit(former.node.view_change.start_led_by, leader.address, "a test")
-            cluster.work(3)
+            cluster.work(1)
         staying.node.clock.keeper.offset_ns += SECOND // 10  # what slow answers have cost the others
-        cluster.work(3)
+        cluster.work(1)
+        assert staying.node.metrics()["time_ahead_s"] is not None, "its time is still fresh"
         assert origin_of(leader.node.clock.keeper.era) != origin_of(staying.node.clock.keeper.era)
         assert "do not have the cluster's time" in leader.node.change_members(0, leader.node.config.places[2:])
     cluster.work(3)

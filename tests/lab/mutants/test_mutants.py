@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
+import builtins
 import json
 import signal
 import subprocess
 from collections.abc import Callable
 from dataclasses import replace
 from importlib import import_module
+from symtable import SymbolTable, symtable
 from types import ModuleType
 
 import pytest
 
 from stretto.cli.main import run
 from stretto.lab.cli import mutants as mutants_command
-from stretto.lab.mutants.hunters import network, scenario, swarm
-from stretto.lab.mutants.hunting import mutated
+from stretto.lab.mutants.hunters import PYTEST, network, scenario, swarm
+from stretto.lab.mutants.hunting import hunt, mutated
 from stretto.lab.mutants.mutant import Mutant, MutantError
 from stretto.lab.mutants.schedules import ScheduleError, Script
 from stretto.lab.mutants.table import MUTANTS
@@ -30,10 +33,26 @@ HARMLESS = Mutant(
 )
 
 
+def global_names(table: SymbolTable) -> set[str]:
+    """The names that the functions in this scope look up in their module."""
+    own = {symbol.get_name() for symbol in table.get_symbols() if symbol.is_global() and table.get_type() == "function"}
+    return own.union(*map(global_names, table.get_children()))
+
+
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_every_mutant_fits_the_source_and_runs(mutant: Mutant) -> None:
     import_module(mutant.module)  # dataclasses look their module up
-    exec(compile(mutated(mutant), mutant.module, "exec"), ModuleType(mutant.module).__dict__)
+    names, source = ModuleType(mutant.module).__dict__, mutated(mutant)
+    exec(compile(source, mutant.module, "exec"), names)
+    assert global_names(symtable(source, mutant.module, "exec")) <= {*names, *dir(builtins)}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("mutant", [mutant for mutant in MUTANTS if mutant.hunter.command == PYTEST], ids=lambda mutant: mutant.name)
+def test_every_scenario_still_finds_its_mutant(mutant: Mutant) -> None:
+    """A later rule may hide a bug from its scenario, which then passes whether its own rule holds or not."""
+    finding = asyncio.run(hunt(mutant, seconds=240))
+    assert finding.found, finding
 
 
 @pytest.mark.parametrize("mutant", [mutant for mutant in MUTANTS if mutant.hunter.beginning], ids=lambda mutant: mutant.name)

@@ -43,7 +43,7 @@ MUTANTS = (
         _TIMEKEEPING,
         "return max(_least_ns(",
         "return min(_least_ns(",
-        scenario("test_time.py::test_a_new_leader_whose_virtual_machine_was_paused_takes_the_time_of_the_others"),
+        scenario("test_time.py::test_a_paused_leader_takes_the_time_of_a_follower_that_has_not_heard_it_for_seconds"),
     ),
     Mutant(
         "time-unconfirmed-one-ignored",
@@ -59,7 +59,7 @@ MUTANTS = (
         _TIMEKEEPING,
         "return offset_ns - 2 * max(0, age_ns - FRESH_NS) // STEERING",
         "return offset_ns",
-        scenario("test_time.py::test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it_ahead"),
+        scenario("test_time.py::test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_missed"),
     ),
     Mutant(
         "time-steering-hidden-by-slow-questions",
@@ -146,7 +146,7 @@ MUTANTS = (
         "Each leader begins an era, also if it goes on with the time of the former one",
         _TIMEKEEPING,
         "if self._kept_view != group.view else ()",
-        "if not known else ()",
+        "if not latest else ()",
         scenario("test_time.py::test_a_time_that_a_paused_leader_took_from_the_clocks_and_told_nobody_does_not_count_later"),
     ),
 )
