@@ -831,3 +831,16 @@ def test_changed_results_do_not_count_if_a_fetched_checkpoint_has_replaced_them(
     cluster.stage.crash(2)
     cluster.code = Doubling
     assert cluster.stage.restart(2).port.stopped is None
+
+
+def test_a_leader_that_was_cut_off_drops_the_upgrade_that_it_has_stamped_before() -> None:
+    """The others have served meanwhile, and their time may have gone back."""
+    cluster = Cluster("adaptive")
+    leader, stamp_ns = cluster.replicas[0], 1 << 61
+    leader.shared.upgrade_ns = stamp_ns
+    leader.view_change.configure(msgspec.structs.replace(leader.state.configuration, version=2))
+    cluster.stage.run(2_000 * MS, lambda flight: 0 not in (flight.source, flight.destination))
+    assert (leader.view, cluster.replicas[1].group.last_normal_view) == (3, 1)
+    cluster.stage.run(2_000 * MS)
+    assert leader.group.last_normal_view == 3
+    assert leader.state.time_ns < stamp_ns

@@ -71,13 +71,13 @@ class Sealing:
     def _next_configuration(self, votes: Mapping[int, DoViewChange]) -> Configuration | None:
         """The configuration with which the view that we start is to end its log; None if it needs none.
 
-        A change of members is dropped if others have served in a later view since we began it: what we checked may not hold any more.
+        It is dropped if others have served in a later view since we wanted it: what we checked, and an upgrade's stamp, may be outdated.
         """
         if self._group.successor is not None:
             return None
         wanted = self.wanted[1] if self.wanted is not None and self.wanted[0] == self._group.view else None
         have_served = any(vote.last_normal_view > self._group.last_normal_view for vote in votes.values())
-        if have_served and wanted is not None and wanted.membership is not None:
+        if have_served:
             wanted = None
         if self._shared.skipped is None:
             return wanted

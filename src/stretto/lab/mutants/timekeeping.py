@@ -137,8 +137,8 @@ MUTANTS = (
         "members-changed-after-others-served",
         "A leader drops its change of members if others have served since it checked their time",
         "stretto.replication.sealing",
-        "if have_served and",
-        "if False and",
+        "if have_served:",
+        "if False:",
         scenario("test_reconfiguration.py::test_a_leader_that_was_cut_off_does_not_make_the_change_that_it_wanted_before"),
     ),
     Mutant(
