@@ -131,15 +131,30 @@ def test_a_leader_whose_wall_clock_is_set_still_counts_the_steering_that_a_follo
     assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, KEPT)
 
 
-@pytest.mark.parametrize(("away_ns", "kept_ns"), [(FRESH_NS, [T, T + 1]), (FRESH_NS + 1, [T])])
-def test_a_replica_that_was_away_brings_no_later_stamp_into_a_new_view(away_ns, kept_ns):
-    port, clock = clock_of(1)
+@pytest.mark.parametrize(("index", "lead_ns"), [(1, _LEAD_NS), (2, 0)], ids=["follower", "leader"])
+def test_the_logs_time_limits_stamps_until_a_replica_has_the_time_of_its_view(index, lead_ns):
+    port, clock = clock_of(index)
     clock.on_time_reply(0, reply(port, KEPT))
-    commit(clock, T)
-    clock.shared.pending.put_before([Request(CLIENT, 2 + late_ns, 1, T + late_ns, 0, ()) for late_ns in (0, 1)], ())
-    port.advance(away_ns)
-    clock.begin_view()
-    assert [request.time_ns for request in clock.shared.pending] == kept_ns
+    commit(clock, T - HOUR)
+    assert clock.allows(T)
+    port.advance(MS)
+    clock.group.view = clock.group.last_normal_view = 2
+    clock.enter_view()
+    port.advance(MS)
+    assert clock.limit_ns < T - HOUR
+    assert [clock.allows(T - HOUR + MS + lead_ns + more_ns) for more_ns in (0, 1)] == [True, False]
+    clock.on_time_reply(3 - index, replace(reply(port, KEPT if index == 1 else FRESH), view=2))
+    assert clock.allows(T)
+
+
+@pytest.mark.parametrize(("merged_view", "allows"), [(0, True), (1, False)])
+def test_a_new_leader_judges_by_its_own_time_only_if_that_is_of_the_view_whose_logs_it_merges(merged_view, allows):
+    port, clock = clock_of(2)
+    clock.on_time_reply(0, reply(port, KEPT))
+    commit(clock, T - HOUR)
+    clock.group.view = 2
+    clock.begin_merge(merged_view)
+    assert clock.allows(T) == allows
 
 
 @pytest.mark.parametrize(("ahead_ms", "taken_ms"), [(230, 0), (500, 500)])
@@ -466,14 +481,13 @@ def test_a_member_that_may_have_missed_steering_does_not_count_for_a_change_of_m
     assert clock.is_with([2], 1) == agrees
 
 
-@pytest.mark.parametrize(("told_ns", "judged_by_ns"), [(T - HOUR, T - HOUR), (0, T)], ids=["the others' time", "the clocks"])
-def test_a_replica_that_waits_for_the_leaders_time_judges_stamps_by_what_it_has_heard(told_ns, judged_by_ns):
+@pytest.mark.parametrize(("logged_ns", "allowed"), [(0, []), (T - HOUR, [T - HOUR])])
+def test_a_replica_without_a_time_judges_stamps_by_its_log_whatever_it_hears(logged_ns, allowed):
     port, clock = clock_of(1)
-    commit(clock, 0)
-    clock.on_time_reply(2, TimeReply(0, T, told_ns, STALE))
+    commit(clock, logged_ns)
+    clock.on_time_reply(2, reply(port, FRESH))
     assert clock.keeper.offset_ns is None
-    assert clock.allows(judged_by_ns + port.now_ns)
-    assert not clock.allows(judged_by_ns + port.now_ns + 300 * MS)
+    assert list(filter(clock.allows, (T - HOUR, T - HOUR + 300 * MS, T))) == allowed
 
 
 @pytest.mark.parametrize(("slow", "wait_ms"), [((0,), 0), ((0, 1), 650)])
@@ -522,21 +536,12 @@ def test_a_leader_saves_no_steering_for_after_its_answer():
     assert answer.cluster_ns == clock.stamp() == port.wall_ns + 145 * MS
 
 
-def test_even_a_slow_answer_goes_before_the_clocks_in_judging_stamps():
-    port, clock = clock_of(1)
-    commit(clock, T - HOUR)
-    answer = reply(port, FRESH, -HOUR)
-    port.advance(3_000 * MS)
-    clock.on_time_reply(2, answer)
-    assert (clock.allows(T - HOUR), clock.allows(T - HOUR // 2)) == (True, False)
-
-
 def test_a_former_leader_does_not_raise_the_time_of_the_others_to_an_uncommitted_stamp():
     _, clock = clock_of(0)
     clock.state.append(Request(CLIENT, 1, 1, T, 0, ()))
     clock.on_time_reply(1, TimeReply(0, T, T - HOUR, KEPT, era=(0, 1, 0, 7)))
     assert clock.stamp() is None
-    assert clock.keeper.latest_offset_ns(0) == T - HOUR
+    assert clock.keeper.offset_ns is None
 
 
 def test_a_former_leader_draws_no_origin_in_the_era_of_its_successor():
@@ -789,13 +794,3 @@ def test_the_origin_of_a_dead_replica_does_not_count_against_the_median():
     clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
     assert clock.is_with([0, 2], 2)
     assert clock.allows(T)
-
-
-@pytest.mark.parametrize("round_trip_ms", [0, 100])
-def test_a_replica_without_a_time_discounts_a_stale_one_that_it_hears(round_trip_ms):
-    port, clock = clock_of(1)
-    commit(clock, T - HOUR)
-    answer = reply(port, STALE, 2_000 * MS, stale_ns=FRESH_NS + 100_000 * MS)
-    port.advance(round_trip_ms * MS)
-    clock.on_time_reply(2, answer)
-    assert (clock.allows(T - 9_000 * MS), clock.allows(T)) == (True, False)

@@ -5,25 +5,28 @@ Calls would hit few of these moments. So the test looks at every time that a rep
 
 from __future__ import annotations
 
-from itertools import permutations
+from itertools import permutations, product
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 from test_time import HOUR_S, SECOND, Cluster
-from test_time_under_long_faults import CUT, RARE_HEARTBEATS, Links
+from test_time_under_long_faults import CUT, RARE_HEARTBEATS, Links, deafen
 
 from kinds import all_if_thorough
 from stretto.core.leases import MARGIN_S, SHARE
-from stretto.replication.messages import GetTime
+from stretto.lab.simulation.world import EPOCH_NS
+from stretto.replication.messages import OPEN_SESSION, GetTime, Request
 
 OUTAGE_S = 200
+NO_SUSPICION = replace(RARE_HEARTBEATS, leader_timeout_ms=20_000)
 
 
 class WatchedCluster(Cluster):
     """`told`: the true time and the cluster's time, in seconds, of each answer that a client could have got."""
 
-    def __init__(self, *arguments, **settings):
-        super().__init__(*arguments, timeouts=RARE_HEARTBEATS, **settings)
+    def __init__(self, *arguments, timeouts=RARE_HEARTBEATS, **settings):
+        super().__init__(*arguments, timeouts=timeouts, **settings)
         self.call()
         self.links, self.told, self.seen, self.changes = Links(self.world), [], {}, 0
         self.world.watch = self.look
@@ -101,3 +104,51 @@ def test_a_leader_whose_clock_has_drifted_ahead_is_cut_off_as_soon_as_it_has_hea
     cluster.run_until(0, seconds=3)
     assert cluster.told
     cluster.check_told()
+
+
+def lose_the_time(name, n):
+    """The leader restarts, and meets only followers that were away with slow clocks. So the time goes back by 38 s.
+
+    Returns the cluster, those followers, the ones that are cut off with the former time, and a request with a stamp of that time.
+    """
+    cluster = WatchedCluster(name, n=n, durability="disk", timeouts=NO_SUSPICION)
+    leader, *followers = cluster.replicas
+    slow, witnesses = followers[: n // 2], followers[n // 2 :]
+    cluster.connect([leader, *witnesses])
+    cluster.run(1)
+    for machine in (*cluster.replicas, *cluster.clients):
+        machine.slept_ns += (1_962 if machine in slow else 2_000) * SECOND
+    cluster.run(4)
+    stamp_ns = leader.boot_ns + leader.node.clock.keeper.offset_ns
+    cluster.lifecycle.crash(leader)
+    cluster.connect([leader, *slow])
+    cluster.lifecycle.restart(leader)
+    return cluster, slow, witnesses, Request(cluster.clients[2].address, OPEN_SESSION, 1 << 20, stamp_ns, 0, ())
+
+
+CASES = product(["adaptive", "speculative", "multipaxos", "fastpaxos"], [3, 5], ["a witness", "another"], ["before", "after"])
+QUICK = ("adaptive", 3, "a witness", "before"), ("adaptive", 5, "another", "before"), ("multipaxos", 3, "a witness", "after")
+
+
+@pytest.mark.parametrize(("name", "n", "leads", "arrives"), all_if_thorough(CASES, *QUICK))
+def test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_into_the_log(name, n, leads, arrives, monkeypatch):
+    """The request reaches them before or after they take part in a view again. They hear of the present time only later."""
+    cluster, slow, witnesses, request = lose_the_time(name, n)
+    cluster.run(0.5)
+    called_ns, granted_s = cluster.world.now_ns, float(cluster.call(1))
+    assert EPOCH_NS + granted_s * SECOND < request.time_ns - 30 * SECOND
+    leader = witnesses[0] if leads == "a witness" else slow[0]
+    with monkeypatch.context() as deaf:
+        for replica in cluster.replicas:
+            deafen(deaf, witnesses, replica.address)
+        for moment in ("before", "after"):
+            for witness in witnesses * (moment == arrives):
+                witness.arrive(request.client, [request])
+            cluster.run(0.01)
+            cluster.connect([slow[0], *witnesses])
+            while not (leader.node.group.is_leader and leader.node.group.accepting):
+                leader.submit(leader.node.view_change.start_led_by, leader.address, "a test")
+                cluster.run(0.1)
+    cluster.connect(cluster.replicas)
+    cluster.run(1)
+    assert float(cluster.call(1)) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE

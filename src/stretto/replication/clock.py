@@ -7,6 +7,9 @@ The median of the wall clocks is immune to a minority of wrong ones. The cluster
 cluster's time, as if it were lost: an operation's time never goes back, so one such stamp would end all leases at once.
 Such stamps come from a client that has counted on while the cluster's time stood still, as when all replicas were paused. Its request is
 accepted once that time has caught up.
+
+The time goes back if the replicas that had it have restarted. That takes a new view, so a replica relies on its time only in the view
+whose leader has confirmed it. Until then it goes by its log, whose time is never ahead of a lease that is in it.
 """
 
 from __future__ import annotations
@@ -16,11 +19,11 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
-from stretto.core.node import Address
-from stretto.replication.messages import GetTime, TimeQuality, TimeReply
+from stretto.core.node import Address, Message
+from stretto.replication.messages import GetTime, StartView, TimeQuality, TimeReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.pauses import Pauses
-from stretto.replication.timekeeping import LATEST_NS, PLAUSIBLE_NS, Timekeeper
+from stretto.replication.timekeeping import LATEST_NS, PLAUSIBLE_NS, Timekeeper, steered_down_ns
 
 INTERVAL_NS = 1_000_000_000
 """The nanoseconds between two questions for the replicas' clocks."""
@@ -128,6 +131,8 @@ class ClusterClock(Part):
         self.limit_ns = -_NEVER
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._is_off = False
+        self._logged: tuple[int, int] | None = None  # the offset of the log's time when we came into our view, and when that was
+        self._resumed_view = -1  # the last view that an earlier start has entered
         self._pauses = Pauses(self.port)
         self._questions = self._asked_ns = 0
         self._waiting: dict[Address, int] = {}  # the clients whom we could not tell the time, and when they asked
@@ -148,18 +153,28 @@ class ClusterClock(Part):
         else:
             self.on_timer()
 
+    def replay(self, record: Message) -> None:
+        """See `Part`."""
+        if isinstance(record, StartView):
+            self._resumed_view = record.view
+
+    def begin_merge(self, view: int) -> None:
+        """We are about to start our view with logs of this one. If we have its time, no entry is of a lower time than ours."""
+        if self.keeper.view == view:
+            self.keeper.view = self.group.view
+        self._note_log(self.state.time_at(self.state.committed))
+
     def enter_view(self) -> None:
         """A leader takes the time over in each view. A follower without a fresh time gets it from the leader."""
+        self._note_log(self.state.time_ns)
         if self.port.wall_ns is not None and self._is_stale():
             self._questions = 0
             self.on_timer()
         elif self.port.wall_ns is not None and self.group.is_leader:
             self.on_timer()
 
-    def begin_view(self) -> None:
-        """Drop the pending requests that would advance the log's time, if ours is stale: the others may have left it for a lower one."""
-        if self.keeper.offset_ns is not None and self._is_stale():
-            self.shared.pending.keep(lambda request: request.time_ns <= self.state.time_ns)
+    def _lacks_views_time(self) -> bool:
+        return self.keeper.view != self.group.view and not self.keeper.is_median
 
     def _is_stale(self) -> bool:
         return self.keeper.quality(self.port.boot_ns) is TimeQuality.STALE
@@ -196,13 +211,21 @@ class ClusterClock(Part):
         lowest_ns = min(self.samples.offsets_ns().values())
         log_times_ns = self.state.time_at(self.state.committed) - _LEAD_NS, self.state.time_ns  # or each leader could add one lead
         if not self._ends_epoch() and (self.samples.known or not self.keeper.is_median):
-            self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
+            is_patient = self._questions <= _PATIENCE
+            self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=is_patient or self._has_resumed())
+            if not is_patient and self._has_resumed():
+                self.shared.want_view("started again, and no replica has a fresh time")
         self.keeper.note_sharing(now_ns)
         self.limit_ns = -_NEVER  # the time may have gone back
         if self._waiting and self._serves_clients():
             for client, sent_ns in self._waiting.items():
                 self._tell(client, sent_ns)
             self._waiting.clear()
+
+    def _has_resumed(self) -> bool:
+        """Whether we lead a view whose time we have forgotten. Followers that are away rely on that time for as long as the view lasts."""
+        group = self.group
+        return group.view == self._resumed_view and group.is_leader and group.in_service and self.keeper.offset_ns is None
 
     def on_get_time(self, source: Address, message: GetTime) -> None:
         """Tell our clocks. Ask a replica in return if it did not run yet when we asked, or if it leads and we lack the time."""
@@ -213,7 +236,7 @@ class ClusterClock(Part):
         if source in self._round_trips_ns:
             group = self.group
             follows = source == group.leader and group.in_service and group.last_normal_view == group.view  # else both might ask for ever
-            if not self._round_trips_ns[source] or (follows and self._is_stale()):
+            if not self._round_trips_ns[source] or (follows and (self._is_stale() or self._lacks_views_time())):
                 self.port.send(source, GetTime(self.port.boot_ns))
         elif not self._serves_clients():
             if len(self._waiting) < _MOST_WAITING:
@@ -275,25 +298,30 @@ class ClusterClock(Part):
         return False
 
     def allows(self, time_ns: int) -> bool:
-        """Whether a request's stamp is not too far ahead of the cluster's time.
+        """Whether a request's stamp is not too far ahead of the cluster's time. If it is, we ask the others for the time.
 
-        Even a follower's entry can enter the log of the next view. So a replica that lacks that time estimates it, unless it has
-        executed nothing, as in a new cluster. A stamp that is too far ahead makes us ask the others for the time.
+        Followers check too, since their entries can enter the log of the next view. In a new cluster, nothing limits the first stamp.
         """
-        if self.keeper.offset_ns is None or (offset_ns := self.keeper.least_offset_ns(self.port.boot_ns)) is None:
-            return self.port.wall_ns is None or not (self.state.committed or self.state.time_ns) or self._is_likely(time_ns)
-        lead_ns = 2 * self._skew_ns if self.keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
-        self.limit_ns = self.port.boot_ns + offset_ns + lead_ns
-        if time_ns > self.limit_ns and self.port.boot_ns - self._asked_ns >= _SOON_NS:
+        now_ns, keeper = self.port.boot_ns, self.keeper
+        offsets_ns = [] if (least_ns := keeper.least_offset_ns(now_ns)) is None else [least_ns]
+        if self._logged is None and not offsets_ns:
+            self._note_log(self.state.time_ns)
+        if self._logged is not None and self._lacks_views_time():
+            offsets_ns.append(steered_down_ns(self._logged[0], now_ns - self._logged[1]))
+        if not offsets_ns:
+            return self.port.wall_ns is None or not self.state.committed
+        lead_ns = 2 * self._skew_ns if keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
+        self.limit_ns = now_ns + min(offsets_ns) + lead_ns
+        if time_ns > self.limit_ns and now_ns - self._asked_ns >= _SOON_NS:
             self.port.set_timer("clock", 0)  # our time may be behind, after a pause
         return time_ns <= self.limit_ns
 
-    def _is_likely(self, time_ns: int) -> bool:
-        """Whether a stamp fits the time that a leader would take now: that of the others, or else of the clocks or the log."""
+    def _note_log(self, time_ns: int) -> None:
+        """Take the log's time for the present one. A leader gives stamps no lead over it, or each next leader could add one."""
         now_ns = self.port.boot_ns
-        told_ns = self.keeper.told_offset_ns(now_ns)
-        likely_ns = max(now_ns + self.samples.offset_ns, self.state.time_ns) if told_ns is None else now_ns + told_ns
-        return self.samples.known and time_ns <= likely_ns + _LEAD_NS
+        if self.port.wall_ns is not None:
+            self._logged = (time_ns - now_ns - self.group.is_leader * _LEAD_NS, now_ns) if time_ns else None
+            self.limit_ns = -_NEVER
 
     # Watching
 
@@ -320,6 +348,8 @@ class ClusterClock(Part):
             *self.samples.snapshot(),
             self.keeper.snapshot(),
             self._is_off,
+            self._logged,
+            self._resumed_view,
             self._pauses.snapshot(),
             self._questions,
             self._asked_ns,

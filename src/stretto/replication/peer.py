@@ -60,7 +60,7 @@ class PeerReplica(Replica):
         self.following = self.add(Following(shared, self.transfer))
         self.outcomes = self.add(OutcomeComparison(shared, self.transfer, self._suspect_leader))
         self.resumption = self.add(Resumption(shared))
-        hooks = ViewHooks(self.merge, self.matched_in_last_view, self.on_placed, self.on_committed, self.versions.awaits_configuration)
+        hooks = ViewHooks(self._merge, self.matched_in_last_view, self.on_placed, self.on_committed, self.versions.awaits_configuration)
         self.view_change: ViewChange = self.add(ViewChange(shared, self.transfer, self.startup, self.outcomes, self.forgetting, hooks))
         self.view_change.has_ended_last_epoch = has_ended_last_epoch
         self.add(HandingOver(shared, self.view_change))
@@ -238,6 +238,10 @@ class PeerReplica(Replica):
         return numbers
 
     # Callbacks between the parts
+
+    def _merge(self, votes: Mapping[int, DoViewChange]) -> Sequence[Request]:
+        self.clock.begin_merge(max(vote.last_normal_view for vote in votes.values()))
+        return self.merge(votes)
 
     def _look(self) -> None:
         self.limit_uncommitted()

@@ -70,7 +70,7 @@ def origin_of(era: Era) -> Era:
     return era[3:]
 
 
-def _least_ns(offset_ns: int, age_ns: int) -> int:
+def steered_down_ns(offset_ns: int, age_ns: int) -> int:
     """The least that a time can be, give or take `_LAG_NS`, after `age_ns` of steering and of as much drift between two machines."""
     return offset_ns - 2 * max(0, age_ns - FRESH_NS) // STEERING
 
@@ -83,7 +83,7 @@ def _highest_ns(times: list[tuple[int, int]]) -> int:
     least_age_ns, youngest_ns = min(times)
     stale_ns = max(0, least_age_ns - FRESH_NS)  # none of them has steered for this long
     ahead = [(age_ns, offset_ns) for age_ns, offset_ns in times if offset_ns - youngest_ns >= 2 * (age_ns - least_age_ns) // STEERING]
-    return max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
+    return max(steered_down_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
 
 
 class Reading:
@@ -137,11 +137,15 @@ class Reading:
 
 
 class Timekeeper:
-    """The cluster's time at one replica. `offset_ns`: None until the replica has a time; `era`: that of this time."""
+    """The cluster's time at one replica.
+
+    `offset_ns`: None until the replica has a time; `era`: that of this time; `view`: the last view whose leader is known to have had it.
+    """
 
     def __init__(self, group: Group) -> None:
         self.offset_ns: int | None = None
         self.era: Era = ()
+        self.view = -1
         self._group = group
         self._confirmed_ns = -_NEVER
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
@@ -152,7 +156,6 @@ class Timekeeper:
         self._since_ns = -_NEVER  # answers to earlier questions do not count
         self._readings = {peer: Reading() for peer in group.peers}
         self._answers: dict[Address, TimeReply] = {}  # the last that counted
-        self._rough_ns: int | None = None  # the last time that any answer has told, however slowly
 
     def take_over(self, former: Timekeeper) -> None:
         """Go on with the time that this process had in the epoch before."""
@@ -180,7 +183,8 @@ class Timekeeper:
     def agrees(self, member: Address, now_ns: int) -> bool:
         """Whether our time is fresh and of the latest origin, and this member's is fresh too, and has that origin or is hardly ahead."""
         own_ns, answer = self.offset_ns, self._answers.get(member)
-        if own_ns is None or self.age_ns(now_ns) > FRESH_NS or self.latest_offset_ns(now_ns) != own_ns:
+        is_left = any(self._is_another(reading.era) for reading in self._readings.values()) and not self.is_median
+        if own_ns is None or self.age_ns(now_ns) > FRESH_NS or is_left:
             return False
         if member == self._group.index or self.is_median:
             return True
@@ -200,26 +204,13 @@ class Timekeeper:
             return TimeQuality.STALE
         return TimeQuality.KEPT if self._kept_view == self._group.view else TimeQuality.FRESH
 
-    def told_offset_ns(self, now_ns: int) -> int | None:
-        """The highest time of the latest origin that others have told, less what may have been steered since; None if there is none."""
-        told = [(self._readings[peer], answer.age_ns) for peer, answer in self._answers.items() if answer.cluster_ns]
-        origin = origin_of(max((reading.era for reading, _ in told), default=()))
-        times = [(reading.offset_ns, age_ns + now_ns - reading.asked_ns) for reading, age_ns in told if origin_of(reading.era) == origin]
-        return max((_least_ns(*time) for time in times), default=self._rough_ns)
-
-    def latest_offset_ns(self, now_ns: int) -> int | None:
-        """Our time; or that of the others, if we have heard that they have gone on with another origin."""
-        latest = max((reading.era for reading in self._readings.values()), default=())
-        return self.told_offset_ns(now_ns) if self._is_another(latest) and not self.is_median else self.offset_ns
-
     def least_offset_ns(self, now_ns: int) -> int | None:
-        """The least that the cluster's time can be: our last shared time, if any, less what may have been steered since."""
+        """The least that our time can be at the others: our last shared time, if any, less what may have been steered since."""
         self.note_sharing(now_ns)
-        latest_ns = self.latest_offset_ns(now_ns)
-        if latest_ns is None or self.offset_ns is None:
-            return latest_ns
+        if self.offset_ns is None:
+            return None
         offset_ns, confirmed_ns = self._shared or (self.offset_ns, self._confirmed_ns)
-        return min(latest_ns, _least_ns(offset_ns, now_ns - confirmed_ns))
+        return min(self.offset_ns, steered_down_ns(offset_ns, now_ns - confirmed_ns))
 
     def note_sharing(self, now_ns: int) -> None:
         """Remember our time if it is fresh and shared."""
@@ -240,15 +231,14 @@ class Timekeeper:
         We follow only a leader whose view we have entered. Otherwise it could steer while an earlier change of members may still commit.
         """
         reading = self._readings[source]
-        if message.cluster_ns:
-            self._rough_ns = _least_ns(message.cluster_ns - now_ns, message.age_ns)
         if message.sent_ns < self._since_ns or not reading.take(message, now_ns):
             return
         self._answers[source] = message
         if message.quality is TimeQuality.KEPT and source == self._group.leader and self._group.status is not Status.VIEW_CHANGE:
             is_another = self._is_another(reading.era)
-            if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
+            if self.offset_ns is None or is_another or reading.offset_ns >= steered_down_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self.era, self._confirmed_ns, self._steered_ns = reading.offset_ns, reading.era, message.sent_ns, None
+                self.view = self._group.view if message.view is None else message.view
 
     def update(self, now_ns: int, median_ns: int, lowest_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> None:
         """Keep the time, if we lead and f others have answered lately.
@@ -289,7 +279,8 @@ class Timekeeper:
             self._enter_era(latest, (now_ns + median_ns,))
             self._keep(now_ns, median_ns, median_ns, last_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
-        self._confirmed_ns, self._kept_view = asked_ns[-group.quorums.majority], group.view
+        self._confirmed_ns = asked_ns[-group.quorums.majority]
+        self.view = self._kept_view = group.view
 
     def _is_in_view(self, peer: Address) -> bool:
         """Whether a replica was in our view when it answered. In any other, that view's leader may give it another time."""
@@ -323,7 +314,7 @@ class Timekeeper:
         """The most that the time can safely be. Unless a majority has it, others may have steered it, and have forgotten that."""
         if len(times) >= self._group.quorums.majority:
             return _NEVER
-        return max(lowest_ns, *(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in times))
+        return max(lowest_ns, *(steered_down_ns(offset_ns, age_ns) for age_ns, offset_ns in times))
 
     def _origin_after(self, latest: Era, may_be_behind: bool) -> Era:
         """The origin under which we go on with the time of the `latest` era. The clocks' median has none, and may have gone back."""
@@ -363,5 +354,5 @@ class Timekeeper:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
         answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
-        own = [self.offset_ns, self.era, self._confirmed_ns, self._steered_ns, self._rough_ns, self._shared, self._left_origin]
+        own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self._steered_ns, self._shared, self._left_origin]
         return [*own, self._kept_view, self._led_view, self._since_ns, readings, answers]

@@ -6,6 +6,7 @@ from stretto.lab.mutants.hunters import Hunter, scenario, swarm
 from stretto.lab.mutants.mutant import Mutant
 
 _TIMEKEEPING = "stretto.replication.timekeeping"
+_WENT_BACK = scenario("test_time_after_an_outage.py::test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_into_the_log")
 
 
 def _seconds_of(faults: str) -> Hunter:
@@ -41,8 +42,8 @@ MUTANTS = (
         "time-lower-one-taken-over",
         "A new leader goes on with the highest time that it and f others have",
         _TIMEKEEPING,
-        "return max(_least_ns(",
-        "return min(_least_ns(",
+        "return max(steered_down_ns(",
+        "return min(steered_down_ns(",
         scenario("test_time.py::test_a_paused_leader_takes_the_time_of_a_follower_that_has_not_heard_it_for_seconds"),
     ),
     Mutant(
@@ -116,6 +117,30 @@ MUTANTS = (
         "min(2 * self._skew_ns, _LEAD_NS)",
         "2 * self._skew_ns",
         scenario("test_time.py::test_a_client_that_counted_on_while_all_replicas_were_paused_ends_no_lease"),
+    ),
+    Mutant(
+        "stamp-judged-by-a-former-view",
+        "The log's time limits stamps until a replica has the time of its view",
+        "stretto.replication.clock",
+        "if self._logged is not None and self._lacks_views_time():",
+        "if self._logged is not None and not offsets_ns:",
+        _WENT_BACK,
+    ),
+    Mutant(
+        "stamp-merged-by-a-former-view",
+        "A new leader relies on its time only if that is of the view whose logs it merges",
+        "stretto.replication.clock",
+        "if self.keeper.view == view:",
+        "if True:",
+        _WENT_BACK,
+    ),
+    Mutant(
+        "time-lost-within-a-view",
+        "A restarted leader that may lower the time starts a new view first",
+        "stretto.replication.clock",
+        "self._resumed_view = record.view",
+        "pass",
+        _WENT_BACK,
     ),
     Mutant(
         "time-of-a-former-era",
