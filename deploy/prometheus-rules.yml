@@ -81,6 +81,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: a replica runs, but is cut off from the others and falls behind; look at the network."
+      - alert: StrettoNoTime
+        expr: max by (job) (stretto_warning{kind="no_time"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a replica serves without the cluster's time, so the restart of another may end leases early."
       - alert: StrettoBusy
         expr: max by (job) (stretto_warning{kind="busy"}) > 0
         for: 15s

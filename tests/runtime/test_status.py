@@ -131,6 +131,8 @@ def test_a_configuration_of_a_cluster_that_has_begun_anew() -> None:
         ({"status": "lost state", "in_service": False}, 1, "is not in service"),
         ({"view": 0, "last_normal_view": 0, "leader": 0, "cut_off_s": 47.0}, 1, "is cut off: it has heard no majority for 47 s"),
         ({"last_normal_view": 4, "cut_off_s": 47.0}, 1, "is cut off: it has heard no leader for 47 s"),
+        ({"has_time": False, "uptime_s": 0.5}, 0, ""),
+        ({"has_time": False, "uptime_s": 47.0}, 1, "has not got the cluster's time"),
     ],
 )
 def test_the_exit_status_is_0_only_if_a_member_may_be_stopped(capsys, first, status, said):

@@ -137,7 +137,7 @@ def completes_calls(found: Sequence[Warned]) -> bool:
 
 def is_whole(found: Sequence[Warned]) -> bool:
     """Whether calls complete and every member that answers takes part in them, so that one may be stopped."""
-    return completes_calls(found) and all(kind.name not in ("not_in_service", "cut_off", "several_lives") for kind, _ in found)
+    return completes_calls(found) and all(kind.name not in ("not_in_service", "cut_off", "no_time", "several_lives") for kind, _ in found)
 
 
 def alerts() -> str:
@@ -274,6 +274,13 @@ def cut_off(seen: Seen) -> Iterator[str]:
         elif (for_s := metrics.get("cut_off_s", 0.0)) >= least_s and not metrics.get("busy"):  # a busy replica reads no messages
             unheard = "majority" if metrics["last_normal_view"] % seen.config.n == address else "leader"
             yield f"{seen.name(address)} is cut off: it has heard no {unheard} for {_duration(for_s)}, and commits nothing"
+
+
+@_kind("warning", "1m", "a replica serves without the cluster's time, so the restart of another may end leases early.")
+def no_time(seen: Seen) -> Iterator[str]:
+    for address, metrics in seen.replicas.items():
+        if is_normal(metrics) and not metrics.get("has_time", True) and metrics.get("uptime_s", 0.0) >= _STANDSTILL_SECONDS:
+            yield f"{seen.name(address)} has not got the cluster's time from the leader: restart no other replica while this is shown"
 
 
 @_kind("warning", "15s", "a replica is in one operation for long, or waits for its disk; stretto status says which.")
