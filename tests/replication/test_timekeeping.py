@@ -285,6 +285,17 @@ def test_a_replica_that_has_not_entered_its_view_does_not_ask_its_leader_in_retu
     assert asked(port) == []
 
 
+def test_a_replica_that_has_never_answered_is_asked_in_return_once_in_an_interval():
+    """If the answers of both are lost, they would ask each other as fast as the network allows."""
+    port, clock = clock_of(1)
+    for _ in range(2):
+        clock.on_timer()
+        asked(port)
+        for _ in range(3):
+            clock.on_get_time(2, GetTime(0))
+        assert asked(port) == [2]
+
+
 def test_a_follower_asks_in_return_only_the_leader_and_only_while_it_lacks_the_time():
     port, clock = clock_of(1)
     hear(clock, port, 0, 0)

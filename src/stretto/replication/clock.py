@@ -137,6 +137,7 @@ class ClusterClock(Part):
         self._questions = self._asked_ns = 0
         self._waiting: dict[Address, int] = {}  # the clients whom we could not tell the time, and when they asked
         self._round_trips_ns = {peer: deque[int](maxlen=_REMEMBERED) for peer in group.peers}
+        self._unheard: set[Address] = set()  # the replicas that have never answered, and that we may ask once in return
         self._answered_ns: dict[Address, int] = {}  # by replica: when its last answer came
         self.handlers = {GetTime: self.on_get_time, TimeReply: self.on_time_reply}
         self.timers = {"clock": self.on_timer}
@@ -201,6 +202,7 @@ class ClusterClock(Part):
         interval_ns = INTERVAL_NS if self._questions > _SOON else _SOON_NS
         self.port.set_timer("clock", interval_ns - self.port.random.randrange(interval_ns // 4))
         self._update()
+        self._unheard = set(self.group.peers) - set(self._answered_ns)
         self.group.send_to_peers(GetTime(self.port.boot_ns))
 
     def _update(self) -> None:
@@ -236,7 +238,8 @@ class ClusterClock(Part):
         if source in self._round_trips_ns:
             group = self.group
             follows = source == group.leader and group.in_service and group.last_normal_view == group.view  # else both might ask for ever
-            if not self._round_trips_ns[source] or (follows and (self._is_stale() or self._lacks_views_time())):
+            if source in self._unheard or (follows and (self._is_stale() or self._lacks_views_time())):
+                self._unheard.discard(source)
                 self.port.send(source, GetTime(self.port.boot_ns))
         elif not self._serves_clients():
             if len(self._waiting) < _MOST_WAITING:
@@ -267,6 +270,7 @@ class ClusterClock(Part):
         self.samples.add(source, message.sent_ns, message.wall_ns, now_ns)
         self._round_trips_ns[source].append(now_ns - message.sent_ns)
         self._answered_ns[source] = now_ns
+        self._unheard.discard(source)
         was_stale = self._is_stale()
         if message.confirms:
             self.keeper.hear(source, message, now_ns)
@@ -352,6 +356,7 @@ class ClusterClock(Part):
             self._is_off,
             self._logged,
             self._resumed_view,
+            sorted(self._unheard),
             self._pauses.snapshot(),
             self._questions,
             self._asked_ns,
