@@ -235,7 +235,7 @@ def test_an_earlier_client_that_mends_is_fenced_off(groups):
         answers = [groups.perform(ask) for ask in step]
     groups.mend()
     groups.shift("b", "first")
-    with pytest.raises(GroupReset, match="another client has begun to mend"):
+    with pytest.raises(GroupReset, match="ended halfway: another client has begun to mend"):
         groups.take(slow, answers=[groups.perform(ask) for ask in step])
     assert groups.read("b") == [1]
 

@@ -27,7 +27,7 @@ from stretto.core.errors import ConfigurationError, NotActive, StrettoError
 from stretto.transactions.directory import Directory, Move, Places
 from stretto.transactions.participant import Holdings, Participant
 from stretto.transactions.ranges import hashed, is_within
-from stretto.transactions.resets import first_number, generation_of
+from stretto.transactions.resets import GroupReset, first_number, generation_of
 from stretto.transactions.steps import Steps, call, unknown_group
 
 AsOf: TypeAlias = Literal["now", "backup", "move", "empty"]
@@ -100,6 +100,21 @@ def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_spl
     if added := sorted(_named_by(places) - {"", *groups}):  # any time may have passed since the inspection
         raise StrettoError(f"the group {added[0]!r} was added meanwhile. No key was changed, but the map is frozen: mend again with it")
     by_hash = places.by_hash if places.ranges else by_hash
+    try:
+        ranges, given_up = yield from _reassign(groups, places, generation, by_hash)
+    except GroupReset as error:
+        raise GroupReset(
+            "this mending has ended halfway: another client has begun to mend the store, or a group has begun again. Let the other"
+            " mending finish; if there is none, mend again"
+        ) from error
+    if not lost:  # all keys had an owner when the groups were inspected, so a piece without one has only just left it
+        ranges = [msgspec.structs.replace(part, as_of="now") if part.as_of == "move" else part for part in ranges]
+    return Mended(generation, _joined(ranges), given_up)
+
+
+def _reassign(groups: Sequence[str], places: Places, generation: int, by_hash: bool) -> Steps[tuple[list[MendedRange], int]]:
+    """Give each range one owner, and open the frozen map. Returns the ranges, and how many transactions were given up."""
+    first = groups[0]
     holdings: dict[str, Holdings] = {}
     for group in groups:
         holdings[group] = yield from call(group, Participant.freeze_items, generation)
@@ -113,9 +128,7 @@ def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_spl
         if _owner(places, part.start) != part.group:
             yield from call(first, Directory.mend_place, generation, part.start, part.stop, part.group, by_hash)
     yield from call(first, Directory.open_places, generation)
-    if not lost:  # all keys had an owner when the groups were inspected, so a piece without one has only just left it
-        ranges = [msgspec.structs.replace(part, as_of="now") if part.as_of == "move" else part for part in ranges]
-    return Mended(generation, _joined(ranges), given_up)
+    return ranges, given_up
 
 
 def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]:
