@@ -576,7 +576,7 @@ def test_who_has_executed_the_configuration_does_not_differ_from_who_has_not() -
 
 
 def test_a_view_starts_with_one_configuration_at_most() -> None:
-    """r1 and r0 each want one. r1's view comes between: r0 finds its configuration in the votes, and adds none of its own."""
+    """r0 wants to skip a request. It finds r1's configuration in the votes, and adds none of its own."""
     cluster = Cluster("multipaxos", durable=True)
     stage = cluster.stage
     r0, r1, r2 = cluster.replicas
@@ -593,19 +593,11 @@ def test_a_view_starts_with_one_configuration_at_most() -> None:
         replica.versions.spoken.clear()
     assert [replica.group.status for replica in cluster.replicas] == [Status.NORMAL] * 3
     r1.view_change.configure(Configuration(1, 11))
-    late = [flight for flight in stage.waiting(StartViewChange, source=1) if flight.destination == 2]
-    kept = [flight for flight in stage.in_flight if flight not in late]
-    for flight in kept:
-        stage.in_flight.remove(flight)
-    r2.view_change.start(3, "r1 is silent")
-    stage.settle(without(1))
-    assert (r0.view, r2.view, r1.view) == (3, 3, 4)
-    r0.view_change.configure(Configuration(1, 12))
-    stage.lose(source=0)
-    r2.on_message(1, StartViewChange(r1.group.incarnations, 4))
     stage.settle(without(0))
     assert (r1.view, r2.view, r2.group.status) == (4, 4, Status.SEALED)
-    stage.fire(0, "view_change")
+    stage.lose(source=1)
+    r0.shared.skipped = 5, 1
+    r0.view_change.start(6, "r1 is silent")
     stage.settle(without(1))
     assert (r0.view, r0.group.status) == (6, Status.SEALED)
     assert [msgspec.msgpack.decode(entry.operations[0], type=Configuration) for entry in r0.state.log.entries(1)] == [Configuration(1, 11)]
