@@ -522,7 +522,8 @@ def test_a_resuming_replica_takes_no_incarnation_into_the_next_epoch_whose_state
     group, state = copies.replicas[1].group, copies.replicas[1].state
     known = (1, copies.stage.config.cluster_digest(), group.life, copies.stage.config.places, group.incarnations)
     stage = NextStage(copies.stage, Membership(*known, 0, state.committed, state.log.last_hash))
-    after = stage.enter(1, Start(membership=stage.membership, incarnation=group.incarnation + has_lost_state, written=60))
+    start = Start(membership=stage.membership, incarnation=group.incarnation + has_lost_state, records=state.records(), written=60)
+    after = stage.enter(1, start)
     assert after.group.status is Status.RESUMING
     assert after.remembered == (0 if has_lost_state else group.incarnation)
 

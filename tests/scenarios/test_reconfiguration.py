@@ -387,7 +387,8 @@ def test_a_member_without_state_names_the_present_members():
     assert msgspec.convert(again.metrics()["membership"], Membership) == epochs.last.membership
 
 
-def test_who_lost_its_data_and_ended_before_it_had_recovered_recovers_again() -> None:
+@pytest.mark.parametrize("incarnation", [0, 77], ids=["no incarnation", "that of an observer"])
+def test_who_lost_its_data_and_ended_before_it_had_recovered_recovers_again(incarnation: int) -> None:
     """It has written a little since, so its directory has a number. But there is nothing in it that could be old."""
     epochs = Epochs(protocol("adaptive"), 3, machine, durable=True)
     epochs.wait_to_join(places(3)[0])
@@ -402,7 +403,7 @@ def test_who_lost_its_data_and_ended_before_it_had_recovered_recovers_again() ->
     assert records
     stage.crash(1)
     stage.lose()
-    again = stage.enter(1, Start(membership=stage.membership, records=records, written=5))
+    again = stage.enter(1, Start(membership=stage.membership, incarnation=incarnation, records=records, written=5))
     assert again.group.status is Status.LOST_STATE
     assert {type(flight.message) for flight in stage.waiting(source=1)} == {GetIncarnations}
 

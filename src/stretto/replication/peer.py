@@ -135,7 +135,8 @@ class PeerReplica(Replica):
         if start.membership is None and not self.view_change.has_entered:
             go_on, keeps_incarnation = partial(self.startup.begin, start), self.startup.bootstrapping
         else:
-            go_on, keeps_incarnation = partial(self._resume), self.view_change.has_entered or bool(start.incarnation)
+            has_past = start.incarnation == self.group.incarnation or (bool(start.incarnation) and self.state.log.last > 0)
+            go_on, keeps_incarnation = partial(self._resume), self.view_change.has_entered or has_past
         if keeps_incarnation and start.written is not None and self.group.peers:
             self.resumption.begin(start.written, go_on)
         else:
