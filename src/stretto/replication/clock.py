@@ -132,7 +132,6 @@ class ClusterClock(Part):
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._is_off = False
         self._logged: tuple[int, int] | None = None  # the offset of the log's time when we came into our view, and when that was
-        self._resumed_view = -1  # the last view that an earlier start has entered
         self._pauses = Pauses(self.port)
         self._questions = self._asked_ns = 0
         self._waiting: dict[Address, int] = {}  # the clients whom we could not tell the time, and when they asked
@@ -157,7 +156,7 @@ class ClusterClock(Part):
     def replay(self, record: Message) -> None:
         """See `Part`."""
         if isinstance(record, StartView):
-            self._resumed_view = record.view
+            self.keeper.resumed_view = record.view
 
     def begin_merge(self, view: int) -> None:
         """We are about to start our view with logs of this one. If we have its time, no entry is of a lower time than ours."""
@@ -213,9 +212,8 @@ class ClusterClock(Part):
         lowest_ns = min(self.samples.offsets_ns().values())
         log_times_ns = self.state.time_at(self.state.committed) - _LEAD_NS, self.state.time_ns  # or each leader could add one lead
         if not self._ends_epoch() and (self.samples.known or not self.keeper.is_median):
-            is_patient = self._questions <= _PATIENCE
-            self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=is_patient or self._has_resumed())
-            if not is_patient and self._has_resumed():
+            self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
+            if self.keeper.lost_view == self.group.view:
                 self.shared.want_view("started again, and no replica has a fresh time")
         self.keeper.note_sharing(now_ns)
         self.limit_ns = -_NEVER  # the time may have gone back
@@ -223,11 +221,6 @@ class ClusterClock(Part):
             for client, sent_ns in self._waiting.items():
                 self._tell(client, sent_ns)
             self._waiting.clear()
-
-    def _has_resumed(self) -> bool:
-        """Whether we lead a view whose time we have forgotten. Followers that are away rely on that time for as long as the view lasts."""
-        group = self.group
-        return group.view == self._resumed_view and group.is_leader and group.in_service and self.keeper.offset_ns is None
 
     def on_get_time(self, source: Address, message: GetTime) -> None:
         """Tell our clocks. Ask a replica in return if it did not run yet when we asked, or if it leads and we lack the time."""
@@ -355,7 +348,6 @@ class ClusterClock(Part):
             self.keeper.snapshot(),
             self._is_off,
             self._logged,
-            self._resumed_view,
             sorted(self._unheard),
             self._pauses.snapshot(),
             self._questions,

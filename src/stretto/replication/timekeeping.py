@@ -139,13 +139,15 @@ class Reading:
 class Timekeeper:
     """The cluster's time at one replica.
 
-    `offset_ns`: None until the replica has a time; `era`: that of this time; `view`: the last view whose leader is known to have had it.
+    - `offset_ns`: None until the replica has a time; `era`: that of this time; `view`: the last view whose leader is known to have had it;
+    - `resumed_view`: the last view that an earlier start has entered. `lost_view`: that view, if we lead it and have found no fresh time.
+      Its followers rely on the time that we have forgotten, so another time needs another view.
     """
 
     def __init__(self, group: Group) -> None:
         self.offset_ns: int | None = None
         self.era: Era = ()
-        self.view = -1
+        self.view = self.resumed_view = self.lost_view = -1
         self._group = group
         self._confirmed_ns = -_NEVER
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
@@ -265,8 +267,12 @@ class Timekeeper:
         latest, times = self._latest_times(heard, now_ns)
         if latest[:2] > (group.epoch, group.view):
             return
-        may_be_behind = (all(age_ns > FRESH_NS for age_ns, _ in times) or self._may_lose_time(now_ns)) and len(heard) < len(group.peers)
+        are_stale = all(age_ns > FRESH_NS for age_ns, _ in times)
+        may_be_behind = (are_stale or self._may_lose_time(now_ns)) and len(heard) < len(group.peers)
         if may_be_behind and waits_for_all:
+            return
+        if are_stale and self.offset_ns is None and group.view == self.resumed_view and group.peers:
+            self.lost_view = group.view
             return
         committed_ns, last_ns = log_times_ns
         if times:
@@ -355,4 +361,4 @@ class Timekeeper:
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
         answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
         own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self._steered_ns, self._shared, self._left_origin]
-        return [*own, self._kept_view, self._led_view, self._since_ns, readings, answers]
+        return [*own, self._kept_view, self._led_view, self.resumed_view, self.lost_view, self._since_ns, readings, answers]

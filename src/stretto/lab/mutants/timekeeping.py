@@ -138,7 +138,7 @@ MUTANTS = (
         "time-lost-within-a-view",
         "A restarted leader that may lower the time starts a new view first",
         "stretto.replication.clock",
-        "self._resumed_view = record.view",
+        "self.keeper.resumed_view = record.view",
         "pass",
         _WENT_BACK,
     ),
