@@ -532,8 +532,8 @@ def test_calls_wait_for_the_steering_that_slow_replicas_may_have_missed(round_tr
 
 @pytest.mark.parametrize("lease_s", [SHORTEST_SAFE_S, 10, 3_600])
 def test_the_margin_of_a_lease_covers_all_errors_at_once(lease_s):
-    drift = 0.02
-    errors_s = (_LEAD_NS + _BEHIND_NS + _USABLE_NS // STEERING + drift * (FRESH_NS + _USABLE_NS)) / 1e9
+    drift, leaders_answer_s = 0.02, min(lease_s / 50, 0.25)
+    errors_s = (_LEAD_NS + _BEHIND_NS + _USABLE_NS // STEERING + drift * (FRESH_NS + _USABLE_NS)) / 1e9 + leaders_answer_s
     assert reliable_s(lease_s) * (1 + 1 / STEERING) * (1 + drift) + errors_s < lease_s
 
 
@@ -660,12 +660,21 @@ def test_a_leader_withholds_an_origin_that_it_has_inherited_from_a_single_replic
     assert clock.keeper.is_shared(port.now_ns)
 
 
+@pytest.mark.parametrize(("age_ns", "ahead_ns"), [(FRESH_NS, HOUR), (FRESH_NS + 1, 0)])
+def test_a_stale_time_that_only_a_minority_has_is_not_taken_above_the_clocks(age_ns, ahead_ns):
+    """The others' time may have sunk to the clocks faster than by steering, and a restart has forgotten that."""
+    port, clock = clock_of()
+    clock.on_time_reply(1, TimeReply(0, T, 0, STALE))
+    clock.on_time_reply(2, replace(reply(port, FRESH, HOUR), age_ns=age_ns))
+    assert clock.keeper.offset_ns == T + ahead_ns
+
+
 def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
     """A leader that does not hear that clock would go on with the higher time."""
     port, clock = clock_of(error_ns=-HOUR)
-    for source, era in ((1, (0, 0, 0, 7)), (2, (0, 0, 0, 3))):
-        clock.on_time_reply(source, replace(reply(port, STALE, stale_ns=43_000 * MS), era=era))
-    assert clock.keeper.offset_ns == T - 4_000 * MS
+    clock.on_time_reply(1, replace(reply(port, STALE, stale_ns=43_000 * MS), era=(0, 0, 0, 7)))
+    clock.on_time_reply(2, TimeReply(0, T, 0, STALE))
+    assert clock.keeper.offset_ns == T - HOUR
     assert clock.keeper.era > (0, 0, 0, 7)
     assert not clock.keeper.is_shared(port.now_ns)
 

@@ -277,7 +277,7 @@ class Timekeeper:
         committed_ns, last_ns = log_times_ns
         if times:
             highest_ns = _highest_ns(times)
-            safe_ns = min(highest_ns, self._bound_ns(times, lowest_ns))
+            safe_ns = min(highest_ns, self._bound_ns(heard, times, lowest_ns))
             self._enter_era(latest, self._origin_after(latest, may_be_behind or safe_ns < highest_ns))
             self._keep(now_ns, safe_ns, median_ns, committed_ns)
         else:
@@ -316,11 +316,11 @@ class Timekeeper:
         same = [(era, age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
         return latest, [(age_ns + (era != latest) * unknown_ns, offset_ns) for era, age_ns, offset_ns in same]
 
-    def _bound_ns(self, times: list[tuple[int, int]], lowest_ns: int) -> int:
-        """The most that the time can safely be. Unless a majority has it, others may have steered it, and have forgotten that."""
-        if len(times) >= self._group.quorums.majority:
+    def _bound_ns(self, heard: dict[Address, Reading], times: list[tuple[int, int]], lowest_ns: int) -> int:
+        """The most that the time can safely be. Unless a majority has a time, a stale one may have been lowered, and that forgotten."""
+        if sum(self._answers[peer].cluster_ns > 0 for peer in heard) + (self.offset_ns is not None) >= self._group.quorums.majority:
             return _NEVER
-        return max(lowest_ns, *(steered_down_ns(offset_ns, age_ns) for age_ns, offset_ns in times))
+        return max([lowest_ns, *(offset_ns for age_ns, offset_ns in times if age_ns <= FRESH_NS)])
 
     def _origin_after(self, latest: Era, may_be_behind: bool) -> Era:
         """The origin under which we go on with the time of the `latest` era. The clocks' median has none, and may have gone back."""
