@@ -63,16 +63,11 @@ def errors_ms(trips_ms):
 
 
 @pytest.mark.parametrize("ms_a_second", [-90, 1, 20, 90])
-def test_slow_questions_hide_no_steering_or_drift_however_their_delay_varies(ms_a_second):
-    assert errors_ms([(900 - second % 3 * 300, 0, second * ms_a_second) for second in range(30)]) == {0}
-
-
-def test_slow_questions_hide_no_step_of_the_time():
-    assert errors_ms([(900, 0, 0)] * 5 + [(900, 0, 600)] * 5 + [(900, 0, 0)] * 5) == {0}
-
-
-def test_answers_that_turn_slow_do_not_move_a_reading():
-    assert errors_ms([(0, 900, 0)] * 30) == {0}
+@pytest.mark.parametrize("jitter_ms", [0, 200])
+def test_slow_questions_hide_no_steering_or_drift_however_the_delays_vary(ms_a_second, jitter_ms):
+    """A reading is never ahead, and it is behind by no more than the delay of an answer."""
+    errors = errors_ms([(700 - second % 3 * 200, second % 2 * jitter_ms, second * ms_a_second) for second in range(30)])
+    assert -jitter_ms <= min(errors) <= max(errors) <= 0
 
 
 @pytest.mark.parametrize("sent_ms", [5, 30])

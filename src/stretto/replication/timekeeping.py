@@ -90,7 +90,7 @@ class Reading:
     """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
 
     The offset is a lower bound at first. It changes only as far as a later answer contradicts it, so a slow answer does not spoil it.
-    Slow questions contradict little, and would hide steering and drift. So the offset then falls with the answers' lower bound.
+    Slow questions contradict little, and would hide steering and drift. So the offset then falls by as much as those can be.
     `most_ns` is the upper bound by the last answer.
     """
 
@@ -100,7 +100,6 @@ class Reading:
         self.asked_ns = -_NEVER
         self._slow_since_ns = -_NEVER  # when the last answer came that was slower than expected
         self._slow_ns = 0  # the round trip of that answer; 0 after a prompt one
-        self._least_ns = 0  # the lower bound by the last answer
 
     def take(self, answer: TimeReply, now_ns: int) -> bool:
         """Take an answer's time, or its wall clock if it has none. Returns whether it counts.
@@ -120,20 +119,14 @@ class Reading:
             self._slow_since_ns, self._slow_ns = now_ns, round_trip_ns
             return False
         least_ns, most_ns = told_ns - now_ns, told_ns - sent_ns
-        expected_ns = self.offset_ns - (self._fall_ns(least_ns, round_trip_ns, now_ns) if round_trip_ns > _PROMPT_NS else 0)
+        expected_ns = self.offset_ns - (2 * (now_ns - self.asked_ns) // STEERING if round_trip_ns > _PROMPT_NS else 0)
         self.offset_ns = min(max(expected_ns, least_ns), most_ns) if sent_ns - self.asked_ns <= FRESH_NS else least_ns
-        self._least_ns, self.most_ns, self.asked_ns, self.era = least_ns, most_ns, sent_ns, answer.era
+        self.most_ns, self.asked_ns, self.era = most_ns, sent_ns, answer.era
         return True
-
-    def _fall_ns(self, least_ns: int, round_trip_ns: int, now_ns: int) -> int:
-        """How far the lower bound has fallen, less a new delay of the answer that is too large to be steering and drift."""
-        former_trip_ns, fall_ns = self.most_ns - self._least_ns, max(0, self._least_ns - least_ns)
-        delay_ns, passed_ns = min(fall_ns, round_trip_ns - former_trip_ns), now_ns - self.asked_ns - former_trip_ns
-        return fall_ns - delay_ns if delay_ns > 2 * passed_ns // STEERING else fall_ns
 
     def snapshot(self) -> list[Any]:
         """The fields as plain data."""
-        return [self.offset_ns, self.most_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns, self._least_ns]
+        return [self.offset_ns, self.most_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns]
 
 
 class Timekeeper:

@@ -64,7 +64,7 @@ MUTANTS = (
     ),
     Mutant(
         "time-steering-hidden-by-slow-questions",
-        "While questions are slow, a time that was told falls with the answers' lower bound",
+        "While questions are slow, a time that was told falls by what may have been steered",
         _TIMEKEEPING,
         "min(max(expected_ns, least_ns), most_ns)",
         "min(max(self.offset_ns, least_ns), most_ns)",
