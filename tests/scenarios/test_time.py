@@ -242,15 +242,18 @@ def test_a_time_that_only_the_leader_has_stamps_no_call(monkeypatch):
     assert cluster.ahead_s() < -7
 
 
-def test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it_ahead():
+def test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it_ahead(monkeypatch):
+    """The leader hears its time before it hears the leader's."""
     cluster = Cluster()
     cluster.set_clocks(-HOUR_S)
     cluster.run(3)
     life = cluster.replicas[2].hold()
     cluster.run(60)
     behind_s = cluster.ahead_s()
-    cluster.replicas[2].release(life)
-    cluster.run(2)
+    with monkeypatch.context() as deaf:
+        deaf.setattr(cluster.replicas[2].node.clock.keeper, "hear", lambda *_: None)
+        cluster.replicas[2].release(life)
+        cluster.run(2)
     assert cluster.ahead_s() == about(behind_s - 0.1)
 
 

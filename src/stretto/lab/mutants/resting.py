@@ -30,7 +30,7 @@ MUTANTS = (
         _RESTING,
         "_WAKES = 4",
         "_WAKES = 1",
-        scenario("test_resting.py::test_followers_whose_wake_is_lost_repeat_it_and_change_no_view"),
+        scenario("test_resting.py::test_a_follower_tells_its_leader_four_times_to_wake"),
     ),
     Mutant(
         "rest-outlasts-the-sequencer",

@@ -58,9 +58,9 @@ MUTANTS = (
         "time-unconfirmed-one-in-full",
         "A time that was not confirmed lately counts less what may have been steered since",
         _TIMEKEEPING,
-        "return offset_ns - 2 * max(0, age_ns - FRESH_NS) // STEERING",
-        "return offset_ns",
-        scenario("test_time.py::test_the_only_time_that_is_left_does_not_undo_the_steering_that_it_has_missed"),
+        "return max(steered_down_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)",
+        "return max(offset_ns for _, offset_ns in times)",
+        scenario("test_time.py::test_a_replica_that_was_away_while_the_time_was_slowed_down_does_not_move_it_ahead"),
     ),
     Mutant(
         "time-steering-hidden-by-slow-questions",
