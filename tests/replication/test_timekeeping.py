@@ -664,6 +664,18 @@ def test_a_stale_time_that_only_a_minority_has_is_not_taken_above_the_clocks(age
     assert clock.keeper.offset_ns == T + ahead_ns
 
 
+def test_a_leader_does_not_lower_the_time_to_the_clocks_within_its_view():
+    """A follower that is away relies on the time of this view."""
+    port, clock = clock_of()
+    clock.on_time_reply(1, reply(port, FRESH, HOUR))
+    port.advance(2 * FRESH_NS)
+    clock.on_timer()
+    for _ in range(10):
+        clock.on_timer()
+        clock.on_time_reply(2, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
+    assert (clock.keeper.offset_ns, clock.keeper.quality(port.now_ns)) == (T + HOUR, KEPT)
+
+
 def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
     """A leader that does not hear that clock would go on with the higher time."""
     port, clock = clock_of(error_ns=-HOUR)

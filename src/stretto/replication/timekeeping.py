@@ -310,8 +310,12 @@ class Timekeeper:
         return latest, [(age_ns + (era != latest) * unknown_ns, offset_ns) for era, age_ns, offset_ns in same]
 
     def _bound_ns(self, heard: dict[Address, Reading], times: list[tuple[int, int]], lowest_ns: int) -> int:
-        """The most that the time can safely be. Unless a majority has a time, a stale one may have been lowered, and that forgotten."""
-        if sum(self._answers[peer].cluster_ns > 0 for peer in heard) + (self.offset_ns is not None) >= self._group.quorums.majority:
+        """The most that the time can safely be when we take it over.
+
+        Unless a majority has a time, a former leader may have lowered a stale one, and the replicas that knew of it have restarted.
+        """
+        having = sum(self._answers[peer].cluster_ns > 0 for peer in heard) + (self.offset_ns is not None)
+        if having >= self._group.quorums.majority or self._kept_view == self._group.view:
             return _NEVER
         return max([lowest_ns, *(offset_ns for age_ns, offset_ns in times if age_ns <= FRESH_NS)])
 
