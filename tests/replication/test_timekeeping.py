@@ -495,7 +495,7 @@ def test_a_replica_without_a_time_judges_stamps_by_its_log_whatever_it_hears(log
     commit(clock, logged_ns)
     clock.on_time_reply(2, reply(port, FRESH))
     assert clock.keeper.offset_ns is None
-    assert list(filter(clock.allows, (T - HOUR, T - HOUR + 300 * MS, T))) == allowed
+    assert list(filter(clock.allows, (T - HOUR, T - HOUR + 1, T))) == allowed
 
 
 @pytest.mark.parametrize(("slow", "wait_ms"), [((0,), 0), ((0, 1), 650)])

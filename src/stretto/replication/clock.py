@@ -314,10 +314,13 @@ class ClusterClock(Part):
         return time_ns <= self.limit_ns
 
     def _note_log(self, time_ns: int) -> None:
-        """Take the log's time for the present one. A leader gives stamps no lead over it, or each next leader could add one."""
-        now_ns = self.port.boot_ns
+        """Take the log's time for the present one.
+
+        It may have a stamp's lead already. So only a follower with a time allows another: it would differ after each reconciliation.
+        """
+        now_ns, lead_ns = self.port.boot_ns, _LEAD_NS if self.group.is_leader or self.keeper.offset_ns is None else 0
         if self.port.wall_ns is not None:
-            self._logged = (time_ns - now_ns - self.group.is_leader * _LEAD_NS, now_ns) if time_ns else None
+            self._logged = (time_ns - lead_ns - now_ns, now_ns) if time_ns else None
             self.limit_ns = -_NEVER
 
     # Watching
