@@ -529,11 +529,13 @@ def test_a_call_that_one_replica_has_kept_from_a_former_time_does_not_bring_that
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_call_goes_on_at_once_after_a_power_cut_although_the_clocks_are_behind_the_log(seed):
+@pytest.mark.parametrize(("step_s", "idle_s"), [(-HOUR_S, 0), (0, 1)], ids=["clocks behind the log", "log behind the call"])
+def test_a_call_goes_on_at_once_after_a_power_cut(step_s, idle_s, seed):
     """The client repeats it when the leader announces itself, and then not for seconds."""
     cluster = Cluster("adaptive", durability="disk", seed=seed)
-    cluster.set_clocks(-HOUR_S)
+    cluster.set_clocks(step_s)
     cluster.call()
+    cluster.run(idle_s)
     for machine in cluster.replicas:
         cluster.lifecycle.crash(machine)
     client, outcomes = cluster.clients[0], []

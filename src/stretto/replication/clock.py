@@ -20,9 +20,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from stretto.core.node import Address, Message
-from stretto.replication.messages import GetTime, StartView, TimeQuality, TimeReply
+from stretto.replication.messages import GetTime, Request, StartView, TimeQuality, TimeReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.pauses import Pauses
+from stretto.replication.pending import PendingRequests
 from stretto.replication.timekeeping import LATEST_NS, PLAUSIBLE_NS, Timekeeper, steered_down_ns
 
 INTERVAL_NS = 1_000_000_000
@@ -132,6 +133,7 @@ class ClusterClock(Part):
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._is_off = False
         self._logged: tuple[int, int] | None = None  # the offset of the log's time when we came into our view, and when that was
+        self._held = PendingRequests(shared.config.limits.max_pending_requests, shared.pending.accept)
         self._pauses = Pauses(self.port)
         self._questions = self._asked_ns = 0
         self._waiting: dict[Address, int] = {}  # the clients whom we could not tell the time, and when they asked
@@ -274,6 +276,8 @@ class ClusterClock(Part):
         if is_off != self._is_off:
             self._is_off = is_off
             self.port.report("clock differs from the others'" if is_off else "clock agrees again", offset_ms=self._own_offset_ns() / 1e6)
+        if self._held and not self._lacks_views_time():
+            self._held.accept_all()
 
     def _own_offset_ns(self) -> int:
         return self.samples.offsets_ns()[self.group.index] - self.samples.offset_ns
@@ -313,6 +317,11 @@ class ClusterClock(Part):
             self.port.set_timer("clock", 0)  # our time may be behind, after a pause
         return time_ns <= self.limit_ns
 
+    def hold(self, request: Request) -> None:
+        """Keep a request that was not allowed, if we still await the time of our view. Its client may not repeat it for seconds."""
+        if self._lacks_views_time():
+            self._held.add(request)
+
     def _note_log(self, time_ns: int) -> None:
         """Take the log's time for the present one.
 
@@ -351,6 +360,7 @@ class ClusterClock(Part):
             self.keeper.snapshot(),
             self._is_off,
             self._logged,
+            list(self._held),
             sorted(self._unheard),
             self._pauses.snapshot(),
             self._questions,

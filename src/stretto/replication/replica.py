@@ -292,6 +292,7 @@ class Replica(ABC):
             self.note_wait(request)
             return self.group.ignore("request without room on the disk")
         if request.time_ns > self.clock.limit_ns and not self.clock.allows(request.time_ns):
+            self.clock.hold(request)
             return self.group.ignore("stamped far ahead of the cluster's time")
         record = self.state.sessions.records.get(request.session)
         if record is not None and request.number > record.number:
