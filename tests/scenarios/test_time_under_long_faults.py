@@ -233,3 +233,17 @@ def test_the_members_change_only_when_the_one_that_stays_has_the_time(monkeypatc
         assert "do not have the cluster's time" in leader.node.change_members(0, leader.node.config.places[2:])
     cluster.work(3)
     assert not leader.node.change_members(0, leader.node.config.places[2:])
+
+
+@pytest.mark.parametrize("fault", all_if_thorough(["crashes", "hangs", "all crash"], "crashes"))
+def test_leases_end_on_time_although_the_leader_fails_again_and_again(fault):
+    """No call keeps the log's time up meanwhile."""
+    cluster = BusyCluster(durability="disk", timeouts=RARE_HEARTBEATS)
+    for _ in range(10):
+        leader = cluster.replicas[cluster.replicas[0].node.leader]
+        with ExitStack() as away:
+            for replica in cluster.replicas if fault == "all crash" else [leader]:
+                away.enter_context(cluster.without(replica, crashes=fault != "hangs"))
+            cluster.run(4)
+        cluster.run(1)
+    assert cluster.ahead_s() == pytest.approx(0, abs=0.1)
