@@ -41,16 +41,6 @@ def told(port):
     return [message.quality for destination, message in port.take_sent() if destination >= CLIENT]
 
 
-def test_a_reading_changes_only_as_far_as_a_later_answer_contradicts_it():
-    reading = Reading()
-    reading.take(TimeReply(0, T), 0)
-    offsets_ns = []
-    for sent_ms, told_ms in ((100, 110), (200, 230), (300, 305)):
-        reading.take(TimeReply(sent_ms * MS, T + told_ms * MS), (sent_ms + 20) * MS)
-        offsets_ns.append(reading.offset_ns - T)
-    assert offsets_ns == [0, 10 * MS, 5 * MS]
-
-
 def errors_ms(trips_ms):
     """How far a reading is ahead after each answer that counts. A trip: the delays of question and answer, and what the time has lost."""
     reading, errors = Reading(), []
@@ -68,6 +58,12 @@ def test_slow_questions_hide_no_steering_or_drift_however_the_delays_vary(ms_a_s
     """A reading is never ahead, and it is behind by no more than the delay of an answer."""
     errors = errors_ms([(700 - second % 3 * 200, second % 2 * jitter_ms, second * ms_a_second) for second in range(30)])
     assert -jitter_ms <= min(errors) <= max(errors) <= 0
+
+
+@pytest.mark.parametrize("out_ms", [40, 2_000])
+def test_slow_questions_hide_no_fall_of_the_time(out_ms):
+    """A follower's time falls at once when it comes back and takes the leader's."""
+    assert errors_ms([(out_ms, 0, 0)] * 10 + [(out_ms, 0, 2_700)] * 10) == {0}
 
 
 @pytest.mark.parametrize("sent_ms", [5, 30])
@@ -375,8 +371,8 @@ def test_a_client_stamps_with_the_time_of_a_replica_that_told_only_its_wall_cloc
     clock = ClientClock(port, 1, None)
     clock.take(0, TimeReply(0, T + 10 * MS))
     port.advance(20 * MS)
-    clock.take(0, TimeReply(0, T + 10 * MS, T + 10 * MS, FRESH))
-    assert clock.offset_ns == T + 10 * MS, "the slower answer does not contradict the first"
+    clock.take(0, reply(port, FRESH, HOUR))
+    assert clock.offset_ns == T + HOUR
 
 
 def test_a_client_asks_all_new_members_for_the_time():

@@ -89,9 +89,7 @@ def _highest_ns(times: list[tuple[int, int]]) -> int:
 class Reading:
     """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
 
-    The offset is a lower bound at first. It changes only as far as a later answer contradicts it, so a slow answer does not spoil it.
-    Slow questions contradict little, and would hide steering and drift. So the offset then falls by as much as those can be.
-    `most_ns` is the upper bound by the last answer.
+    The offset is the lower bound by the last answer, and `most_ns` the upper one. Earlier answers prove nothing: the time may have fallen.
     """
 
     def __init__(self) -> None:
@@ -118,10 +116,7 @@ class Reading:
         elif round_trip_ns > self._slow_ns + _PROMPT_NS or sent_ns - max(self._slow_since_ns, self.asked_ns) > FRESH_NS:
             self._slow_since_ns, self._slow_ns = now_ns, round_trip_ns
             return False
-        least_ns, most_ns = told_ns - now_ns, told_ns - sent_ns
-        expected_ns = self.offset_ns - (2 * (now_ns - self.asked_ns) // STEERING if round_trip_ns > _PROMPT_NS else 0)
-        self.offset_ns = min(max(expected_ns, least_ns), most_ns) if sent_ns - self.asked_ns <= FRESH_NS else least_ns
-        self.most_ns, self.asked_ns, self.era = most_ns, sent_ns, answer.era
+        self.offset_ns, self.most_ns, self.asked_ns, self.era = told_ns - now_ns, told_ns - sent_ns, sent_ns, answer.era
         return True
 
     def snapshot(self) -> list[Any]:

@@ -64,10 +64,10 @@ MUTANTS = (
     ),
     Mutant(
         "time-steering-hidden-by-slow-questions",
-        "While questions are slow, a time that was told falls by what may have been steered",
+        "A time that was told counts as the lower bound by its last answer",
         _TIMEKEEPING,
-        "min(max(expected_ns, least_ns), most_ns)",
-        "min(max(self.offset_ns, least_ns), most_ns)",
+        "= told_ns - now_ns, told_ns - sent_ns,",
+        "= min(max(self.offset_ns, told_ns - now_ns), told_ns - sent_ns), told_ns - sent_ns,",
         scenario("test_time_under_long_faults.py::test_the_time_does_not_jump_when_a_slow_link_heals"),
     ),
     Mutant(
