@@ -173,8 +173,9 @@ def test_a_time_that_a_new_leader_takes_from_a_slow_answer_gets_a_new_origin(rou
 
 
 def test_a_new_leader_goes_back_behind_the_time_of_its_log_only_by_the_lead_of_a_stamp():
+    """The log with which its view starts is not committed yet."""
     port, clock = clock_of()
-    commit(clock, T + HOUR)
+    clock.state.append(Request(CLIENT, 1, 1, T + HOUR, 0, ()))
     clock.on_time_reply(1, reply(port, FRESH))
     assert clock.keeper.offset_ns == T + HOUR - _LEAD_NS
 

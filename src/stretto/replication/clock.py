@@ -212,7 +212,7 @@ class ClusterClock(Part):
         assert wall_ns is not None
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
         lowest_ns = min(self.samples.offsets_ns().values())
-        log_times_ns = self.state.time_at(self.state.committed) - _LEAD_NS, self.state.time_ns  # or each leader could add one lead
+        log_times_ns = self.state.time_ns - _LEAD_NS, self.state.time_ns  # or each leader could add one lead
         if not self._ends_epoch() and (self.samples.known or not self.keeper.is_median):
             self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
             if self.keeper.lost_view == self.group.view:

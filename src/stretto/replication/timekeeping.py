@@ -235,8 +235,8 @@ class Timekeeper:
 
         `median_ns`, `lowest_ns`: the offsets of the wall clocks' median, and of the lowest one. Any majority has a clock that is no higher
         than the true median, whatever has happened to the clocks of the others since we heard them.
-        `log_times_ns`: the least that the time was at the last committed entry; and the time of the last entry, which may be of a time
-        that the others have left.
+        `log_times_ns`: the least that the time was at the last entry, and that entry's time. Uncommitted entries count: a time that stayed
+        below the log's would jump at the next leader.
         `waits_for_all`: whether more answers may come soon. One of them may have a fresh time, or outvote a wrong clock.
         """
         group = self._group
@@ -262,12 +262,12 @@ class Timekeeper:
         if are_stale and self.offset_ns is None and group.view == self.resumed_view and group.peers:
             self.lost_view = group.view
             return
-        committed_ns, last_ns = log_times_ns
+        least_ns, last_ns = log_times_ns
         if times:
             highest_ns = _highest_ns(times)
             safe_ns = min(highest_ns, self._bound_ns(heard, times, lowest_ns))
             self._enter_era(latest, self._origin_after(latest, may_be_behind or safe_ns < highest_ns))
-            self._keep(now_ns, safe_ns, median_ns, committed_ns)
+            self._keep(now_ns, safe_ns, median_ns, least_ns)
         else:
             group.port.report("cluster's time taken from the clocks")
             self._enter_era(latest, (now_ns + median_ns,))
