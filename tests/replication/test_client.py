@@ -227,6 +227,18 @@ def test_where_to_send_is_learnt_anew_when_the_cluster_was_started_anew(name: st
     assert caller.port.sent[-1][0] == (3 if name == "nopaxos" else 0)
 
 
+@pytest.mark.parametrize("is_doubted", [False, True])
+def test_a_session_that_a_minority_says_is_of_another_life_is_given_up_with_its_call(is_doubted: bool) -> None:
+    """The other replicas may be down, or deaf to clients. Every later call would time out too."""
+    caller = with_session("adaptive")
+    (request,) = caller.begin(b"", timeout_ns=10 * MS)
+    if is_doubted:
+        caller.hear(1, OtherLife(request.session, request.number))
+    caller.wait(50)
+    assert len(caller.ended) == 1
+    assert caller.call().session == (0 if is_doubted else request.session)
+
+
 def test_a_session_is_opened_as_long_as_a_call_waits_for_it() -> None:
     caller = Caller("adaptive")
     caller.client.call(b"hasty", caller.ended.append, 10 * MS)

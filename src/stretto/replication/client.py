@@ -496,7 +496,7 @@ class SessionClient(ABC):
             del self._sent[key]
             if key < 0:
                 self._opening -= 1
-            else:
+            elif not sent.other_life:  # else a new session shows the cluster's life, even if no majority can tell us
                 self._idle.append((key, sent.request.number))
         for call, answered, certainty in late:
             what = "no quorum of replicas answered in time" if answered else "no replica answered"
