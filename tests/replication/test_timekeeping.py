@@ -673,6 +673,23 @@ def test_a_leader_does_not_lower_the_time_to_the_clocks_within_its_view():
     assert (clock.keeper.offset_ns, clock.keeper.quality(port.now_ns)) == (T + HOUR, KEPT)
 
 
+def test_a_leader_counts_what_it_has_steered_since_an_answer():
+    """The follower had missed 2.9 s of steering and drift, and the leader steers on for as long."""
+    port, clock = clock_of(error_ns=-HOUR)
+
+    def answer(source, ahead_ns=0, age_ns=0):
+        time_ns = port.now_ns + (clock.keeper.offset_ns or T) + ahead_ns
+        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, time_ns, FRESH, era=clock.keeper.era, age_ns=age_ns))
+
+    answer(1)
+    answer(1)
+    answer(2, 200 * MS, 2_900 * MS)
+    for _ in range(29):
+        port.advance(100 * MS)
+        answer(1)
+    assert clock.keeper.offset_ns == T - 145 * MS
+
+
 def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
     """A leader that does not hear that clock would go on with the higher time."""
     port, clock = clock_of(error_ns=-HOUR)

@@ -296,7 +296,7 @@ class Timekeeper:
         A replica that has missed the era of f others may have followed a leader that was cut off, so its time is older than it knows.
         """
         answers = [(reading, self._answers[peer]) for peer, reading in heard.items()]
-        told = [(reading.era, answer.age_ns, reading.offset_ns) for reading, answer in answers if answer.cluster_ns]
+        told = [(each.era, answer.age_ns + now_ns - each.asked_ns, each.offset_ns) for each, answer in answers if answer.cluster_ns]
         if self.offset_ns is not None:
             told.append((self.era, self.age_ns(now_ns), self.offset_ns))
         latest = max((era for era, _, _ in told), default=())
