@@ -159,17 +159,14 @@ def test_a_new_leader_takes_an_older_time_only_if_steering_and_drift_do_not_expl
     assert clock.keeper.offset_ns == T + taken_ms * MS
 
 
-@pytest.mark.parametrize(("round_trip_ms", "keeps_origin"), [(1, True), (40, False)])
-def test_a_time_that_a_new_leader_takes_from_a_slow_answer_gets_a_new_origin(round_trip_ms, keeps_origin):
-    """Each such change loses a message's delay. A replica that was away would bring the sum back in one jump."""
+def test_an_origin_lasts_while_one_leader_keeps_the_time():
     port, clock = clock_of()
-    for _ in range(10):
-        clock.on_timer()
-    answer = replace(reply(port, FRESH), era=(0, 0, 0, 77))
-    port.advance(round_trip_ms * MS)
-    clock.on_time_reply(1, answer)
-    assert clock.keeper.offset_ns is not None
-    assert (clock.keeper.era[3:] == (77,)) == keeps_origin
+    origins = []
+    for view in (0, 3):
+        clock.group.view = clock.group.last_normal_view = view
+        clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era or (0, 0, 0, 77)))
+        origins.append(clock.keeper.era[3])
+    assert 77 < origins[0] == origins[1]
 
 
 def test_a_new_leader_goes_back_behind_the_time_of_its_log_only_by_the_lead_of_a_stamp():
@@ -601,12 +598,10 @@ def test_a_leader_does_not_adopt_the_time_of_a_follower_of_its_cut_off_predecess
     """That one has confirmed it for 3 s, while each side steered its own way. A follower of our own shows that we were paused."""
     port, clock = clock_of()
     clock.on_time_reply(1, replace(reply(port, FRESH), era=(0, 0, 0, 7)))
-    clock.group.view = clock.group.last_normal_view = 3
     for _ in range(2):
         port.advance(MS)
         clock.on_timer()
         clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
-    assert clock.keeper.era == (0, 3, 0, 7)
     if is_in_doubt:  # only later answers count
         port.advance(MS)
         clock.keeper.doubt(port.boot_ns)
@@ -642,13 +637,13 @@ def test_a_follower_takes_no_time_from_a_leader_whose_view_it_has_not_entered():
     assert clock.keeper.offset_ns is None
 
 
-def test_a_leader_withholds_an_origin_that_it_has_inherited_from_a_single_replica():
+def test_a_leader_withholds_a_new_origin_until_f_others_have_it():
     port, clock = clock_of(n=5)
     clock.on_time_reply(1, replace(reply(port, STALE), era=(0, 0, 0, 3)))
     clock.on_time_reply(2, replace(reply(port, FRESH), era=(0, 0, 0, 7)))
-    assert clock.keeper.era == (0, 0, 0, 7)
-    assert not clock.keeper.is_shared(port.now_ns)
-    clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
+    for source in (1, 2):
+        assert not clock.keeper.is_shared(port.now_ns)
+        clock.on_time_reply(source, replace(reply(port, FRESH), era=clock.keeper.era))
     assert clock.keeper.is_shared(port.now_ns)
 
 
@@ -704,7 +699,7 @@ def test_a_leader_withholds_a_time_that_has_drifted_ahead_of_the_others():
     """They may go on without it. A call with its stamp would then be ahead of the time, and wait for a replica that accepts it."""
     port, clock = clock_of()
     era = (0, 0, 0, 7)
-    clock.keeper.offset_ns, clock.keeper.era = T, era
+    clock.keeper.offset_ns, clock.keeper.era, clock.keeper._steered_ns = T, era, -HOUR
     for source in (1, 2):
         clock.on_time_reply(source, replace(reply(port, STALE, -20_000 * MS, stale_ns=1 << 63), era=era))
     assert (clock.keeper.offset_ns, clock.keeper.era[3:]) == (T, (7,))
@@ -728,7 +723,8 @@ def test_a_leader_withholds_a_time_that_the_others_have_only_stale():
     port, clock = clock_of()
     for source in (1, 2):
         clock.on_time_reply(source, replace(reply(port, STALE, stale_ns=200_000 * MS), era=(0, 0, 0, 7)))
-    assert (clock.keeper.offset_ns, clock.keeper.era[3:]) == (T, (7,))
+    clock.on_time_reply(1, replace(reply(port, STALE, stale_ns=200_000 * MS), era=clock.keeper.era))
+    assert clock.keeper.offset_ns == T
     assert not clock.keeper.is_shared(port.now_ns)
 
 

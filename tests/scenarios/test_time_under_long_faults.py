@@ -14,7 +14,7 @@ from kinds import all_if_thorough
 from stretto.core.config import Timeouts
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 from stretto.replication.messages import Join
-from stretto.replication.timekeeping import Timekeeper, origin_of
+from stretto.replication.timekeeping import origin_of
 
 RARE_HEARTBEATS = Timeouts(
     sync_interval_ms=100,
@@ -221,7 +221,6 @@ def test_the_members_change_only_when_the_one_that_stays_has_the_time(monkeypatc
     former, leader, staying = cluster.replicas
     with monkeypatch.context() as deaf:
         deaf.setattr(staying.node.clock.keeper, "hear", lambda *_: None)
-        deaf.setattr(Timekeeper, "_may_lose_time", lambda *_: True)
         with monkeypatch.context() as unheard:
             deafen(unheard, [leader], staying.address)
             former.submit(former.node.view_change.start_led_by, leader.address, "a test")
@@ -247,3 +246,25 @@ def test_leases_end_on_time_although_the_leader_fails_again_and_again(fault):
             cluster.run(4)
         cluster.run(1)
     assert cluster.ahead_s() == pytest.approx(0, abs=0.1)
+
+
+def test_what_changes_of_leader_have_lost_does_not_come_back(monkeypatch):
+    """The follower gets the time over a slow link. Then the leader restarts, and takes that time back over a quick one."""
+    cluster = BusyCluster(durability="disk", timeouts=Timeouts(sync_interval_ms=100, leader_timeout_ms=20_000))
+    leader, follower, away = cluster.replicas
+    life = away.hold()
+    for _ in range(30):
+        with cluster.links.delayed(leader, [follower], "out", 0.2):
+            follower.node.clock._questions = 0  # so it asks often
+            follower.submit(lambda *_: follower.node.on_timer("clock"))
+            cluster.run(0.6)
+            cluster.lifecycle.crash(leader)
+            cluster.run(0.2)
+        cluster.lifecycle.restart(leader)
+        cluster.run(0.1)
+    behind_s = cluster.ahead_s()
+    assert behind_s < -4
+    deafen(monkeypatch, [away], leader.address)
+    away.release(life)
+    cluster.run(2)
+    assert cluster.ahead_s() < behind_s + 0.2

@@ -10,9 +10,9 @@ A machine that was paused is behind, and may not know it. So the highest time wi
 leader may have steered since. A leader steers only while f others have its time fresh: if a majority has only stale times, nobody has
 steered for long. A leader that hears of a later era keeps the time no more.
 
-A leader that hears only stale or slow answers may go on with a time that is behind. Then a replica that was away has a higher time, which
-would end all leases at once. So each leader begins an *era* when it takes the time over, a time that may be behind gets a new *origin*, and
-everybody counts only the times with the origin of the latest era that it hears of.
+Each change of leader loses some time, since a told time is only a lower bound. A replica that was away has a higher time then, which
+would end all leases at once. So each leader begins an *era* when it takes the time over, and everybody counts only the times with the
+*origin* of the latest era that it hears of. An origin lasts only while one leader keeps the time, and is sure of it.
 
 A replica gives its time to clients only while f others have it too, so the next leader hears of every time that has stamped a call. It
 judges stamps by such a *shared* time too. The members change only when enough of those that stay have the time fresh.
@@ -41,11 +41,8 @@ _LAG_NS = 250_000_000
 _PROMPT_NS = 50_000_000
 """The longest round trip whose answer is taken without a second question, in nanoseconds."""
 
-_EXACT_NS = 2_000_000
-"""The most time that a change of leader may lose without a new origin, in nanoseconds. Larger losses could add up beyond steering."""
-
 _CLOSE_NS = 20_000_000
-"""The most that a time of a former origin may be ahead when the members change, in nanoseconds. Under load, origins may change often."""
+"""The most that a time of a former origin may be ahead when the members change, in nanoseconds."""
 
 LATEST_NS = (1 << 62) - 1
 """The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
@@ -256,7 +253,7 @@ class Timekeeper:
         if latest[:2] > (group.epoch, group.view):
             return
         are_stale = all(age_ns > FRESH_NS for age_ns, _ in times)
-        may_be_behind = (are_stale or self._may_lose_time(now_ns)) and len(heard) < len(group.peers)
+        may_be_behind = are_stale and len(heard) < len(group.peers)
         if may_be_behind and waits_for_all:
             return
         if are_stale and self.offset_ns is None and group.view == self.resumed_view and group.peers:
@@ -266,7 +263,8 @@ class Timekeeper:
         if times:
             highest_ns = _highest_ns(times)
             safe_ns = min(highest_ns, self._bound_ns(heard, times, lowest_ns))
-            self._enter_era(latest, self._origin_after(latest, may_be_behind or safe_ns < highest_ns))
+            is_ours = self._steered_ns is not None and origin_of(latest) == origin_of(self.era)
+            self._enter_era(latest, self._origin_after(latest, not is_ours or may_be_behind or safe_ns < highest_ns))
             self._keep(now_ns, safe_ns, median_ns, least_ns)
         else:
             group.port.report("cluster's time taken from the clocks")
@@ -280,29 +278,19 @@ class Timekeeper:
         """Whether a replica was in our view when it answered. In any other, that view's leader may give it another time."""
         return self._answers[peer].view in (None, self._group.view)
 
-    def _may_lose_time(self, now_ns: int) -> bool:
-        """Whether we are about to take the time over from slow answers, which leave it behind by up to their round trip."""
-        recent = (reading for reading in self._readings.values() if now_ns - reading.asked_ns <= FRESH_NS)
-        return self._kept_view != self._group.view and any(reading.most_ns - reading.offset_ns > _EXACT_NS for reading in recent)
-
     def steer(self, now_ns: int, median_ns: int) -> None:
         """Apply the steering that is due, if we keep the time. Whoever hears it next can then bound its error by the answer's age."""
         if self.offset_ns is not None and self.quality(now_ns) is TimeQuality.KEPT:
             self._keep(now_ns, self.offset_ns, median_ns, 0)
 
     def _latest_times(self, heard: dict[Address, Reading], now_ns: int) -> tuple[Era, list[tuple[int, int]]]:
-        """The latest era that we or these replicas have; and the age and offset of each of their times that has its origin.
-
-        A replica that has missed the era of f others may have followed a leader that was cut off, so its time is older than it knows.
-        """
+        """The latest era that we or these replicas have; and the age and offset of each of their times that has its origin."""
         answers = [(reading, self._answers[peer]) for peer, reading in heard.items()]
         told = [(each.era, answer.age_ns + now_ns - each.asked_ns, each.offset_ns) for each, answer in answers if answer.cluster_ns]
         if self.offset_ns is not None:
             told.append((self.era, self.age_ns(now_ns), self.offset_ns))
         latest = max((era for era, _, _ in told), default=())
-        unknown_ns = FRESH_NS if sum(reading.era == latest for reading in self._readings.values()) >= self._group.quorums.f else 0
-        same = [(era, age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
-        return latest, [(age_ns + (era != latest) * unknown_ns, offset_ns) for era, age_ns, offset_ns in same]
+        return latest, [(age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
 
     def _bound_ns(self, heard: dict[Address, Reading], times: list[tuple[int, int]], lowest_ns: int) -> int:
         """The most that the time can safely be when we take it over.

@@ -103,6 +103,14 @@ MUTANTS = (
         scenario("test_time.py::test_a_time_that_fell_behind_unnoticed_does_not_jump_when_a_witness_returns"),
     ),
     Mutant(
+        "time-of-another-leader-keeps-its-origin",
+        "A leader gives a time that it has not kept itself a new origin",
+        _TIMEKEEPING,
+        "not is_ours or may_be_behind",
+        "may_be_behind",
+        scenario("test_time_under_long_faults.py::test_what_changes_of_leader_have_lost_does_not_come_back"),
+    ),
+    Mutant(
         "time-lowest-answer-stamps",
         "A client stamps with the highest time that f+1 replicas tell",
         "stretto.replication.client_clock",
