@@ -154,12 +154,12 @@ def test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_int
     assert float(cluster.call(1)) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE
 
 
-@pytest.mark.parametrize(("restarted", "view"), [(1, 0), (3, 3)])
-def test_a_restarted_leader_goes_on_in_its_view_only_with_a_fresh_time(restarted, view):
+@pytest.mark.parametrize("restarted", [1, 3])
+def test_a_restarted_leader_takes_the_time_over_in_a_new_view(restarted):
     cluster = WatchedCluster(durability="disk", timeouts=NO_SUSPICION)
     for replica in cluster.replicas[:restarted]:
         cluster.lifecycle.crash(replica)
     for replica in cluster.replicas[:restarted]:
         cluster.lifecycle.restart(replica)
     assert isinstance(cluster.call(), bytes)
-    assert cluster.replicas[0].node.view == view
+    assert cluster.replicas[0].node.view == 3

@@ -216,7 +216,7 @@ class ClusterClock(Part):
         if not self._ends_epoch() and (self.samples.known or not self.keeper.is_median):
             self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
             if self.keeper.lost_view == self.group.view:
-                self.shared.want_view("started again, and no replica has a fresh time")
+                self.shared.want_view("the leader has started again")
         self.keeper.note_sharing(now_ns)
         self.limit_ns = -_NEVER  # the time may have gone back
         if self._waiting and self._serves_clients():

@@ -58,7 +58,7 @@ _NEVER = 1 << 63
 Era: TypeAlias = tuple[int, ...]
 """When a leader took the time over: its epoch, view and write counter; then the origin, a number that names its time.
 
-The counter is needed because a leader with a disk may go on in its view after a restart. An earlier release tells none of these.
+The counter tells the starts of a replica without peers apart, which stays in its view. An earlier release tells none of these.
 """
 
 
@@ -125,8 +125,8 @@ class Timekeeper:
     """The cluster's time at one replica.
 
     - `offset_ns`: None until the replica has a time; `era`: that of this time; `view`: the last view whose leader is known to have had it;
-    - `resumed_view`: the last view that an earlier start has entered. `lost_view`: that view, if we lead it and have found no fresh time.
-      Its followers rely on the time that we have forgotten, so another time needs another view.
+    - `resumed_view`: the last view that an earlier start has entered. `lost_view`: that view, if we lead it and f others have answered.
+      Its followers rely on the time that we have forgotten, so we need another view.
     """
 
     def __init__(self, group: Group) -> None:
@@ -249,15 +249,14 @@ class Timekeeper:
         heard = {peer: reading for peer, reading in self._readings.items() if reading.asked_ns >= since_ns and self._is_in_view(peer)}
         if len(heard) < group.quorums.f:
             return
+        if self.offset_ns is None and group.view == self.resumed_view and group.peers:
+            self.lost_view = group.view
+            return
         latest, times = self._latest_times(heard, now_ns)
         if latest[:2] > (group.epoch, group.view):
             return
-        are_stale = all(age_ns > FRESH_NS for age_ns, _ in times)
-        may_be_behind = are_stale and len(heard) < len(group.peers)
+        may_be_behind = all(age_ns > FRESH_NS for age_ns, _ in times) and len(heard) < len(group.peers)
         if may_be_behind and waits_for_all:
-            return
-        if are_stale and self.offset_ns is None and group.view == self.resumed_view and group.peers:
-            self.lost_view = group.view
             return
         least_ns, last_ns = log_times_ns
         if times:

@@ -144,7 +144,7 @@ MUTANTS = (
     ),
     Mutant(
         "time-lost-within-a-view",
-        "A restarted leader that may lower the time starts a new view first",
+        "A restarted leader starts a new view before it takes the time over",
         "stretto.replication.clock",
         "self.keeper.resumed_view = record.view",
         "pass",
