@@ -657,14 +657,13 @@ def test_a_stale_time_that_only_a_minority_has_is_not_taken_above_the_clocks(age
 
 
 def test_a_leader_does_not_lower_the_time_to_the_clocks_within_its_view():
-    """A follower that is away relies on the time of this view."""
+    """Only another leader can have lowered it."""
     port, clock = clock_of()
     clock.on_time_reply(1, reply(port, FRESH, HOUR))
     port.advance(2 * FRESH_NS)
     clock.on_timer()
-    for _ in range(10):
-        clock.on_timer()
-        clock.on_time_reply(2, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
+    for source in (1, 2):
+        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
     assert (clock.keeper.offset_ns, clock.keeper.quality(port.now_ns)) == (T + HOUR, KEPT)
 
 

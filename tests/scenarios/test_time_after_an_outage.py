@@ -57,6 +57,11 @@ class WatchedCluster(Cluster):
         cut = {(one.address, other.address) for one, other in permutations(self.replicas, 2) if not {one, other} <= set(replicas)}
         self.links.faults = [(cut, CUT)]
 
+    def lead(self, replica):
+        while not (replica.node.group.is_leader and replica.node.group.accepting):
+            replica.submit(replica.node.view_change.start_led_by, replica.address, "a test")
+            self.run(0.1)
+
     def run_until(self, changes, seconds):
         """Stop as soon as replicas have changed their view or their time this often."""
         self.changes = changes
@@ -146,9 +151,7 @@ def test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_int
                 witness.arrive(request.client, [request])
             cluster.run(0.01)
             cluster.connect([slow[0], *witnesses])
-            while not (leader.node.group.is_leader and leader.node.group.accepting):
-                leader.submit(leader.node.view_change.start_led_by, leader.address, "a test")
-                cluster.run(0.1)
+            cluster.lead(leader)
     cluster.connect(cluster.replicas)
     cluster.run(1)
     assert float(cluster.call(1)) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE
@@ -163,3 +166,22 @@ def test_a_restarted_leader_takes_the_time_over_in_a_new_view(restarted):
         cluster.lifecycle.restart(replica)
     assert isinstance(cluster.call(), bytes)
     assert cluster.replicas[0].node.view == 3
+
+
+def test_a_follower_does_not_bring_back_a_stamp_from_the_pause_of_its_leader(monkeypatch):
+    """The leader's machine runs on beside the other follower, which has missed its origin. So the time goes back by the pause."""
+    cluster = WatchedCluster("adaptive", timeouts=NO_SUSPICION)
+    other, leader, witness = cluster.replicas
+    with monkeypatch.context() as deaf:
+        deafen(deaf, [other], leader.address)
+        cluster.lead(leader)
+    cluster.connect([leader, other])
+    cluster.suspend(leader, 7, notices=False)
+    stamp_ns = witness.boot_ns + witness.node.clock.keeper.offset_ns - SECOND
+    cluster.run(0.5)
+    called_ns, granted_s = cluster.world.now_ns, float(cluster.call(1))
+    assert EPOCH_NS + granted_s * SECOND < stamp_ns - 4 * SECOND
+    witness.arrive(cluster.clients[2].address, [Request(cluster.clients[2].address, OPEN_SESSION, 1 << 20, stamp_ns, 0, ())])
+    cluster.connect([other, witness])
+    cluster.lead(witness)
+    assert float(cluster.call(1)) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE

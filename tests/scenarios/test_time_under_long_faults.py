@@ -194,9 +194,9 @@ def test_a_leader_that_does_not_know_of_its_successor_is_not_confirmed_by_that_o
     monkeypatch.setattr(former.node.detector, "hears_majority", lambda: True)
     with cluster.links.delayed(former, [successor, *cluster.clients], "both", CUT):
         with cluster.links.delayed(former, [follower], "both", CUT):
+            successor.wall_offset_ns = follower.wall_offset_ns = -HOUR_S * SECOND
             cluster.work(2)
         monkeypatch.setattr(follower.node.view_change, "start_view", former.node.view_change.start_view)  # it tells of no later view
-        successor.wall_offset_ns = follower.wall_offset_ns = -HOUR_S * SECOND
         cluster.work(30)
         assert (former.node.view, successor.node.view) == (0, 1)
     cluster.check_leases()

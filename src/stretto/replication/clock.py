@@ -8,8 +8,8 @@ cluster's time, as if it were lost: an operation's time never goes back, so one 
 Such stamps come from a client that has counted on while the cluster's time stood still, as when all replicas were paused. Its request is
 accepted once that time has caught up.
 
-The time goes back if the replicas that had it have restarted. That takes a new view, so a replica relies on its time only in the view
-whose leader has confirmed it. Until then it goes by its log, whose time is never ahead of a lease that is in it.
+The time goes back if the replicas that had it have restarted or were paused. That takes a new view, so a replica relies on its time only in
+the view whose leader has confirmed it. Until then it goes by its log, whose time is never ahead of a lease that is in it.
 """
 
 from __future__ import annotations
@@ -216,7 +216,7 @@ class ClusterClock(Part):
         if not self._ends_epoch() and (self.samples.known or not self.keeper.is_median):
             self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
             if self.keeper.lost_view == self.group.view:
-                self.shared.want_view("the leader has started again")
+                self.shared.want_view("the leader has lost the cluster's time")
         self.keeper.note_sharing(now_ns)
         self.limit_ns = -_NEVER  # the time may have gone back
         if self._waiting and self._serves_clients():

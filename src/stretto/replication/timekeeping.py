@@ -125,8 +125,9 @@ class Timekeeper:
     """The cluster's time at one replica.
 
     - `offset_ns`: None until the replica has a time; `era`: that of this time; `view`: the last view whose leader is known to have had it;
-    - `resumed_view`: the last view that an earlier start has entered. `lost_view`: that view, if we lead it and f others have answered.
-      Its followers rely on the time that we have forgotten, so we need another view.
+    - `resumed_view`: the last view that an earlier start has entered;
+    - `lost_view`: a view that we lead, whose time we have forgotten or may have fallen behind. Its followers rely on that time, so we need
+      another view.
     """
 
     def __init__(self, group: Group) -> None:
@@ -249,14 +250,15 @@ class Timekeeper:
         heard = {peer: reading for peer, reading in self._readings.items() if reading.asked_ns >= since_ns and self._is_in_view(peer)}
         if len(heard) < group.quorums.f:
             return
-        if self.offset_ns is None and group.view == self.resumed_view and group.peers:
-            self.lost_view = group.view
-            return
         latest, times = self._latest_times(heard, now_ns)
         if latest[:2] > (group.epoch, group.view):
             return
         may_be_behind = all(age_ns > FRESH_NS for age_ns, _ in times) and len(heard) < len(group.peers)
         if may_be_behind and waits_for_all:
+            return
+        has_forgotten = self.offset_ns is None and self.resumed_view == group.view
+        if group.peers and (has_forgotten or (may_be_behind and self._kept_view == group.view)):
+            self.lost_view = group.view
             return
         least_ns, last_ns = log_times_ns
         if times:

@@ -151,6 +151,14 @@ MUTANTS = (
         _WENT_BACK,
     ),
     Mutant(
+        "time-in-doubt-within-a-view",
+        "A leader whose time may be behind starts a new view before it goes on with it",
+        _TIMEKEEPING,
+        "(may_be_behind and self._kept_view == group.view)",
+        "False",
+        scenario("test_time_after_an_outage.py::test_a_follower_does_not_bring_back_a_stamp_from_the_pause_of_its_leader"),
+    ),
+    Mutant(
         "time-of-a-former-era",
         "Only the times with the origin of the latest era count",
         _TIMEKEEPING,
