@@ -93,9 +93,9 @@ def test_a_slow_answer_vouches_for_none_that_is_much_slower_or_much_later(first_
 def test_a_follower_takes_only_a_time_that_its_leader_keeps(source, quality):
     port, clock = clock_of(1)
     clock.on_time_reply(source, reply(port, quality))
-    assert not clock.metrics()["has_time"]
+    assert clock.metrics()["time_age_s"] is None
     clock.on_time_reply(0, reply(port, KEPT))
-    assert clock.metrics()["has_time"]
+    assert clock.metrics()["time_age_s"] == 0
 
 
 def test_a_follower_takes_no_time_from_an_answer_that_may_have_waited():

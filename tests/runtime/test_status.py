@@ -131,13 +131,19 @@ def test_a_configuration_of_a_cluster_that_has_begun_anew() -> None:
         ({"status": "lost state", "in_service": False}, 1, "is not in service"),
         ({"view": 0, "last_normal_view": 0, "leader": 0, "cut_off_s": 47.0}, 1, "is cut off: it has heard no majority for 47 s"),
         ({"last_normal_view": 4, "cut_off_s": 47.0}, 1, "is cut off: it has heard no leader for 47 s"),
-        ({"has_time": False, "uptime_s": 0.5}, 0, ""),
-        ({"has_time": False, "uptime_s": 47.0}, 1, "has not got the cluster's time"),
     ],
 )
 def test_the_exit_status_is_0_only_if_a_member_may_be_stopped(capsys, first, status, said):
     assert show(Path("cluster.toml"), lambda: (CONFIG, members(first, {}, {})), watch=False, as_json=True) == status
     assert said in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("age_s", "uptime_s", "status"), [(None, 0.5, 0), (None, 47.0, 1), (2.5, 99.0, 0), (47.0, 99.0, 1)])
+def test_a_replica_that_does_not_get_the_time_is_named(capsys, age_s, uptime_s, status):
+    fresh = {"time_ahead_s": 0.0, "time_age_s": 0.5}
+    answers = members({"time_age_s": age_s, "uptime_s": uptime_s}, fresh, fresh)
+    assert show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=True) == status
+    assert ("replica 0 has not got the cluster's time for 47 s" in capsys.readouterr().out) == bool(status)
 
 
 @pytest.mark.parametrize("what", ["waiting for the disk", "waiting for room on the disk, which is full"])

@@ -338,7 +338,7 @@ class ClusterClock(Part):
         """See `Part`.
 
         - `clock_offsets_ms`: how far the clock of each replica is ahead of the median, unless it has stopped answering;
-        - `has_time`: whether we have the cluster's time, even a stale one;
+        - `time_age_s`: how long ago our time was confirmed; None if we have no time;
         - `time_ahead_s`: how far the cluster's time is ahead of the median; None if we have no fresh time;
         - `round_trips_ms`: the median and p99 of the time until each other replica answered.
         """
@@ -347,7 +347,7 @@ class ClusterClock(Part):
         offsets_ns, median_ns = heard if len(heard) >= self.group.quorums.majority else {}, self.samples.offset_ns
         own_ns = None if not self.samples.known or self._is_stale() else self.keeper.offset_ns
         return {
-            "has_time": self.keeper.offset_ns is not None,
+            "time_age_s": None if self.keeper.offset_ns is None else self.keeper.age_ns(self.port.boot_ns) / 1e9,
             "time_ahead_s": None if own_ns is None else round((own_ns - median_ns) / 1e9, 3),
             "clock_offsets_ms": {str(member): (offset_ns - median_ns) / 1e6 for member, offset_ns in offsets_ns.items()},
             "round_trips_ms": {str(peer): median_and_p99_ms(times_ns) for peer, times_ns in self._round_trips_ns.items() if times_ns},

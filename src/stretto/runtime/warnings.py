@@ -27,6 +27,9 @@ _NOTICED_SECONDS = 1.0
 _STANDSTILL_SECONDS = 3.0
 """The shortest standstill that is reported, in seconds. A shorter one may be a change of leader."""
 
+_TIMELESS_SECONDS = 5.0
+"""The shortest time without the leader's time that is reported, in seconds. A replica that rests asks every two or three."""
+
 _OLD_SECONDS = 10.0
 """The lowest age of an observer's state that is reported, in seconds. An observer renews that age each second."""
 
@@ -278,9 +281,13 @@ def cut_off(seen: Seen) -> Iterator[str]:
 
 @_kind("warning", "1m", "a replica serves without the cluster's time, so the restart of another may end leases early.")
 def no_time(seen: Seen) -> Iterator[str]:
+    leader = {} if seen.leader is None else seen.answers[seen.leader]
+    if leader.get("time_ahead_s") is None or leader.get("busy"):
+        return
     for address, metrics in seen.replicas.items():
-        if is_normal(metrics) and not metrics.get("has_time", True) and metrics.get("uptime_s", 0.0) >= _STANDSTILL_SECONDS:
-            yield f"{seen.name(address)} has not got the cluster's time from the leader: restart no other replica while this is shown"
+        without_s = metrics.get("uptime_s", 0.0) if metrics.get("time_age_s", 0.0) is None else metrics.get("time_age_s", 0.0)
+        if is_normal(metrics) and without_s >= _TIMELESS_SECONDS and metrics.get("cut_off_s", 0.0) < _STANDSTILL_SECONDS:
+            yield f"{seen.name(address)} has not got the cluster's time for {_duration(without_s)}: restart no other replica meanwhile"
 
 
 @_kind("warning", "15s", "a replica is in one operation for long, or waits for its disk; stretto status says which.")
