@@ -120,7 +120,7 @@ def test_a_leader_whose_wall_clock_is_set_still_counts_the_steering_that_a_follo
     clock.on_time_reply(1, reply(port, FRESH))
     port.error_ns = HOUR
     for follower in (1, 2):
-        clock.on_time_reply(follower, reply(port, STALE, 299 * MS, stale_ns=6_000 * MS))
+        clock.on_time_reply(follower, replace(reply(port, STALE, 299 * MS, stale_ns=6_000 * MS), era=clock.keeper.era))
     assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, KEPT)
 
 
@@ -656,15 +656,17 @@ def test_a_stale_time_that_only_a_minority_has_is_not_taken_above_the_clocks(age
     assert clock.keeper.offset_ns == T + ahead_ns
 
 
-def test_a_leader_does_not_lower_the_time_to_the_clocks_within_its_view():
-    """Only another leader can have lowered it."""
+@pytest.mark.parametrize(("second", "goes_on"), [("ours", True), ("former", False), ("none", False)])
+def test_a_leader_goes_on_with_a_stale_time_in_its_view_only_if_all_have_its_origin(second, goes_on):
+    """Its machine may have been paused. A follower of another origin would not correct it, and goes by the time since the view began."""
     port, clock = clock_of()
-    clock.on_time_reply(1, reply(port, FRESH, HOUR))
+    former = (0, 0, 0, 7)
+    clock.on_time_reply(1, replace(reply(port, FRESH, HOUR), era=former))
     port.advance(2 * FRESH_NS)
-    clock.on_timer()
-    for source in (1, 2):
-        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
-    assert (clock.keeper.offset_ns, clock.keeper.quality(port.now_ns)) == (T + HOUR, KEPT)
+    stale = replace(reply(port, STALE, HOUR), era=clock.keeper.era)
+    clock.on_time_reply(1, stale)
+    clock.on_time_reply(2, {"ours": stale, "former": replace(stale, era=former), "none": replace(stale, cluster_ns=0, era=())}[second])
+    assert (clock.keeper.offset_ns, clock.keeper.quality(port.now_ns) is KEPT, clock.shared.wish is None) == (T + HOUR, goes_on, goes_on)
 
 
 def test_a_leader_counts_what_it_has_steered_since_an_answer():

@@ -253,11 +253,13 @@ class Timekeeper:
         latest, times = self._latest_times(heard, now_ns)
         if latest[:2] > (group.epoch, group.view):
             return
-        may_be_behind = all(age_ns > FRESH_NS for age_ns, _ in times) and len(heard) < len(group.peers)
+        are_stale = all(age_ns > FRESH_NS for age_ns, _ in times)
+        may_be_behind = are_stale and len(heard) < len(group.peers)
         if may_be_behind and waits_for_all:
             return
         has_forgotten = self.offset_ns is None and self.resumed_view == group.view
-        if group.peers and (has_forgotten or (may_be_behind and self._kept_view == group.view)):
+        may_have_lost = self._kept_view == group.view and are_stale and len(times) < group.n
+        if group.peers and (has_forgotten or may_have_lost):
             self.lost_view = group.view
             return
         least_ns, last_ns = log_times_ns
@@ -299,7 +301,7 @@ class Timekeeper:
         Unless a majority has a time, a former leader may have lowered a stale one, and the replicas that knew of it have restarted.
         """
         having = sum(self._answers[peer].cluster_ns > 0 for peer in heard) + (self.offset_ns is not None)
-        if having >= self._group.quorums.majority or self._kept_view == self._group.view:
+        if having >= self._group.quorums.majority:
             return _NEVER
         return max([lowest_ns, *(offset_ns for age_ns, offset_ns in times if age_ns <= FRESH_NS)])
 

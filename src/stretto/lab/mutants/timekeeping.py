@@ -154,8 +154,8 @@ MUTANTS = (
         "time-in-doubt-within-a-view",
         "A leader whose time may be behind starts a new view before it goes on with it",
         _TIMEKEEPING,
-        "(may_be_behind and self._kept_view == group.view)",
-        "False",
+        "(has_forgotten or may_have_lost)",
+        "has_forgotten",
         scenario("test_time_after_an_outage.py::test_a_follower_does_not_bring_back_a_stamp_from_the_pause_of_its_leader"),
     ),
     Mutant(
