@@ -135,7 +135,7 @@ def test_the_logs_time_limits_stamps_until_a_replica_has_the_time_of_its_view(in
     clock.enter_view()
     port.advance(MS)
     assert clock.limit_ns < T - HOUR
-    assert [clock.allows(T - HOUR + MS + lead_ns + more_ns) for more_ns in (0, 1)] == [True, False]
+    assert [clock.allows(T - HOUR + lead_ns + more_ns) for more_ns in (0, 1)] == [True, False]
     clock.on_time_reply(3 - index, replace(reply(port, KEPT if index == 1 else FRESH), view=2))
     assert clock.allows(T)
 

@@ -24,7 +24,7 @@ from stretto.replication.messages import GetTime, Request, StartView, TimeQualit
 from stretto.replication.part import Part, Shared
 from stretto.replication.pauses import Pauses
 from stretto.replication.pending import PendingRequests
-from stretto.replication.timekeeping import LATEST_NS, PLAUSIBLE_NS, Timekeeper, steered_down_ns
+from stretto.replication.timekeeping import LATEST_NS, PLAUSIBLE_NS, Timekeeper
 
 INTERVAL_NS = 1_000_000_000
 """The nanoseconds between two questions for the replicas' clocks."""
@@ -132,7 +132,7 @@ class ClusterClock(Part):
         self.limit_ns = -_NEVER
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._is_off = False
-        self._logged: tuple[int, int] | None = None  # the offset of the log's time when we came into our view, and when that was
+        self._logged_ns = 0  # the latest stamp that the log allowed when we came into our view; 0 if it had no time
         self._held = PendingRequests(shared.config.limits.max_pending_requests, shared.pending.accept)
         self._pauses = Pauses(self.port)
         self._questions = self._asked_ns = 0
@@ -266,11 +266,11 @@ class ClusterClock(Part):
         self._round_trips_ns[source].append(now_ns - message.sent_ns)
         self._answered_ns[source] = now_ns
         self._unheard.discard(source)
-        was_stale = self._is_stale()
+        was_kept = self.keeper.quality(now_ns) is TimeQuality.KEPT
         if message.confirms:
             self.keeper.hear(source, message, now_ns)
         self._update()
-        if was_stale and self.keeper.quality(now_ns) is TimeQuality.KEPT:
+        if not was_kept and self.keeper.quality(now_ns) is TimeQuality.KEPT:
             self.group.send_to_peers(GetTime(now_ns))  # followers that lack the time ask in return
         is_off = abs(self._own_offset_ns()) > self._skew_ns
         if is_off != self._is_off:
@@ -304,15 +304,15 @@ class ClusterClock(Part):
         Followers check too, since their entries can enter the log of the next view. In a new cluster, nothing limits the first stamp.
         """
         now_ns, keeper = self.port.boot_ns, self.keeper
-        offsets_ns = [] if (least_ns := keeper.least_offset_ns(now_ns)) is None else [least_ns]
-        if self._logged is None and not offsets_ns:
-            self._note_log(self.state.time_ns)
-        if self._logged is not None and self._lacks_views_time():
-            offsets_ns.append(steered_down_ns(self._logged[0], now_ns - self._logged[1]))
-        if not offsets_ns:
-            return self.port.wall_ns is None or not self.state.committed
         lead_ns = 2 * self._skew_ns if keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
-        self.limit_ns = now_ns + min(offsets_ns) + lead_ns
+        limits_ns = [] if (least_ns := keeper.least_offset_ns(now_ns)) is None else [now_ns + least_ns + lead_ns]
+        if self._lacks_views_time():
+            if not self._logged_ns:
+                self._note_log(self.state.time_ns)
+            limits_ns += [self._logged_ns] if self._logged_ns else []
+        if not limits_ns:
+            return self.port.wall_ns is None or not self.state.committed
+        self.limit_ns = min(limits_ns)
         if time_ns > self.limit_ns and now_ns - self._asked_ns >= _SOON_NS:
             self.port.set_timer("clock", 0)  # our time may be behind, after a pause
         return time_ns <= self.limit_ns
@@ -323,14 +323,13 @@ class ClusterClock(Part):
             self._held.add(request)
 
     def _note_log(self, time_ns: int) -> None:
-        """Take the log's time for the present one.
+        """Let the log's time limit stamps until we have the time of our view. The leader may take that over at the log's, however late.
 
         It may have a stamp's lead already. So only a follower with a time allows another: it would differ after each reconciliation.
         """
-        now_ns, lead_ns = self.port.boot_ns, _LEAD_NS if self.group.is_leader or self.keeper.offset_ns is None else 0
         if self.port.wall_ns is not None:
-            self._logged = (time_ns - lead_ns - now_ns, now_ns) if time_ns else None
-            self.limit_ns = -_NEVER
+            has_lead = time_ns and not self.group.is_leader and self.keeper.offset_ns is not None
+            self._logged_ns, self.limit_ns = time_ns + (_LEAD_NS if has_lead else 0), -_NEVER
 
     # Watching
 
@@ -359,7 +358,7 @@ class ClusterClock(Part):
             *self.samples.snapshot(),
             self.keeper.snapshot(),
             self._is_off,
-            self._logged,
+            self._logged_ns,
             list(self._held),
             sorted(self._unheard),
             self._pauses.snapshot(),

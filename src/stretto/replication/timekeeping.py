@@ -67,7 +67,7 @@ def origin_of(era: Era) -> Era:
     return era[3:]
 
 
-def steered_down_ns(offset_ns: int, age_ns: int) -> int:
+def _least_ns(offset_ns: int, age_ns: int) -> int:
     """The least that a time can be, give or take `_LAG_NS`, after `age_ns` of steering and of as much drift between two machines."""
     return offset_ns - 2 * max(0, age_ns - FRESH_NS) // STEERING
 
@@ -80,7 +80,7 @@ def _highest_ns(times: list[tuple[int, int]]) -> int:
     least_age_ns, youngest_ns = min(times)
     stale_ns = max(0, least_age_ns - FRESH_NS)  # none of them has steered for this long
     ahead = [(age_ns, offset_ns) for age_ns, offset_ns in times if offset_ns - youngest_ns >= 2 * (age_ns - least_age_ns) // STEERING]
-    return max(steered_down_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
+    return max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
 
 
 class Reading:
@@ -198,7 +198,7 @@ class Timekeeper:
         if self.offset_ns is None:
             return None
         offset_ns, confirmed_ns = self._shared or (self.offset_ns, self._confirmed_ns)
-        return min(self.offset_ns, steered_down_ns(offset_ns, now_ns - confirmed_ns))
+        return min(self.offset_ns, _least_ns(offset_ns, now_ns - confirmed_ns))
 
     def note_sharing(self, now_ns: int) -> None:
         """Remember our time if it is fresh and shared."""
@@ -224,7 +224,7 @@ class Timekeeper:
         self._answers[source] = message
         if message.quality is TimeQuality.KEPT and source == self._group.leader and self._group.status is not Status.VIEW_CHANGE:
             is_another = self._is_another(reading.era)
-            if self.offset_ns is None or is_another or reading.offset_ns >= steered_down_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
+            if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self.era, self._confirmed_ns, self._steered_ns = reading.offset_ns, reading.era, message.sent_ns, None
                 self.view = self._group.view if message.view is None else message.view
 
