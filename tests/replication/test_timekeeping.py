@@ -519,6 +519,22 @@ def test_calls_wait_for_the_steering_that_slow_replicas_may_have_missed(round_tr
     assert (clock.is_known, clock.wait_ns) == (True, wait_ms * MS)
 
 
+@pytest.mark.parametrize(("round_trip_ms", "waits"), [(200, False), (2_000, True)])
+def test_calls_wait_for_what_a_slow_answer_of_the_leader_has_cost_a_follower(round_trip_ms, waits):
+    port, follower = clock_of(1)
+    for _ in range(2):
+        answer = reply(port, KEPT)
+        port.advance(round_trip_ms * MS)
+        follower.on_time_reply(0, answer)
+    follower.on_get_time(CLIENT, GetTime(0))
+    _, answer = port.take_sent()[-1]
+    client = ClientClock(ClockPort(CLIENT, replicas=3), 3, None)
+    for source in (1, 2):
+        client.take(source, answer)
+    assert client.is_known
+    assert client.wait_ns >= 1_600 * MS if waits else client.wait_ns == 0
+
+
 @pytest.mark.parametrize("lease_s", [SHORTEST_SAFE_S, 10, 3_600])
 def test_the_margin_of_a_lease_covers_all_errors_at_once(lease_s):
     drift, leaders_answer_s = 0.02, min(lease_s / 50, 0.25)

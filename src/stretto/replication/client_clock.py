@@ -162,6 +162,7 @@ class ClientClock:
         reading = self._readings.setdefault(source, Reading())
         if reading.take(message, now_ns):
             reading.most_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
+            reading.most_ns += min(message.slack_ns, FRESH_NS)
             self._wall_only = self._wall_only & ~bit if message.cluster_ns else self._wall_only | bit
             usable = self._usable(now_ns)
             if len(usable) <= self.n // 2 and self._vain_questions == _VAIN_QUESTIONS:  # the others may have another leader

@@ -256,7 +256,8 @@ class ClusterClock(Part):
         quality = self.keeper.quality(now_ns) if asker in self.group.peers or self.keeper.is_shared(now_ns) else TimeQuality.STALE
         group, confirms = self.group, self.group.in_service and not self._ends_epoch()
         times = sent_ns, min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, quality, median_ns
-        self.port.send(asker, TimeReply(*times, group.life, self.state.committed, self.keeper.era, age_ns, group.n, confirms, group.view))
+        answer = *times, group.life, self.state.committed, self.keeper.era, age_ns, group.n, confirms, group.view, self.keeper.slack_ns
+        self.port.send(asker, TimeReply(*answer))
 
     def on_time_reply(self, source: Address, message: TimeReply) -> None:
         """Take another replica's clocks. Report when our wall clock is far from the median, and when it is not any more."""

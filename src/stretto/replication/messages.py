@@ -500,7 +500,8 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     - `age_ns`: how long ago the cluster's time was last confirmed to the sender;
     - `replicas`: the number of members, which the digest of a later epoch does not cover;
     - `confirms`: whether the answer counts for a leader's time. It does not if the sender's epoch ends, or it may have forgotten that;
-    - `view`: the sender's. It takes the time from that view's leader alone.
+    - `view`: the sender's. It takes the time from that view's leader alone;
+    - `slack_ns`: how far the sender's time may be too low, beyond the usual, because the leader's answer was slow.
     """
 
     sent_ns: Nanoseconds
@@ -515,6 +516,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     replicas: int = 0
     confirms: bool = True
     view: View | None = None
+    slack_ns: Nanoseconds = 0
 
 
 class GetResult(Message, frozen=True, array_like=True, tag=81, gc=False):

@@ -125,6 +125,7 @@ class Timekeeper:
     """The cluster's time at one replica.
 
     - `offset_ns`: None until the replica has a time; `era`: that of this time; `view`: the last view whose leader is known to have had it;
+    - `slack_ns`: how far our time may be too low, beyond `_LAG_NS`, because the leader's answer was slow;
     - `resumed_view`: the last view that an earlier start has entered;
     - `lost_view`: a view that we lead, whose time we have forgotten or may have fallen behind. Its followers rely on that time, so we need
       another view.
@@ -134,6 +135,7 @@ class Timekeeper:
         self.offset_ns: int | None = None
         self.era: Era = ()
         self.view = self.resumed_view = self.lost_view = -1
+        self.slack_ns = 0
         self._group = group
         self._confirmed_ns = -_NEVER
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
@@ -148,6 +150,7 @@ class Timekeeper:
     def take_over(self, former: Timekeeper) -> None:
         """Go on with the time that this process had in the epoch before."""
         self.offset_ns, self.era, self._confirmed_ns, self._shared = former.offset_ns, former.era, former._confirmed_ns, former._shared
+        self.slack_ns = former.slack_ns
 
     @property
     def is_median(self) -> bool:
@@ -227,6 +230,7 @@ class Timekeeper:
             if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self.era, self._confirmed_ns, self._steered_ns = reading.offset_ns, reading.era, message.sent_ns, None
                 self.view = self._group.view if message.view is None else message.view
+                self.slack_ns = max(0, reading.most_ns - reading.offset_ns - _LAG_NS)
 
     def update(self, now_ns: int, median_ns: int, lowest_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> None:
         """Keep the time, if we lead and f others have answered lately.
@@ -240,7 +244,7 @@ class Timekeeper:
         group = self._group
         if self.is_median:
             self._left_origin = max(self._left_origin, sum(origin_of(self.era)))
-            self.offset_ns, self.era, self._confirmed_ns, self._kept_view = median_ns, (), now_ns, -1
+            self.offset_ns, self.era, self._confirmed_ns, self._kept_view, self.slack_ns = median_ns, (), now_ns, -1, 0
             return
         if not (group.is_leader and group.in_service and group.last_normal_view == group.view):
             return
@@ -274,7 +278,7 @@ class Timekeeper:
             self._enter_era(latest, (now_ns + median_ns,))
             self._keep(now_ns, median_ns, median_ns, last_ns)
         asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
-        self._confirmed_ns = asked_ns[-group.quorums.majority]
+        self._confirmed_ns, self.slack_ns = asked_ns[-group.quorums.majority], 0
         self.view = self._kept_view = group.view
 
     def _is_in_view(self, peer: Address) -> bool:
@@ -343,5 +347,5 @@ class Timekeeper:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
         answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
-        own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self._steered_ns, self._shared, self._left_origin]
+        own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self.slack_ns, self._steered_ns, self._shared, self._left_origin]
         return [*own, self._kept_view, self._led_view, self.resumed_view, self.lost_view, self._since_ns, readings, answers]
