@@ -144,7 +144,7 @@ def opened(request, monkeypatch):
 def test_a_request_stamped_far_ahead_is_not_taken(opened):
     world, client = opened
     replica = world.replicas[1]
-    replica.clock.limit_ns, replica.clock.allows = 100, lambda time_ns: False
+    replica.clock.stamps.limit_ns, replica.clock.stamps.allows = 100, lambda time_ns: False
     replica.renew_terms()
     world.call(client, b"plain")
     [flight] = world.waiting(Request, to=1)

@@ -9,11 +9,12 @@ from stretto.core.leases import SHORTEST_SAFE_S, STEERING, reliable_s
 from stretto.core.membership import short_life
 from stretto.core.state_machine import NullMachine
 from stretto.replication.client_clock import _BEHIND_NS, _USABLE_NS, ClientClock
-from stretto.replication.clock import _LEAD_NS, INTERVAL_NS, ClusterClock
+from stretto.replication.clock import INTERVAL_NS, ClusterClock
 from stretto.replication.group import Group, Status
 from stretto.replication.messages import GetTime, Request, TimeQuality, TimeReply
 from stretto.replication.part import Shared, ignore_event
 from stretto.replication.pending import PendingRequests
+from stretto.replication.stamps import LEAD_NS
 from stretto.replication.state import ReplicatedState
 from stretto.replication.timekeeping import FRESH_NS, Reading
 from stretto.testing import RecordingPort
@@ -124,20 +125,20 @@ def test_a_leader_whose_wall_clock_is_set_still_counts_the_steering_that_a_follo
     assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, KEPT)
 
 
-@pytest.mark.parametrize(("index", "lead_ns"), [(1, _LEAD_NS), (2, 0)], ids=["follower", "leader"])
+@pytest.mark.parametrize(("index", "lead_ns"), [(1, LEAD_NS), (2, 0)], ids=["follower", "leader"])
 def test_the_logs_time_limits_stamps_until_a_replica_has_the_time_of_its_view(index, lead_ns):
     port, clock = clock_of(index)
     clock.on_time_reply(0, reply(port, KEPT))
     commit(clock, T - HOUR)
-    assert clock.allows(T)
+    assert clock.stamps.allows(T)
     port.advance(MS)
     clock.group.view = clock.group.last_normal_view = 2
     clock.enter_view()
     port.advance(MS)
-    assert clock.limit_ns < T - HOUR
-    assert [clock.allows(T - HOUR + lead_ns + more_ns) for more_ns in (0, 1)] == [True, False]
+    assert clock.stamps.limit_ns < T - HOUR
+    assert [clock.stamps.allows(T - HOUR + lead_ns + more_ns) for more_ns in (0, 1)] == [True, False]
     clock.on_time_reply(3 - index, replace(reply(port, KEPT if index == 1 else FRESH), view=2))
-    assert clock.allows(T)
+    assert clock.stamps.allows(T)
 
 
 @pytest.mark.parametrize(("merged_view", "allows"), [(0, True), (1, False)])
@@ -146,8 +147,8 @@ def test_a_new_leader_judges_by_its_own_time_only_if_that_is_of_the_view_whose_l
     clock.on_time_reply(0, reply(port, KEPT))
     commit(clock, T - HOUR)
     clock.group.view = 2
-    clock.begin_merge(merged_view)
-    assert clock.allows(T) == allows
+    clock.stamps.begin_merge(merged_view)
+    assert clock.stamps.allows(T) == allows
 
 
 @pytest.mark.parametrize(("ahead_ms", "taken_ms"), [(230, 0), (500, 500)])
@@ -174,7 +175,7 @@ def test_a_new_leader_goes_back_behind_the_time_of_its_log_only_by_the_lead_of_a
     port, clock = clock_of()
     clock.state.append(Request(CLIENT, 1, 1, T + HOUR, 0, ()))
     clock.on_time_reply(1, reply(port, FRESH))
-    assert clock.keeper.offset_ns == T + HOUR - _LEAD_NS
+    assert clock.keeper.offset_ns == T + HOUR - LEAD_NS
 
 
 def test_a_follower_does_not_take_the_time_from_the_clocks():
@@ -208,8 +209,8 @@ def test_a_leader_does_not_keep_the_time_beside_a_member_that_tells_the_median()
 def test_stamps_may_differ_as_wall_clocks_do_only_while_the_time_is_their_median(quality, lead_ns):
     port, clock = clock_of(timeouts=Timeouts(max_clock_skew_ms=1_000))
     clock.on_time_reply(1, reply(port, quality))
-    assert clock.allows(T + lead_ns)
-    assert not clock.allows(T + lead_ns + 1)
+    assert clock.stamps.allows(T + lead_ns)
+    assert not clock.stamps.allows(T + lead_ns + 1)
 
 
 @pytest.mark.parametrize(("pause_ns", "steered_ns"), [(FRESH_NS, 150 * MS), (FRESH_NS + 1, 0)])
@@ -467,7 +468,7 @@ def test_a_change_of_members_that_stalls_does_not_set_the_time_back():
     _, former = clock_of(n=1)
     port, clock = clock_of(n=1)
     clock.group.epoch = 1
-    clock.keeper = type(clock.keeper)(clock.group)
+    clock = ClusterClock(clock.shared)
     clock.take_over(former)
     port.advance(60_000 * MS)
     clock.on_timer()
@@ -489,7 +490,7 @@ def test_a_replica_without_a_time_judges_stamps_by_its_log_whatever_it_hears(log
     commit(clock, logged_ns)
     clock.on_time_reply(2, reply(port, FRESH))
     assert clock.keeper.offset_ns is None
-    assert list(filter(clock.allows, (T - HOUR, T - HOUR + 1, T))) == allowed
+    assert list(filter(clock.stamps.allows, (T - HOUR, T - HOUR + 1, T))) == allowed
 
 
 @pytest.mark.parametrize(("slow", "wait_ms"), [((0,), 0), ((0, 1), 650)])
@@ -538,7 +539,7 @@ def test_calls_wait_for_what_a_slow_answer_of_the_leader_has_cost_a_follower(rou
 @pytest.mark.parametrize("lease_s", [SHORTEST_SAFE_S, 10, 3_600])
 def test_the_margin_of_a_lease_covers_all_errors_at_once(lease_s):
     drift, leaders_answer_s = 0.02, min(lease_s / 50, 0.25)
-    errors_s = (_LEAD_NS + _BEHIND_NS + _USABLE_NS // STEERING + drift * (FRESH_NS + _USABLE_NS)) / 1e9 + leaders_answer_s
+    errors_s = (LEAD_NS + _BEHIND_NS + _USABLE_NS // STEERING + drift * (FRESH_NS + _USABLE_NS)) / 1e9 + leaders_answer_s
     assert reliable_s(lease_s) * (1 + 1 / STEERING) * (1 + drift) + errors_s < lease_s
 
 
@@ -641,7 +642,7 @@ def test_a_follower_gives_a_new_origin_to_clients_only_when_a_majority_has_it():
 def test_a_new_leader_does_not_adopt_the_lead_of_a_stamp():
     """The next stamp could be ahead of that again, and changes of leader would add the leads up."""
     port, clock = clock_of()
-    commit(clock, T + _LEAD_NS)
+    commit(clock, T + LEAD_NS)
     clock.on_time_reply(1, reply(port, FRESH))
     assert clock.keeper.offset_ns == T
 
@@ -731,8 +732,8 @@ def test_a_replica_that_was_away_allows_no_stamp_that_the_others_may_have_left_b
     port, clock = clock_of(1, n=n)
     clock.on_time_reply(0, reply(port, KEPT))
     port.advance(FRESH_NS + 100_000 * MS)
-    assert not clock.allows(T + port.now_ns - 9_000 * MS)
-    assert clock.allows(T + port.now_ns - 10_000 * MS)
+    assert not clock.stamps.allows(T + port.now_ns - 9_000 * MS)
+    assert clock.stamps.allows(T + port.now_ns - 10_000 * MS)
 
 
 def test_a_leader_withholds_a_time_that_the_others_have_only_stale():
@@ -800,9 +801,9 @@ def test_a_leader_judges_no_stamp_by_a_time_that_only_it_has():
     for source in (1, 2):
         clock.on_time_reply(source, replace(reply(port, STALE, -20_000 * MS, stale_ns=1_000_000 * MS), era=clock.keeper.era))
     assert (clock.keeper.quality(port.now_ns), clock.keeper.offset_ns) == (KEPT, T)
-    assert not clock.allows(T + port.now_ns - 19_000 * MS)
+    assert not clock.stamps.allows(T + port.now_ns - 19_000 * MS)
     clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
-    assert clock.allows(T + port.now_ns)
+    assert clock.stamps.allows(T + port.now_ns)
 
 
 def test_a_minority_of_clocks_is_no_median_beside_a_member_of_an_earlier_release():
@@ -849,4 +850,4 @@ def test_the_origin_of_a_dead_replica_does_not_count_against_the_median():
     clock.on_time_reply(1, replace(reply(port, FRESH, -HOUR), era=(0, 0, 0, 7)))
     clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
     assert clock.is_with([0, 2], 2)
-    assert clock.allows(T)
+    assert clock.stamps.allows(T)

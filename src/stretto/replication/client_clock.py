@@ -7,12 +7,13 @@ from typing import Any
 from stretto.core.leases import STEERING
 from stretto.core.membership import short_life
 from stretto.core.node import Address, Port
-from stretto.replication.clock import INTERVAL_NS, ClockSamples
+from stretto.replication.clock import INTERVAL_NS
 from stretto.replication.deadlines import Bound
 from stretto.replication.messages import GetTime, TimeQuality, TimeReply
 from stretto.replication.pauses import Pauses
 from stretto.replication.sent_requests import Progress
 from stretto.replication.timekeeping import FRESH_NS, Reading, origin_of
+from stretto.replication.wall_clocks import ClockSamples
 
 _USABLE_NS = 2_000_000_000
 """The age up to which a client stamps with an answer, in nanoseconds since it sent the question."""

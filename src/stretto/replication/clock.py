@@ -1,50 +1,30 @@
-"""The replicas' clocks: each replica asks the others for theirs, tells the cluster's time, and judges the stamps of requests by it.
+"""The replicas' clocks: each replica asks the others for theirs, and tells the cluster's time.
 
     client or replica ---GetTime(sent)---> replicas ---TimeReply(sent, wall, cluster)---> client or replica
 
-The median of the wall clocks is immune to a minority of wrong ones. The cluster's time follows it without jumps; see
-`stretto.replication.timekeeping`. A client's wall clock does not matter. A replica drops a request that is stamped far ahead of the
-cluster's time, as if it were lost: an operation's time never goes back, so one such stamp would end all leases at once.
-Such stamps come from a client that has counted on while the cluster's time stood still, as when all replicas were paused. Its request is
-accepted once that time has caught up.
-
-The time goes back if the replicas that had it have restarted or were paused. That takes a new view, so a replica relies on its time only in
-the view whose leader has confirmed it. Until then it goes by its log, whose time is never ahead of a lease that is in it.
+The answers give the median of the wall clocks (`stretto.replication.wall_clocks`), and the cluster's time, which follows that median
+without jumps (`stretto.replication.timekeeping`). A client's wall clock does not matter.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
 from stretto.core.node import Address, Message
-from stretto.replication.messages import GetTime, Request, StartView, TimeQuality, TimeReply
+from stretto.replication.messages import GetTime, StartView, TimeQuality, TimeReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.pauses import Pauses
-from stretto.replication.pending import PendingRequests
-from stretto.replication.timekeeping import LATEST_NS, PLAUSIBLE_NS, Timekeeper
+from stretto.replication.stamps import LEAD_NS, Stamps
+from stretto.replication.timekeeping import LATEST_NS, Timekeeper
+from stretto.replication.wall_clocks import LONGEST_ROUND_TRIP_NS, ClockSamples
 
 INTERVAL_NS = 1_000_000_000
 """The nanoseconds between two questions for the replicas' clocks."""
 
 _SOON_NS, _SOON = 20_000_000, 16
 """The interval, in nanoseconds, and the number of the questions of a replica that has just started, or needs the time."""
-
-_LONGEST_ROUND_TRIP_NS = 10 * INTERVAL_NS
-"""The longest round trip that still gives a clock sample, in nanoseconds."""
-
-_DRIFT = 50_000
-"""The time in which clocks drift apart by one nanosecond, in nanoseconds. A sample's error is this drift plus half its round trip."""
-
-_AVERAGED = 32
-"""The number of round trips, roughly, that are averaged to estimate a message's delay."""
-
-_LEAD_NS = 200_000_000
-"""The largest lead of a stamp over the time that a leader keeps, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
-
-_NEVER = 1 << 63
 
 _PATIENCE = 5
 """The number of questions for which a leader without a fresh time waits for all replicas. After that, f answers do."""
@@ -62,66 +42,10 @@ def median_and_p99_ms(times_ns: Sequence[int]) -> dict[str, float]:
     return {name: ordered[int(fraction * (len(ordered) - 1))] / 1e6 for name, fraction in (("p50", 0.5), ("p99", 0.99))}
 
 
-class ClockSamples:
-    """The offset of each replica's wall clock from our boot clock, by the most exact sample since that wall clock was last set.
-
-    `offset_ns` is their median; of two in the middle, the lower. While some have not answered, it is no higher than `majority` of the
-    offsets, so a minority of clocks cannot end leases early. `message_ns`: a message's mean delay, half a round trip; 0 if unknown.
-
-    Parameters: `majority`, how many replicas must have answered before the time is known.
-    """
-
-    def __init__(self, majority: int) -> None:
-        self.offset_ns = 0
-        self.message_ns = 0
-        self._round_trips = 0
-        self._needed = majority
-        self._samples: dict[int, tuple[int, int, int]] = {}  # by replica: largest error, offset, time of the sample
-
-    def add(self, replica: int, sent_ns: int, wall_ns: int, now_ns: int) -> None:
-        """A replica's wall clock was at `wall_ns` between `sent_ns` and now. Impossible round trips are ignored."""
-        round_trip_ns = now_ns - sent_ns
-        if not 0 <= round_trip_ns <= _LONGEST_ROUND_TRIP_NS:
-            return
-        if round_trip_ns:  # our own clock has no round trip
-            self._round_trips = min(self._round_trips + 1, _AVERAGED)
-            self.message_ns += (round_trip_ns // 2 - self.message_ns) // self._round_trips
-        error_ns, offset_ns = round_trip_ns // 2, wall_ns - (sent_ns + now_ns) // 2
-        former_error_ns, former_ns, taken_ns = self._samples.get(replica, (_NEVER, 0, now_ns))
-        former_error_ns += (now_ns - taken_ns) // _DRIFT
-        was_set = abs(offset_ns - former_ns) > error_ns + former_error_ns + 1
-        if error_ns <= former_error_ns or was_set:
-            self._samples[replica] = (error_ns, offset_ns, now_ns)
-            self.offset_ns = self._median_ns(now_ns)
-
-    def _median_ns(self, now_ns: int) -> int:
-        """The median passes over a minority of clocks that were never set, as after a power failure with a dead battery."""
-        offsets = sorted(offset for _, offset, _ in self._samples.values())
-        middle = min((len(offsets) - 1) // 2, max(0, len(offsets) - self._needed))
-        unset = bisect_left(offsets, PLAUSIBLE_NS.start - now_ns)
-        return offsets[max(middle, unset) if unset < self._needed <= len(offsets) else middle]
-
-    @property
-    def known(self) -> bool:
-        """Whether a majority of the replicas has answered."""
-        return len(self._samples) >= self._needed
-
-    def offsets_ns(self) -> dict[int, int]:
-        """The offset of each replica."""
-        return {replica: offset for replica, (_, offset, _) in sorted(self._samples.items())}
-
-    def snapshot(self) -> list[Any]:
-        """The fields as canonical plain data."""
-        return [self.offsets_ns(), self.message_ns, self._round_trips]
-
-
 class ClusterClock(Part):
-    """The part of a replica that tells the time, asks the other replicas for theirs, and checks the stamps of requests.
+    """The part of a replica that tells the time, and asks the other replicas for theirs. Without a wall clock at its host, it never asks.
 
-    - `samples`: the wall clocks; `keeper`: the cluster's time;
-    - `limit_ns`: the latest stamp that was allowed at the last check. Stamps up to it need no new check.
-
-    Without a wall clock at its host, a replica never asks, and allows every stamp.
+    `samples`: the wall clocks; `keeper`: the cluster's time; `stamps`: judges requests by that time.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -129,11 +53,9 @@ class ClusterClock(Part):
         group = self.group
         self.samples = ClockSamples(group.quorums.majority)
         self.keeper = Timekeeper(group)
-        self.limit_ns = -_NEVER
+        self.stamps = Stamps(shared, self.keeper, self._ask_soon)
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._is_off = False
-        self._logged_ns = 0  # the latest stamp that the log allowed when we came into our view; 0 if it had no time
-        self._held = PendingRequests(shared.config.limits.max_pending_requests, shared.pending.accept)
         self._pauses = Pauses(self.port)
         self._questions = self._asked_ns = 0
         self._waiting: dict[Address, int] = {}  # the clients whom we could not tell the time, and when they asked
@@ -150,9 +72,7 @@ class ClusterClock(Part):
 
     def begin(self) -> None:
         """Begin to ask for the others' clocks."""
-        if self.port.wall_ns is None:
-            self.limit_ns = _NEVER
-        else:
+        if self.port.wall_ns is not None:
             self.on_timer()
 
     def replay(self, record: Message) -> None:
@@ -160,23 +80,14 @@ class ClusterClock(Part):
         if isinstance(record, StartView):
             self.keeper.resumed_view = record.view
 
-    def begin_merge(self, view: int) -> None:
-        """We are about to start our view with logs of this one. If we have its time, no entry is of a lower time than ours."""
-        if self.keeper.view == view:
-            self.keeper.view = self.group.view
-        self._note_log(self.state.time_at(self.state.committed))
-
     def enter_view(self) -> None:
         """A leader takes the time over in each view. A follower without a fresh time gets it from the leader."""
-        self._note_log(self.state.time_ns)
+        self.stamps.note_log(self.state.time_ns)
         if self.port.wall_ns is not None and self._is_stale():
             self._questions = 0
             self.on_timer()
         elif self.port.wall_ns is not None and self.group.is_leader:
             self.on_timer()
-
-    def _lacks_views_time(self) -> bool:
-        return self.keeper.view != self.group.view and not self.keeper.is_median
 
     def _is_stale(self) -> bool:
         return self.keeper.quality(self.port.boot_ns) is TimeQuality.STALE
@@ -212,13 +123,13 @@ class ClusterClock(Part):
         assert wall_ns is not None
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
         lowest_ns = min(self.samples.offsets_ns().values())
-        log_times_ns = self.state.time_ns - _LEAD_NS, self.state.time_ns  # or each leader could add one lead
+        log_times_ns = self.state.time_ns - LEAD_NS, self.state.time_ns  # or each leader could add one lead
         if not self._ends_epoch() and (self.samples.known or not self.keeper.is_median):
             self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
             if self.keeper.lost_view == self.group.view:
                 self.shared.want_view("the leader has lost the cluster's time")
         self.keeper.note_sharing(now_ns)
-        self.limit_ns = -_NEVER  # the time may have gone back
+        self.stamps.forget_limit()
         if self._waiting and self._serves_clients():
             for client, sent_ns in self._waiting.items():
                 self._tell(client, sent_ns)
@@ -233,7 +144,7 @@ class ClusterClock(Part):
         if source in self._round_trips_ns:
             group = self.group
             follows = source == group.leader and group.in_service and group.last_normal_view == group.view  # else both might ask for ever
-            if source in self._unheard or (follows and (self._is_stale() or self._lacks_views_time())):
+            if source in self._unheard or (follows and (self._is_stale() or self.keeper.lacks_views_time)):
                 self._unheard.discard(source)
                 self.port.send(source, GetTime(self.port.boot_ns))
         elif not self._serves_clients():
@@ -246,6 +157,11 @@ class ClusterClock(Part):
         if self.port.boot_ns - self._asked_ns >= _SOON_NS:
             self._questions = 0 if self._questions > _SOON else self._questions
             self.on_timer()
+
+    def _ask_soon(self) -> None:
+        """Ask the others after this call, unless we just have. A stamp was refused, so our time may be behind, after a pause."""
+        if self.port.boot_ns - self._asked_ns >= _SOON_NS:
+            self.port.set_timer("clock", 0)
 
     def _tell(self, asker: Address, sent_ns: int) -> None:
         now_ns = self.port.boot_ns
@@ -277,8 +193,7 @@ class ClusterClock(Part):
         if is_off != self._is_off:
             self._is_off = is_off
             self.port.report("clock differs from the others'" if is_off else "clock agrees again", offset_ms=self._own_offset_ns() / 1e6)
-        if self._held and not self._lacks_views_time():
-            self._held.accept_all()
+        self.stamps.release()
 
     def _own_offset_ns(self) -> int:
         return self.samples.offsets_ns()[self.group.index] - self.samples.offset_ns
@@ -299,39 +214,6 @@ class ClusterClock(Part):
         self._ask_now()
         return False
 
-    def allows(self, time_ns: int) -> bool:
-        """Whether a request's stamp is not too far ahead of the cluster's time. If it is, we ask the others for the time.
-
-        Followers check too, since their entries can enter the log of the next view. In a new cluster, nothing limits the first stamp.
-        """
-        now_ns, keeper = self.port.boot_ns, self.keeper
-        lead_ns = 2 * self._skew_ns if keeper.is_median else min(2 * self._skew_ns, _LEAD_NS)
-        limits_ns = [] if (least_ns := keeper.least_offset_ns(now_ns)) is None else [now_ns + least_ns + lead_ns]
-        if self._lacks_views_time():
-            if not self._logged_ns:
-                self._note_log(self.state.time_ns)
-            limits_ns += [self._logged_ns] if self._logged_ns else []
-        if not limits_ns:
-            return self.port.wall_ns is None or not self.state.committed
-        self.limit_ns = min(limits_ns)
-        if time_ns > self.limit_ns and now_ns - self._asked_ns >= _SOON_NS:
-            self.port.set_timer("clock", 0)  # our time may be behind, after a pause
-        return time_ns <= self.limit_ns
-
-    def hold(self, request: Request) -> None:
-        """Keep a request that was not allowed, if we still await the time of our view. Its client may not repeat it for seconds."""
-        if self._lacks_views_time():
-            self._held.add(request)
-
-    def _note_log(self, time_ns: int) -> None:
-        """Let the log's time limit stamps until we have the time of our view. The leader may take that over at the log's, however late.
-
-        It may have a stamp's lead already. So only a follower with a time allows another: it would differ after each reconciliation.
-        """
-        if self.port.wall_ns is not None:
-            has_lead = time_ns and not self.group.is_leader and self.keeper.offset_ns is not None
-            self._logged_ns, self.limit_ns = time_ns + (_LEAD_NS if has_lead else 0), -_NEVER
-
     # Watching
 
     def metrics(self) -> dict[str, Any]:
@@ -342,7 +224,7 @@ class ClusterClock(Part):
         - `time_ahead_s`: how far the cluster's time is ahead of the median; None if we have no fresh time;
         - `round_trips_ms`: the median and p99 of the time until each other replica answered.
         """
-        silent = {peer for peer, answered_ns in self._answered_ns.items() if self._asked_ns - answered_ns > _LONGEST_ROUND_TRIP_NS}
+        silent = {peer for peer, answered_ns in self._answered_ns.items() if self._asked_ns - answered_ns > LONGEST_ROUND_TRIP_NS}
         heard = {member: offset_ns for member, offset_ns in self.samples.offsets_ns().items() if member not in silent}
         offsets_ns, median_ns = heard if len(heard) >= self.group.quorums.majority else {}, self.samples.offset_ns
         own_ns = None if not self.samples.known or self._is_stale() else self.keeper.offset_ns
@@ -359,8 +241,7 @@ class ClusterClock(Part):
             *self.samples.snapshot(),
             self.keeper.snapshot(),
             self._is_off,
-            self._logged_ns,
-            list(self._held),
+            *self.stamps.snapshot(),
             sorted(self._unheard),
             self._pauses.snapshot(),
             self._questions,

@@ -6,9 +6,9 @@
 The client sets the deadline so late that the request has nearly always reached all replicas by then. Safety depends on neither deadlines
 nor clocks: a replica takes a late request at once, and the protocol handles the different order as usual.
 
-A deadline is a point on the median of the replicas' wall clocks (`stretto.replication.clock`), which each node estimates by itself. If its
-estimate is wrong, delays seem longer or shorter by as much, and the client's bound contains that. The cluster's time would not do: while
-it is steered, estimates of it differ by milliseconds.
+A deadline is a point on the median of the replicas' wall clocks (`stretto.replication.wall_clocks`), which each node estimates by itself.
+If its estimate is wrong, delays seem longer or shorter by as much, and the client's bound contains that. The cluster's time would not do:
+while it is steered, estimates of it differ by milliseconds.
 
 Source: Geng et al., "Nezha: Deployable and High-Performance Consensus Using Synchronized Clocks", VLDB 2023, section 4.
 """
@@ -22,10 +22,10 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 from stretto.core.node import Address
-from stretto.replication.clock import ClockSamples
 from stretto.replication.messages import DatedRequest, Delay, Request
 from stretto.replication.part import Part, Shared
 from stretto.replication.sessions import identity
+from stretto.replication.wall_clocks import ClockSamples
 
 _FIRST_BOUND_NS = 200_000
 """The bound of a client that does not know the delays yet, in nanoseconds."""

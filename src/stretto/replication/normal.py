@@ -167,7 +167,7 @@ class SpeculatingReplica(PeerReplica):
         return Terms(
             until,
             min(checkpoints.due_bytes, NEVER),
-            min(self.clock.limit_ns, NEVER),
+            min(self.stamps.limit_ns, NEVER),
             group.n + len(self.config.sequencers),
             state,
             log,

@@ -230,7 +230,7 @@ class PeerReplica(Replica):
         candidates = [request for vote in newest for request in vote.entries]
         numbers = self.state.numbers_at(base, candidates, since=min(vote.committed for vote in newest))
         for request in candidates:
-            if request.time_ns > self.clock.limit_ns and not self.clock.allows(request.time_ns):
+            if request.time_ns > self.stamps.limit_ns and not self.stamps.allows(request.time_ns):
                 numbers[slot(request)] = max(request.number, numbers.get(slot(request), 0))
         skipped = self.shared.skipped
         if skipped is not None:
@@ -241,7 +241,7 @@ class PeerReplica(Replica):
     # Callbacks between the parts
 
     def _merge(self, votes: Mapping[int, DoViewChange]) -> Sequence[Request]:
-        self.clock.begin_merge(max(vote.last_normal_view for vote in votes.values()))
+        self.stamps.begin_merge(max(vote.last_normal_view for vote in votes.values()))
         return self.merge(votes)
 
     def _look(self) -> None:

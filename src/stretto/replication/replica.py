@@ -94,6 +94,7 @@ class Replica(ABC):
         self.parts = shared.parts
         self.startup = self.add(Startup(shared, self.on_first_start))
         self.clock = self.add(ClusterClock(shared))
+        self.stamps = self.clock.stamps
         self.queries = self.add(Queries(shared))
         self.results = self.add(LargeResults(shared))
         self.events = self.add(Events(shared, self.hasten))
@@ -291,8 +292,8 @@ class Replica(ABC):
         if room_bytes is not None and not _fits(request, room_bytes):
             self.note_wait(request)
             return self.group.ignore("request without room on the disk")
-        if request.time_ns > self.clock.limit_ns and not self.clock.allows(request.time_ns):
-            self.clock.hold(request)
+        if request.time_ns > self.stamps.limit_ns and not self.stamps.allows(request.time_ns):
+            self.stamps.hold(request)
             return self.group.ignore("stamped far ahead of the cluster's time")
         record = self.state.sessions.records.get(request.session)
         if record is not None and request.number > record.number:

@@ -159,6 +159,11 @@ class Timekeeper:
         recent = (answer for answer in self._answers.values() if answer.sent_ns >= since_ns)
         return any(answer.cluster_ns and answer.quality is TimeQuality.MEDIAN for answer in recent)
 
+    @property
+    def lacks_views_time(self) -> bool:
+        """Whether the leader of our view may keep a lower time than ours."""
+        return self.view != self._group.view and not self.is_median
+
     def is_shared(self, now_ns: int) -> bool:
         """Whether the next leader will go on with our time, since f others have it."""
         return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f or self.is_median

@@ -6,6 +6,7 @@ from stretto.lab.mutants.hunters import Hunter, scenario, swarm
 from stretto.lab.mutants.mutant import Mutant
 
 _TIMEKEEPING = "stretto.replication.timekeeping"
+_STAMPS = "stretto.replication.stamps"
 _WENT_BACK = scenario("test_time_after_an_outage.py::test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_into_the_log")
 
 
@@ -121,24 +122,24 @@ MUTANTS = (
     Mutant(
         "time-moved-by-a-client",
         "No stamp is further ahead of the cluster's time than the margin of a lease",
-        "stretto.replication.clock",
-        "min(2 * self._skew_ns, _LEAD_NS)",
+        _STAMPS,
+        "min(2 * self._skew_ns, LEAD_NS)",
         "2 * self._skew_ns",
         scenario("test_time.py::test_a_client_that_counted_on_while_all_replicas_were_paused_ends_no_lease"),
     ),
     Mutant(
         "stamp-judged-by-a-former-view",
         "The log's time limits stamps until a replica has the time of its view",
-        "stretto.replication.clock",
-        "if self._lacks_views_time():\n            if not",
+        _STAMPS,
+        "if keeper.lacks_views_time:\n            if not",
         "if not limits_ns:\n            if not",
         _WENT_BACK,
     ),
     Mutant(
         "stamp-merged-by-a-former-view",
         "A new leader relies on its time only if that is of the view whose logs it merges",
-        "stretto.replication.clock",
-        "if self.keeper.view == view:",
+        _STAMPS,
+        "if self._keeper.view == view:",
         "if True:",
         _WENT_BACK,
     ),

@@ -19,10 +19,10 @@ from typing import Any
 from stretto.core.node import Address
 from stretto.protocols.nopaxos.messages import NO_OP, GapCommit, GapRequest, SequencerAlive, Stamped, StampRequest
 from stretto.protocols.nopaxos.session import SequencerSession
-from stretto.replication.clock import ClusterClock
 from stretto.replication.messages import Commit, Request
 from stretto.replication.part import Part, Shared
 from stretto.replication.patience import Backoff
+from stretto.replication.stamps import Stamps
 from stretto.replication.view_change import ViewChange
 
 _MOST_AT_ONCE = 1_000
@@ -52,7 +52,7 @@ class Ordering(Part):
         shared: Shared,
         view_change: ViewChange,
         session: SequencerSession,
-        clock: ClusterClock,
+        stamps: Stamps,
         append: Callable[[Request], None],
         answer_range: Callable[[int, int], None],
     ) -> None:
@@ -60,7 +60,7 @@ class Ordering(Part):
         config = shared.config
         self.view_change = view_change
         self.session = session
-        self.clock = clock
+        self.stamps = stamps
         self.origin = 0
         self.known = 0
         self.out_of_order: dict[int, Request] = {}
@@ -121,7 +121,7 @@ class Ordering(Part):
         if position < next_position:
             return group.ignore("stamp for a place that is taken")
         time_ns = message.request.time_ns
-        if time_ns > self.clock.limit_ns and not self.clock.allows(time_ns):
+        if time_ns > self.stamps.limit_ns and not self.stamps.allows(time_ns):
             group.ignore("stamped far ahead of the cluster's time")
             return self.notice(position)  # as if it were lost
         if position == next_position and group.accepting:
