@@ -23,9 +23,9 @@ from stretto.replication.group import Group
 from stretto.replication.messages import OPEN_SESSION, DatedRequest, Delay, GetTime, Request, TimeQuality, TimeReply
 from stretto.replication.part import Shared, ignore_event
 from stretto.replication.pending import PendingRequests
+from stretto.replication.readings import Reading
 from stretto.replication.sessions import session_name
 from stretto.replication.state import ReplicatedState
-from stretto.replication.timekeeping import Reading
 from stretto.replication.wall_clocks import ClockSamples
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import RecordingPort

@@ -14,9 +14,9 @@ from stretto.replication.group import Group, Status
 from stretto.replication.messages import GetTime, Request, TimeQuality, TimeReply
 from stretto.replication.part import Shared, ignore_event
 from stretto.replication.pending import PendingRequests
+from stretto.replication.readings import FRESH_NS, Reading
 from stretto.replication.stamps import LEAD_NS
 from stretto.replication.state import ReplicatedState
-from stretto.replication.timekeeping import FRESH_NS, Reading
 from stretto.testing import RecordingPort
 
 STALE, FRESH, KEPT = TimeQuality.STALE, TimeQuality.FRESH, TimeQuality.KEPT

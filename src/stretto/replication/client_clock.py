@@ -11,8 +11,8 @@ from stretto.replication.clock import INTERVAL_NS
 from stretto.replication.deadlines import Bound
 from stretto.replication.messages import GetTime, TimeQuality, TimeReply
 from stretto.replication.pauses import Pauses
+from stretto.replication.readings import FRESH_NS, Reading, origin_of
 from stretto.replication.sent_requests import Progress
-from stretto.replication.timekeeping import FRESH_NS, Reading, origin_of
 from stretto.replication.wall_clocks import ClockSamples
 
 _USABLE_NS = 2_000_000_000

@@ -17,8 +17,8 @@ from stretto.replication.messages import GetTime, StartView, TimeQuality, TimeRe
 from stretto.replication.part import Part, Shared
 from stretto.replication.pauses import Pauses
 from stretto.replication.stamps import LEAD_NS, Stamps
-from stretto.replication.timekeeping import LATEST_NS, Timekeeper
-from stretto.replication.wall_clocks import LONGEST_ROUND_TRIP_NS, ClockSamples
+from stretto.replication.timekeeping import Timekeeper
+from stretto.replication.wall_clocks import LATEST_NS, LONGEST_ROUND_TRIP_NS, ClockSamples
 
 INTERVAL_NS = 1_000_000_000
 """The nanoseconds between two questions for the replicas' clocks."""
@@ -52,7 +52,7 @@ class ClusterClock(Part):
         super().__init__(shared)
         group = self.group
         self.samples = ClockSamples(group.quorums.majority)
-        self.keeper = Timekeeper(group)
+        self.keeper = Timekeeper(group, self.samples)
         self.stamps = Stamps(shared, self.keeper, self._ask_soon)
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._is_off = False
@@ -122,12 +122,10 @@ class ClusterClock(Part):
         now_ns, wall_ns = self.port.boot_ns, self.port.wall_ns
         assert wall_ns is not None
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
-        lowest_ns = min(self.samples.offsets_ns().values())
         log_times_ns = self.state.time_ns - LEAD_NS, self.state.time_ns  # or each leader could add one lead
-        if not self._ends_epoch() and (self.samples.known or not self.keeper.is_median):
-            self.keeper.update(now_ns, self.samples.offset_ns, lowest_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE)
-            if self.keeper.lost_view == self.group.view:
-                self.shared.want_view("the leader has lost the cluster's time")
+        is_due = not self._ends_epoch() and (self.samples.known or not self.keeper.is_median)
+        if is_due and not self.keeper.update(now_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE):
+            self.shared.want_view("the leader has lost the cluster's time")
         self.keeper.note_sharing(now_ns)
         self.stamps.forget_limit()
         if self._waiting and self._serves_clients():
@@ -165,7 +163,7 @@ class ClusterClock(Part):
 
     def _tell(self, asker: Address, sent_ns: int) -> None:
         now_ns = self.port.boot_ns
-        self.keeper.steer(now_ns, self.samples.offset_ns)
+        self.keeper.steer(now_ns)
         offset_ns = self.keeper.offset_ns
         cluster_ns, age_ns = (0, 0) if offset_ns is None else (now_ns + offset_ns, self.keeper.age_ns(now_ns))
         median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0

@@ -22,15 +22,14 @@ All times here are offsets from this machine's boot clock.
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple
 
 from stretto.core.leases import STEERING
 from stretto.core.node import Address
 from stretto.replication.group import Group, Status
 from stretto.replication.messages import TimeQuality, TimeReply
-
-FRESH_NS = 3_000_000_000
-"""The age up to which a replica gives its time to clients, in nanoseconds since the leader, or at the leader a majority, confirmed it."""
+from stretto.replication.readings import FRESH_NS, Era, Reading, origin_of
+from stretto.replication.wall_clocks import PLAUSIBLE_NS, ClockSamples
 
 _MEDIAN_NS = 10_000_000_000
 """The age up to which an answer of an earlier release counts, in nanoseconds. A member that is silent may have been upgraded."""
@@ -38,33 +37,13 @@ _MEDIAN_NS = 10_000_000_000
 _LAG_NS = 250_000_000
 """The largest difference that steering and delays cause between two fresh times, in nanoseconds. A lower time is of a paused machine."""
 
-_PROMPT_NS = 50_000_000
-"""The longest round trip whose answer is taken without a second question, in nanoseconds."""
-
 _CLOSE_NS = 20_000_000
 """The most that a time of a former origin may be ahead when the members change, in nanoseconds."""
-
-LATEST_NS = (1 << 62) - 1
-"""The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
-
-PLAUSIBLE_NS = range(1_600_000_000 * 10**9, LATEST_NS + 1)
-"""The times that are worth keeping, in nanoseconds since 1970. A clock before 13 September 2020 was never set."""
 
 _ORIGINS = 1 << 30
 """The largest step from one origin to the next. It is drawn, so that two leaders do not choose the same."""
 
 _NEVER = 1 << 63
-
-Era: TypeAlias = tuple[int, ...]
-"""When a leader took the time over: its epoch, view and write counter; then the origin, a number that names its time.
-
-The counter tells the starts of a replica without peers apart, which stays in its view. An earlier release tells none of these.
-"""
-
-
-def origin_of(era: Era) -> Era:
-    """What all eras have in common in which one time went on."""
-    return era[3:]
 
 
 def _least_ns(offset_ns: int, age_ns: int) -> int:
@@ -83,42 +62,27 @@ def _highest_ns(times: list[tuple[int, int]]) -> int:
     return max(_least_ns(offset_ns, age_ns - stale_ns) for age_ns, offset_ns in ahead)
 
 
-class Reading:
-    """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
+class _Poll(NamedTuple):
+    """What a leader knows of the replicas' times.
 
-    The offset is the lower bound by the last answer, and `most_ns` the upper one. Earlier answers prove nothing: the time may have fallen.
+    - `heard`: the others that have answered lately; `is_complete`: whether all have;
+    - `latest`: the latest era that they or the leader have; `times`: the age and offset of each of their times that has its origin.
     """
 
-    def __init__(self) -> None:
-        self.offset_ns = self.most_ns = 0
-        self.era: Era = ()
-        self.asked_ns = -_NEVER
-        self._slow_since_ns = -_NEVER  # when the last answer came that was slower than expected
-        self._slow_ns = 0  # the round trip of that answer; 0 after a prompt one
+    heard: dict[Address, Reading]
+    latest: Era
+    times: list[tuple[int, int]]
+    is_complete: bool
 
-    def take(self, answer: TimeReply, now_ns: int) -> bool:
-        """Take an answer's time, or its wall clock if it has none. Returns whether it counts.
+    @property
+    def are_stale(self) -> bool:
+        """Whether none of the times is fresh."""
+        return all(age_ns > FRESH_NS for age_ns, _ in self.times)
 
-        A slow answer may have waited while this process stood still. It counts only if its question soon followed another answer that was
-        about as slow.
-        """
-        sent_ns, told_ns = answer.sent_ns, answer.cluster_ns or answer.wall_ns
-        if not self.asked_ns <= sent_ns <= now_ns:
-            return False
-        round_trip_ns = now_ns - sent_ns
-        if round_trip_ns <= _PROMPT_NS:
-            self._slow_ns = 0
-        elif sent_ns < self._slow_since_ns:
-            return False
-        elif round_trip_ns > self._slow_ns + _PROMPT_NS or sent_ns - max(self._slow_since_ns, self.asked_ns) > FRESH_NS:
-            self._slow_since_ns, self._slow_ns = now_ns, round_trip_ns
-            return False
-        self.offset_ns, self.most_ns, self.asked_ns, self.era = told_ns - now_ns, told_ns - sent_ns, sent_ns, answer.era
-        return True
-
-    def snapshot(self) -> list[Any]:
-        """The fields as plain data."""
-        return [self.offset_ns, self.most_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns]
+    @property
+    def may_be_behind(self) -> bool:
+        """Whether a replica that has not answered may have a better time."""
+        return self.are_stale and not self.is_complete
 
 
 class Timekeeper:
@@ -126,17 +90,16 @@ class Timekeeper:
 
     - `offset_ns`: None until the replica has a time; `era`: that of this time; `view`: the last view whose leader is known to have had it;
     - `slack_ns`: how far our time may be too low, beyond `_LAG_NS`, because the leader's answer was slow;
-    - `resumed_view`: the last view that an earlier start has entered;
-    - `lost_view`: a view that we lead, whose time we have forgotten or may have fallen behind. Its followers rely on that time, so we need
-      another view.
+    - `resumed_view`: the last view that an earlier start has entered.
     """
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: Group, clocks: ClockSamples) -> None:
         self.offset_ns: int | None = None
         self.era: Era = ()
-        self.view = self.resumed_view = self.lost_view = -1
+        self.view = self.resumed_view = -1
         self.slack_ns = 0
         self._group = group
+        self._clocks = clocks
         self._confirmed_ns = -_NEVER
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
         self._kept_view = -1  # the last view in which we have taken the time over
@@ -237,11 +200,9 @@ class Timekeeper:
                 self.view = self._group.view if message.view is None else message.view
                 self.slack_ns = max(0, reading.most_ns - reading.offset_ns - _LAG_NS)
 
-    def update(self, now_ns: int, median_ns: int, lowest_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> None:
-        """Keep the time, if we lead and f others have answered lately.
+    def update(self, now_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> bool:
+        """Keep the time, if we lead and f others have answered lately. Returns False if only a new view lets us go on.
 
-        `median_ns`, `lowest_ns`: the offsets of the wall clocks' median, and of the lowest one. Any majority has a clock that is no higher
-        than the true median, whatever has happened to the clocks of the others since we heard them.
         `log_times_ns`: the least that the time was at the last entry, and that entry's time. Uncommitted entries count: a time that stayed
         below the log's would jump at the next leader.
         `waits_for_all`: whether more answers may come soon. One of them may have a fresh time, or outvote a wrong clock.
@@ -249,51 +210,63 @@ class Timekeeper:
         group = self._group
         if self.is_median:
             self._left_origin = max(self._left_origin, sum(origin_of(self.era)))
-            self.offset_ns, self.era, self._confirmed_ns, self._kept_view, self.slack_ns = median_ns, (), now_ns, -1, 0
-            return
+            self.offset_ns, self.era, self._confirmed_ns, self._kept_view, self.slack_ns = self._clocks.offset_ns, (), now_ns, -1, 0
+            return True
+        poll = self._poll(now_ns)
+        if poll is None or (poll.may_be_behind and waits_for_all):
+            return True
+        if self._has_lost_views_time(poll):
+            return False
+        self._go_on(now_ns, poll, *log_times_ns)
+        asked_ns = sorted([now_ns, *(reading.asked_ns for reading in poll.heard.values())])
+        self._confirmed_ns, self.slack_ns = asked_ns[-group.quorums.majority], 0
+        self.view = self._kept_view = group.view
+        return True
+
+    def _poll(self, now_ns: int) -> _Poll | None:
+        """What the replicas of our view have told lately. None unless we lead, f others have answered, and no era is of a later view."""
+        group = self._group
         if not (group.is_leader and group.in_service and group.last_normal_view == group.view):
-            return
+            return None
         if self._led_view != group.view:
             self._led_view, self._since_ns = group.view, now_ns
         since_ns = max(self._since_ns, now_ns - FRESH_NS)
         heard = {peer: reading for peer, reading in self._readings.items() if reading.asked_ns >= since_ns and self._is_in_view(peer)}
         if len(heard) < group.quorums.f:
-            return
-        latest, times = self._latest_times(heard, now_ns)
-        if latest[:2] > (group.epoch, group.view):
-            return
-        are_stale = all(age_ns > FRESH_NS for age_ns, _ in times)
-        may_be_behind = are_stale and len(heard) < len(group.peers)
-        if may_be_behind and waits_for_all:
-            return
+            return None
+        poll = _Poll(heard, *self._latest_times(heard, now_ns), is_complete=len(heard) == len(group.peers))
+        return None if poll.latest[:2] > (group.epoch, group.view) else poll
+
+    def _has_lost_views_time(self, poll: _Poll) -> bool:
+        """Whether we have forgotten the time of our view, or may have fallen behind it. Its followers rely on that time."""
+        group = self._group
         has_forgotten = self.offset_ns is None and self.resumed_view == group.view
-        may_have_lost = self._kept_view == group.view and are_stale and len(times) < group.n
-        if group.peers and (has_forgotten or may_have_lost):
-            self.lost_view = group.view
-            return
-        least_ns, last_ns = log_times_ns
-        if times:
-            highest_ns = _highest_ns(times)
-            safe_ns = min(highest_ns, self._bound_ns(heard, times, lowest_ns))
-            is_ours = self._steered_ns is not None and origin_of(latest) == origin_of(self.era)
-            self._enter_era(latest, self._origin_after(latest, not is_ours or may_be_behind or safe_ns < highest_ns))
-            self._keep(now_ns, safe_ns, median_ns, least_ns)
-        else:
-            group.port.report("cluster's time taken from the clocks")
-            self._enter_era(latest, (now_ns + median_ns,))
-            self._keep(now_ns, median_ns, median_ns, last_ns)
-        asked_ns = sorted([now_ns, *(reading.asked_ns for reading in heard.values())])
-        self._confirmed_ns, self.slack_ns = asked_ns[-group.quorums.majority], 0
-        self.view = self._kept_view = group.view
+        may_have_lost = self._kept_view == group.view and poll.are_stale and len(poll.times) < group.n
+        return bool(group.peers) and (has_forgotten or may_have_lost)
+
+    def _go_on(self, now_ns: int, poll: _Poll, least_ns: int, last_ns: int) -> None:
+        """Go on with the highest time, or with the clocks' median if nobody has one. Only a time that is surely ours keeps its origin."""
+        if not poll.times:
+            self._group.port.report("cluster's time taken from the clocks")
+            self._enter_era(poll.latest, (now_ns + self._clocks.offset_ns,))
+            return self._keep(now_ns, self._clocks.offset_ns, last_ns)
+        highest_ns, origin = _highest_ns(poll.times), origin_of(poll.latest)
+        safe_ns = min(highest_ns, self._bound_ns(poll))
+        is_ours = self._steered_ns is not None and bool(origin) and origin == origin_of(self.era)
+        if not is_ours or poll.may_be_behind or safe_ns < highest_ns:
+            step = self._group.port.random.randrange(1, _ORIGINS)
+            origin = (max(sum(origin), self._left_origin) + step,)  # higher, since the rest of the era may stay
+        self._enter_era(poll.latest, origin)
+        return self._keep(now_ns, safe_ns, least_ns)
 
     def _is_in_view(self, peer: Address) -> bool:
         """Whether a replica was in our view when it answered. In any other, that view's leader may give it another time."""
         return self._answers[peer].view in (None, self._group.view)
 
-    def steer(self, now_ns: int, median_ns: int) -> None:
+    def steer(self, now_ns: int) -> None:
         """Apply the steering that is due, if we keep the time. Whoever hears it next can then bound its error by the answer's age."""
         if self.offset_ns is not None and self.quality(now_ns) is TimeQuality.KEPT:
-            self._keep(now_ns, self.offset_ns, median_ns, 0)
+            self._keep(now_ns, self.offset_ns, 0)
 
     def _latest_times(self, heard: dict[Address, Reading], now_ns: int) -> tuple[Era, list[tuple[int, int]]]:
         """The latest era that we or these replicas have; and the age and offset of each of their times that has its origin."""
@@ -304,22 +277,16 @@ class Timekeeper:
         latest = max((era for era, _, _ in told), default=())
         return latest, [(age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
 
-    def _bound_ns(self, heard: dict[Address, Reading], times: list[tuple[int, int]], lowest_ns: int) -> int:
+    def _bound_ns(self, poll: _Poll) -> int:
         """The most that the time can safely be when we take it over.
 
-        Unless a majority has a time, a former leader may have lowered a stale one, and the replicas that knew of it have restarted.
+        Unless a majority has a time, a former leader may have lowered a stale one, and the replicas that knew of it have restarted. The
+        lowest wall clock is safe: any majority has one that is no higher than the true median, whatever has happened to the others.
         """
-        having = sum(self._answers[peer].cluster_ns > 0 for peer in heard) + (self.offset_ns is not None)
+        having = sum(self._answers[peer].cluster_ns > 0 for peer in poll.heard) + (self.offset_ns is not None)
         if having >= self._group.quorums.majority:
             return _NEVER
-        return max([lowest_ns, *(offset_ns for age_ns, offset_ns in times if age_ns <= FRESH_NS)])
-
-    def _origin_after(self, latest: Era, may_be_behind: bool) -> Era:
-        """The origin under which we go on with the time of the `latest` era. The clocks' median has none, and may have gone back."""
-        if may_be_behind or not origin_of(latest):
-            step = self._group.port.random.randrange(1, _ORIGINS)
-            return (max(sum(origin_of(latest)), self._left_origin) + step,)  # higher, since the rest of the era may stay
-        return origin_of(latest)
+        return max([min(self._clocks.offsets_ns().values()), *(offset_ns for age_ns, offset_ns in poll.times if age_ns <= FRESH_NS)])
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
         """Go on with the `latest` era under this origin, or begin an era if we have not kept the time in this view yet."""
@@ -329,9 +296,9 @@ class Timekeeper:
         begins = (group.epoch, group.view, group.port.written or 0) if self._kept_view != group.view else ()
         self.era = max(latest[:3], begins) + origin
 
-    def _keep(self, now_ns: int, highest_ns: int, median_ns: int, log_time_ns: int) -> None:
+    def _keep(self, now_ns: int, highest_ns: int, log_time_ns: int) -> None:
         """Steer our time. Adopt the highest time of any replica instead if we have not been keeping it, or our machine was paused."""
-        offset_ns, steered_ns = self.offset_ns, self._steered_ns
+        offset_ns, steered_ns, median_ns = self.offset_ns, self._steered_ns, self._clocks.offset_ns
         lag_ns = _LAG_NS if self._confirmed_ns >= self._since_ns else 0  # after `doubt`, or short pauses would add up
         if offset_ns is None or steered_ns is None or now_ns - steered_ns > FRESH_NS or highest_ns > offset_ns + lag_ns:
             offset_ns = max(highest_ns, log_time_ns - now_ns) if log_time_ns in PLAUSIBLE_NS else highest_ns
@@ -353,4 +320,4 @@ class Timekeeper:
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
         answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
         own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self.slack_ns, self._steered_ns, self._shared, self._left_origin]
-        return [*own, self._kept_view, self._led_view, self.resumed_view, self.lost_view, self._since_ns, readings, answers]
+        return [*own, self._kept_view, self._led_view, self.resumed_view, self._since_ns, readings, answers]

@@ -5,7 +5,11 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Any
 
-from stretto.replication.timekeeping import PLAUSIBLE_NS
+LATEST_NS = (1 << 62) - 1
+"""The latest time that a message can carry, in nanoseconds since 1970: the year 2116."""
+
+PLAUSIBLE_NS = range(1_600_000_000 * 10**9, LATEST_NS + 1)
+"""The times that are worth keeping, in nanoseconds since 1970. A clock before 13 September 2020 was never set."""
 
 LONGEST_ROUND_TRIP_NS = 10_000_000_000
 """The longest round trip that still gives a clock sample, in nanoseconds."""

@@ -6,6 +6,7 @@ from stretto.lab.mutants.hunters import Hunter, scenario, swarm
 from stretto.lab.mutants.mutant import Mutant
 
 _TIMEKEEPING = "stretto.replication.timekeeping"
+_READINGS = "stretto.replication.readings"
 _STAMPS = "stretto.replication.stamps"
 _WENT_BACK = scenario("test_time_after_an_outage.py::test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_into_the_log")
 
@@ -66,7 +67,7 @@ MUTANTS = (
     Mutant(
         "time-steering-hidden-by-slow-questions",
         "A time that was told counts as the lower bound by its last answer",
-        _TIMEKEEPING,
+        _READINGS,
         "= told_ns - now_ns, told_ns - sent_ns,",
         "= min(max(self.offset_ns, told_ns - now_ns), told_ns - sent_ns), told_ns - sent_ns,",
         scenario("test_time_under_long_faults.py::test_the_time_does_not_jump_when_a_slow_link_heals"),
@@ -99,16 +100,16 @@ MUTANTS = (
         "time-in-doubt-keeps-its-origin",
         "A leader that goes on with a time that may be behind gives it a new origin",
         _TIMEKEEPING,
-        "if may_be_behind or not",
-        "if not",
+        "if not is_ours or poll.may_be_behind or safe_ns < highest_ns:",
+        "if not origin:",
         scenario("test_time.py::test_a_time_that_fell_behind_unnoticed_does_not_jump_when_a_witness_returns"),
     ),
     Mutant(
         "time-of-another-leader-keeps-its-origin",
         "A leader gives a time that it has not kept itself a new origin",
         _TIMEKEEPING,
-        "not is_ours or may_be_behind",
-        "may_be_behind",
+        "not is_ours or poll.may_be_behind",
+        "not origin or poll.may_be_behind",
         scenario("test_time_under_long_faults.py::test_what_changes_of_leader_have_lost_does_not_come_back"),
     ),
     Mutant(
@@ -162,7 +163,7 @@ MUTANTS = (
     Mutant(
         "time-of-a-former-era",
         "Only the times with the origin of the latest era count",
-        _TIMEKEEPING,
+        _READINGS,
         "return era[3:]",
         "return ()",
         scenario("test_time.py::test_a_replica_that_has_missed_the_restart_of_the_others_does_not_bring_its_time_back"),
