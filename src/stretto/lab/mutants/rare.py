@@ -321,9 +321,9 @@ MUTANTS = (
     Mutant(
         "any-view-after-a-loss",
         "A replica that lost its state comes back only with a view that admits its present incarnation",
-        "stretto.replication.view_change",
-        "            if not group.is_among(message.admitted_incarnations):\n",
-        "            if not group.is_among(message.admitted_incarnations) and group.status is Status.BOOTSTRAPPING:\n",
+        "stretto.replication.group",
+        "admitted[self.index] == self.incarnation",
+        "(admitted[self.index] == self.incarnation or self.status is not Status.BOOTSTRAPPING)",
         after(_LATE_VOTE_QUICK_RECOVERY),
     ),
     Mutant(
