@@ -649,8 +649,8 @@ def test_a_new_leader_does_not_adopt_the_lead_of_a_stamp():
 
 def test_a_follower_takes_no_time_from_a_leader_whose_view_it_has_not_entered():
     port, clock = clock_of(1)
-    clock.group.change_status(Status.VIEW_CHANGE)
-    clock.on_time_reply(0, reply(port, KEPT))
+    clock.group.change_view(3)
+    clock.on_time_reply(0, replace(reply(port, KEPT), view=3))
     assert clock.keeper.offset_ns is None
 
 
@@ -851,3 +851,14 @@ def test_the_origin_of_a_dead_replica_does_not_count_against_the_median():
     clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
     assert clock.is_with([0, 2], 2)
     assert clock.stamps.allows(T)
+
+
+@pytest.mark.parametrize(("status", "told_view"), [(Status.NORMAL, 0), (Status.NORMAL, 6), (Status.LOST_STATE, 3)])
+def test_a_follower_takes_only_the_time_of_the_view_that_it_is_in(status, told_view):
+    """A late answer from its leader's former view would make it forget the latest origin."""
+    port, clock = clock_of(1)
+    clock.group.view = clock.group.last_normal_view = 3
+    clock.on_time_reply(0, replace(reply(port, KEPT), view=3, era=(0, 3, 0, 8)))
+    clock.group.status = status
+    clock.on_time_reply(0, replace(reply(port, KEPT, HOUR), view=told_view, era=(0, told_view, 0, 7)))
+    assert (clock.keeper.offset_ns, clock.keeper.era) == (T, (0, 3, 0, 8))

@@ -140,8 +140,7 @@ class ClusterClock(Part):
         self._notice_pause()
         self._tell(source, message.sent_ns)
         if source in self._round_trips_ns:
-            group = self.group
-            follows = source == group.leader and group.in_service and group.last_normal_view == group.view  # else both might ask for ever
+            follows = source == self.group.leader and self.group.is_in_view  # else both might ask for ever
             if source in self._unheard or (follows and (self._is_stale() or self.keeper.lacks_views_time)):
                 self._unheard.discard(source)
                 self.port.send(source, GetTime(self.port.boot_ns))

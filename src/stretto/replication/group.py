@@ -127,6 +127,11 @@ class Group:
         return self.status in IN_SERVICE
 
     @property
+    def is_in_view(self) -> bool:
+        """Whether this replica is in service, and has entered its view."""
+        return self.in_service and self.last_normal_view == self.view
+
+    @property
     def accepting(self) -> bool:
         """Whether requests are appended as they arrive. If not, they become pending."""
         return self.status is Status.NORMAL

@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 
 from stretto.core.leases import STEERING
 from stretto.core.node import Address
-from stretto.replication.group import Group, Status
+from stretto.replication.group import Group
 from stretto.replication.messages import TimeQuality, TimeReply
 from stretto.replication.readings import FRESH_NS, Era, Reading, origin_of
 from stretto.replication.wall_clocks import PLAUSIBLE_NS, ClockSamples
@@ -187,17 +187,18 @@ class Timekeeper:
     def hear(self, source: Address, message: TimeReply, now_ns: int) -> None:
         """Take another replica's answer. Follow it if it is the leader's, unless the leader's machine has stood still.
 
-        We follow only a leader whose view we have entered. Otherwise it could steer while an earlier change of members may still commit.
+        We follow only the time of the view that we are in. That of a former view may have a former origin. The leader of a later one
+        could steer while an earlier change of members may still commit.
         """
         reading = self._readings[source]
         if message.sent_ns < self._since_ns or not reading.take(message, now_ns):
             return
         self._answers[source] = message
-        if message.quality is TimeQuality.KEPT and source == self._group.leader and self._group.status is not Status.VIEW_CHANGE:
+        if message.quality is TimeQuality.KEPT and source == self._group.leader and self._group.is_in_view and self._was_in_view(source):
             is_another = self._is_another(reading.era)
             if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self.era, self._confirmed_ns, self._steered_ns = reading.offset_ns, reading.era, message.sent_ns, None
-                self.view = self._group.view if message.view is None else message.view
+                self.view = self._group.view
                 self.slack_ns = max(0, reading.most_ns - reading.offset_ns - _LAG_NS)
 
     def update(self, now_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> bool:
@@ -226,12 +227,12 @@ class Timekeeper:
     def _poll(self, now_ns: int) -> _Poll | None:
         """What the replicas of our view have told lately. None unless we lead, f others have answered, and no era is of a later view."""
         group = self._group
-        if not (group.is_leader and group.in_service and group.last_normal_view == group.view):
+        if not (group.is_leader and group.is_in_view):
             return None
         if self._led_view != group.view:
             self._led_view, self._since_ns = group.view, now_ns
         since_ns = max(self._since_ns, now_ns - FRESH_NS)
-        heard = {peer: reading for peer, reading in self._readings.items() if reading.asked_ns >= since_ns and self._is_in_view(peer)}
+        heard = {peer: reading for peer, reading in self._readings.items() if reading.asked_ns >= since_ns and self._was_in_view(peer)}
         if len(heard) < group.quorums.f:
             return None
         poll = _Poll(heard, *self._latest_times(heard, now_ns), is_complete=len(heard) == len(group.peers))
@@ -259,7 +260,7 @@ class Timekeeper:
         self._enter_era(poll.latest, origin)
         return self._keep(now_ns, safe_ns, least_ns)
 
-    def _is_in_view(self, peer: Address) -> bool:
+    def _was_in_view(self, peer: Address) -> bool:
         """Whether a replica was in our view when it answered. In any other, that view's leader may give it another time."""
         return self._answers[peer].view in (None, self._group.view)
 
