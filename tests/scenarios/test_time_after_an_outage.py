@@ -185,3 +185,24 @@ def test_a_follower_does_not_bring_back_a_stamp_from_the_pause_of_its_leader(mon
     cluster.connect([other, witness])
     cluster.lead(witness)
     assert float(cluster.call(1)) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE
+
+
+@pytest.mark.parametrize("seed", all_if_thorough(range(100), 19, 20))
+def test_the_time_stays_while_one_replica_restarts_and_wall_clocks_are_set(seed):
+    """The restarted replica has forgotten which origin is the latest, and meets the others one after another."""
+    random = Random(seed)
+    cluster = WatchedCluster(random.choice(["adaptive", "multipaxos"]), durability="disk", seed=seed)
+    for _ in range(3):
+        cluster.connect(cluster.replicas)
+        cluster.run_until(0, seconds=4)
+        forgetful, *others = random.sample(cluster.replicas, 3)
+        for other in others:
+            cluster.lifecycle.crash(forgetful)
+            cluster.connect([forgetful, other])
+            cluster.lifecycle.restart(forgetful)
+            if random.random() < 0.5:
+                random.choice(cluster.replicas).wall_offset_ns = random.choice([-HOUR_S, 0, HOUR_S]) * SECOND
+            cluster.ask(other)
+            cluster.run_until(0, seconds=1.2)
+    assert cluster.told
+    cluster.check_told()

@@ -281,13 +281,13 @@ class Timekeeper:
     def _bound_ns(self, poll: _Poll) -> int:
         """The most that the time can safely be when we take it over.
 
-        Unless a majority has a time, a former leader may have lowered a stale one, and the replicas that knew of it have restarted. The
-        lowest wall clock is safe: any majority has one that is no higher than the true median, whatever has happened to the others.
+        Unless a majority has a time, a former leader may have steered a stale one down, and the replicas that knew of it have restarted.
+        It has steered at a limited rate, and not below the lowest wall clock: any majority has one that is no higher than the median.
         """
         having = sum(self._answers[peer].cluster_ns > 0 for peer in poll.heard) + (self.offset_ns is not None)
         if having >= self._group.quorums.majority:
             return _NEVER
-        return max([min(self._clocks.offsets_ns().values()), *(offset_ns for age_ns, offset_ns in poll.times if age_ns <= FRESH_NS)])
+        return max([min(self._clocks.offsets_ns().values()), *(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in poll.times)])
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
         """Go on with the `latest` era under this origin, or begin an era if we have not kept the time in this view yet."""

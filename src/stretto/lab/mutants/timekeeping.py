@@ -161,6 +161,14 @@ MUTANTS = (
         scenario("test_time_after_an_outage.py::test_a_follower_does_not_bring_back_a_stamp_from_the_pause_of_its_leader"),
     ),
     Mutant(
+        "time-lowered-to-one-clock",
+        "A time that only a minority has is lowered by no more than steering and drift explain",
+        _TIMEKEEPING,
+        "*(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in poll.times)",
+        "*(offset_ns for age_ns, offset_ns in poll.times if age_ns <= FRESH_NS)",
+        scenario("test_time_after_an_outage.py::test_the_time_stays_while_one_replica_restarts_and_wall_clocks_are_set"),
+    ),
+    Mutant(
         "time-of-a-former-era",
         "Only the times with the origin of the latest era count",
         _READINGS,
