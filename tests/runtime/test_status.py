@@ -146,6 +146,12 @@ def test_a_replica_that_does_not_get_the_time_is_named(capsys, age_s, uptime_s, 
     assert ("replica 0 has not got the cluster's time for 47 s" in capsys.readouterr().out) == bool(status)
 
 
+def test_a_cluster_in_which_no_replica_gets_the_time_is_not_healthy(capsys):
+    stale = {"time_ahead_s": None, "time_age_s": 47.0}
+    assert show(Path("cluster.toml"), lambda: (CONFIG, members(stale, stale, stale)), watch=False, as_json=True) == 1
+    assert capsys.readouterr().out.count("has not got the cluster's time for 47 s") == 3
+
+
 @pytest.mark.parametrize("what", ["waiting for the disk", "waiting for room on the disk, which is full"])
 def test_a_wait_for_the_disk_is_no_endless_operation(what):
     waiting = {"busy": {"for_s": 9.0, "with": what}}

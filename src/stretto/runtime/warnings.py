@@ -281,8 +281,7 @@ def cut_off(seen: Seen) -> Iterator[str]:
 
 @_kind("warning", "1m", "a replica serves without the cluster's time, so the restart of another may end leases early.")
 def no_time(seen: Seen) -> Iterator[str]:
-    leader = {} if seen.leader is None else seen.answers[seen.leader]
-    if leader.get("time_ahead_s") is None or leader.get("busy"):
+    if seen.leader is None or seen.answers[seen.leader].get("busy"):
         return
     for address, metrics in seen.replicas.items():
         without_s = metrics.get("uptime_s", 0.0) if metrics.get("time_age_s", 0.0) is None else metrics.get("time_age_s", 0.0)
