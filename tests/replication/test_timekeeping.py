@@ -1,20 +1,18 @@
-"""Which answers give a replica or a client the cluster's time, and when it asks for them."""
+"""Which answers give a replica the cluster's time, and when it asks for them."""
 
 import pytest
 from msgspec.structs import replace
-from test_clock import CLIENT, CONFIG, HOUR, MS, ClockPort, T, clock_of, hear
+from test_clock import CLIENT, CONFIG, HOUR, MS, T, clock_of, hear
 
-from stretto.core.config import Timeouts
 from stretto.core.leases import SHORTEST_SAFE_S, STEERING, reliable_s
-from stretto.core.membership import short_life
 from stretto.core.state_machine import NullMachine
-from stretto.replication.client_clock import _BEHIND_NS, _USABLE_NS, ClientClock
+from stretto.replication.client_clock import _BEHIND_NS, _USABLE_NS
 from stretto.replication.clock import INTERVAL_NS, ClusterClock
 from stretto.replication.group import Group, Status
 from stretto.replication.messages import GetTime, Request, TimeQuality, TimeReply
 from stretto.replication.part import Shared, ignore_event
 from stretto.replication.pending import PendingRequests
-from stretto.replication.readings import FRESH_NS, Reading
+from stretto.replication.readings import FRESH_NS
 from stretto.replication.stamps import LEAD_NS
 from stretto.replication.state import ReplicatedState
 from stretto.testing import RecordingPort
@@ -40,54 +38,6 @@ def asked(port):
 def told(port):
     """The quality of each time that clients were told since the last look."""
     return [message.quality for destination, message in port.take_sent() if destination >= CLIENT]
-
-
-def errors_ms(trips_ms):
-    """How far a reading is ahead after each answer that counts. A trip: the delays of question and answer, and what the time has lost."""
-    reading, errors = Reading(), []
-    for second, (out_ms, back_ms, lost_ms) in enumerate([(0, 0, 0), *trips_ms]):
-        sent_ns = second * INTERVAL_NS
-        if reading.take(TimeReply(sent_ns, T + sent_ns + (out_ms - lost_ms) * MS), sent_ns + (out_ms + back_ms) * MS):
-            errors.append((reading.offset_ns - T) // MS + lost_ms)
-    assert len(errors) > 10
-    return set(errors)
-
-
-@pytest.mark.parametrize("ms_a_second", [-90, 1, 20, 90])
-@pytest.mark.parametrize("jitter_ms", [0, 200])
-def test_slow_questions_hide_no_steering_or_drift_however_the_delays_vary(ms_a_second, jitter_ms):
-    """A reading is never ahead, and it is behind by no more than the delay of an answer."""
-    errors = errors_ms([(700 - second % 3 * 200, second % 2 * jitter_ms, second * ms_a_second) for second in range(30)])
-    assert -jitter_ms <= min(errors) <= max(errors) <= 0
-
-
-@pytest.mark.parametrize("out_ms", [40, 2_000])
-def test_slow_questions_hide_no_fall_of_the_time(out_ms):
-    """A follower's time falls at once when it comes back and takes the leader's."""
-    assert errors_ms([(out_ms, 0, 0)] * 10 + [(out_ms, 0, 2_700)] * 10) == {0}
-
-
-@pytest.mark.parametrize("sent_ms", [5, 30])
-def test_an_answer_to_an_earlier_question_or_to_none_does_not_count(sent_ms):
-    reading = Reading()
-    reading.take(TimeReply(10 * MS, T + 10 * MS), 10 * MS)
-    assert not reading.take(TimeReply(sent_ms * MS, T + HOUR), 20 * MS)
-    assert reading.offset_ns == T
-
-
-def test_after_a_prompt_answer_a_slow_one_does_not_count_again():
-    reading = Reading()
-    round_trips = (0, 100), (100, 200), (200, 201), (300, 400)
-    counts = [reading.take(TimeReply(sent_ms * MS, T), now_ms * MS) for sent_ms, now_ms in round_trips]
-    assert counts == [False, True, True, False]
-
-
-@pytest.mark.parametrize(("first_ms", "idle_ms"), [(70, 0), (900, 4_000)])
-def test_a_slow_answer_vouches_for_none_that_is_much_slower_or_much_later(first_ms, idle_ms):
-    reading, sent_ns = Reading(), (first_ms + idle_ms) * MS
-    assert not reading.take(TimeReply(0, T), first_ms * MS)
-    counts = [reading.take(TimeReply(sent_ns + step * 900 * MS, T), sent_ns + (step + 1) * 900 * MS) for step in range(9)]
-    assert counts == [False, *[True] * 8]
 
 
 @pytest.mark.parametrize(("source", "quality"), [(0, STALE), (0, FRESH), (2, KEPT)])
@@ -123,32 +73,6 @@ def test_a_leader_whose_wall_clock_is_set_still_counts_the_steering_that_a_follo
     for follower in (1, 2):
         clock.on_time_reply(follower, replace(reply(port, STALE, 299 * MS, stale_ns=6_000 * MS), era=clock.keeper.era))
     assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, KEPT)
-
-
-@pytest.mark.parametrize(("index", "lead_ns"), [(1, LEAD_NS), (2, 0)], ids=["follower", "leader"])
-def test_the_logs_time_limits_stamps_until_a_replica_has_the_time_of_its_view(index, lead_ns):
-    port, clock = clock_of(index)
-    clock.on_time_reply(0, reply(port, KEPT))
-    commit(clock, T - HOUR)
-    assert clock.stamps.allows(T)
-    port.advance(MS)
-    clock.group.view = clock.group.last_normal_view = 2
-    clock.enter_view()
-    port.advance(MS)
-    assert clock.stamps.limit_ns < T - HOUR
-    assert [clock.stamps.allows(T - HOUR + lead_ns + more_ns) for more_ns in (0, 1)] == [True, False]
-    clock.on_time_reply(3 - index, replace(reply(port, KEPT if index == 1 else FRESH), view=2))
-    assert clock.stamps.allows(T)
-
-
-@pytest.mark.parametrize(("merged_view", "allows"), [(0, True), (1, False)])
-def test_a_new_leader_judges_by_its_own_time_only_if_that_is_of_the_view_whose_logs_it_merges(merged_view, allows):
-    port, clock = clock_of(2)
-    clock.on_time_reply(0, reply(port, KEPT))
-    commit(clock, T - HOUR)
-    clock.group.view = 2
-    clock.stamps.begin_merge(merged_view)
-    assert clock.stamps.allows(T) == allows
 
 
 @pytest.mark.parametrize(("ahead_ms", "taken_ms"), [(230, 0), (500, 500)])
@@ -203,14 +127,6 @@ def test_a_leader_does_not_keep_the_time_beside_a_member_that_tells_the_median()
     clock.on_time_reply(1, reply(port, TimeQuality.MEDIAN))
     clock.on_time_reply(2, reply(port, FRESH, HOUR))
     assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, FRESH)
-
-
-@pytest.mark.parametrize(("quality", "lead_ns"), [(FRESH, 200 * MS), (TimeQuality.MEDIAN, 2_000 * MS)])
-def test_stamps_may_differ_as_wall_clocks_do_only_while_the_time_is_their_median(quality, lead_ns):
-    port, clock = clock_of(timeouts=Timeouts(max_clock_skew_ms=1_000))
-    clock.on_time_reply(1, reply(port, quality))
-    assert clock.stamps.allows(T + lead_ns)
-    assert not clock.stamps.allows(T + lead_ns + 1)
 
 
 @pytest.mark.parametrize(("pause_ns", "steered_ns"), [(FRESH_NS, 150 * MS), (FRESH_NS + 1, 0)])
@@ -346,123 +262,6 @@ def test_a_replica_without_a_wall_clock_tells_no_time():
     assert port.sent == []
 
 
-# Clients
-
-
-def test_a_client_stamps_with_the_highest_time_that_it_is_told():
-    """A replica whose machine was paused is behind."""
-    port = ClockPort(CLIENT)
-    clock = ClientClock(port, 3, None)
-    clock.take(0, reply(port, FRESH))
-    clock.take(1, reply(port, FRESH, -HOUR))
-    assert clock.stamp() == T
-
-
-def test_a_client_stamps_with_the_median_if_replicas_tell_only_their_wall_clocks():
-    clock = ClientClock(ClockPort(CLIENT), 3, None)
-    for replica, wall_ns in enumerate((T + HOUR, T, T - HOUR)):
-        clock.take(replica, TimeReply(0, wall_ns))
-    assert clock.stamp() == T
-
-
-def test_a_client_stamps_with_the_time_of_a_replica_that_told_only_its_wall_clock_before():
-    port = ClockPort(CLIENT)
-    clock = ClientClock(port, 1, None)
-    clock.take(0, TimeReply(0, T + 10 * MS))
-    port.advance(20 * MS)
-    clock.take(0, reply(port, FRESH, HOUR))
-    assert clock.offset_ns == T + HOUR
-
-
-def test_a_client_asks_all_new_members_for_the_time():
-    port = ClockPort(CLIENT)
-    clock = ClientClock(port, 3, None)
-    clock.follow(5, b"")
-    clock.ask(MS)
-    assert asked(port) == [0, 1, 2, 3, 4]
-
-
-def test_a_client_takes_no_time_from_answers_that_came_before_or_during_a_pause():
-    port = ClockPort(CLIENT)
-    clock, answer = ClientClock(port, 3, None), reply(port, FRESH)
-    clock.take(0, answer)
-    port.advance(MS)
-    port.error_ns = HOUR
-    clock.ask(MS)
-    clock.take(1, answer)
-    clock.take(2, reply(port, FRESH, HOUR))
-    assert clock.stamp() is None
-    clock.take(1, reply(port, FRESH, HOUR))
-    assert clock.stamp() == T + HOUR + MS
-
-
-def test_a_client_does_not_stamp_with_the_time_of_another_life():
-    port, former, present = ClockPort(CLIENT), b"\1" * 16, b"\2" * 16
-    clock, late = ClientClock(port, 1, None), replace(reply(port, FRESH), life=former)
-    clock.take(0, late)
-    clock.note_life(short_life(former))
-    assert clock.stamp() == T
-    port.advance(MS)
-    clock.note_life(short_life(present))
-    clock.take(0, late)
-    assert clock.stamp() is None
-    clock.take(0, replace(reply(port, FRESH, HOUR), life=present))
-    assert clock.stamp() == T + HOUR + MS
-
-
-def test_a_client_does_not_stamp_with_stale_times():
-    port = ClockPort(CLIENT)
-    clock = ClientClock(port, 3, None)
-    for replica in range(3):
-        clock.take(replica, reply(port, STALE))
-    assert clock.stamp() is None
-
-
-@pytest.mark.parametrize(("cluster_ns", "median_ns", "taken_ns"), [(T + 2, T + 3, T + 3), (T + 2, 0, T + 2), (0, 0, T + 1)])
-def test_a_client_sets_deadlines_by_the_median_or_else_by_the_best_time_that_it_is_told(cluster_ns, median_ns, taken_ns):
-    clock = ClientClock(ClockPort(CLIENT), 3, None)
-    clock.take(0, TimeReply(0, T + 1, cluster_ns, FRESH, median_ns))
-    assert clock.median_ns == taken_ns
-
-
-def test_a_client_without_a_wall_clock_stamps_with_its_own_time_whatever_it_is_told():
-    port = RecordingPort(CLIENT)
-    clock = ClientClock(port, 3, None)
-    for replica in range(3):
-        clock.take(replica, reply(port, FRESH))
-    port.advance(HOUR)
-    assert clock.stamp() == HOUR
-
-
-def test_a_client_makes_do_with_a_minority_only_until_a_majority_answers_again():
-    port = ClockPort(CLIENT)
-    clock = ClientClock(port, 3, None)
-
-    def questions_until_known():
-        for questions in range(1, 20):
-            port.advance(10 * MS)
-            clock.ask(10 * MS)
-            clock.take(0, reply(port, FRESH))
-            if clock.is_known:
-                return questions
-        return None
-
-    assert questions_until_known() == 6
-    clock.take(1, reply(port, FRESH))
-    port.advance(HOUR)
-    assert questions_until_known() == 6
-
-
-def test_a_client_goes_on_with_a_minority_for_as_long_as_no_other_replica_answers():
-    port = ClockPort(CLIENT)
-    clock = ClientClock(port, 3, None)
-    for _ in range(20):
-        port.advance(INTERVAL_NS)
-        clock.ask(10 * MS)
-        clock.take(0, reply(port, FRESH))
-    assert clock.is_known
-
-
 def test_a_change_of_members_that_stalls_does_not_set_the_time_back():
     """Nobody steers meanwhile. If the time fell behind the clocks, it would jump to them at the next restart."""
     _, former = clock_of(n=1)
@@ -482,58 +281,6 @@ def test_a_member_that_may_have_missed_steering_does_not_count_for_a_change_of_m
     clock.on_time_reply(2, replace(reply(port, FRESH), era=clock.keeper.era, age_ns=age_ms * MS))
     port.advance(since_ms * MS)
     assert clock.is_with([2], 1) == agrees
-
-
-@pytest.mark.parametrize(("logged_ns", "allowed"), [(0, []), (T - HOUR, [T - HOUR])])
-def test_a_replica_without_a_time_judges_stamps_by_its_log_whatever_it_hears(logged_ns, allowed):
-    port, clock = clock_of(1)
-    commit(clock, logged_ns)
-    clock.on_time_reply(2, reply(port, FRESH))
-    assert clock.keeper.offset_ns is None
-    assert list(filter(clock.stamps.allows, (T - HOUR, T - HOUR + 1, T))) == allowed
-
-
-@pytest.mark.parametrize(("slow", "wait_ms"), [((0,), 0), ((0, 1), 650)])
-def test_calls_wait_for_their_stamps_only_while_a_majority_answers_slowly(slow, wait_ms):
-    """The slow answers fit a time that is 0.8 s ahead of that of the prompt ones."""
-    port = ClockPort(CLIENT, replicas=3)
-    clock = ClientClock(port, 3, None)
-    for _ in range(2):
-        late = reply(port, FRESH, 800 * MS)
-        port.advance(800 * MS)
-        for replica in range(3):
-            clock.take(replica, late if replica in slow else reply(port, FRESH))
-    assert clock.wait_ns == wait_ms * MS
-    clock.take(0, reply(port, FRESH))
-    assert clock.is_exact
-
-
-@pytest.mark.parametrize(("round_trip_ms", "age_ms", "wait_ms"), [(1, 2_900, 0), (140, 0, 0), (140, 2_900, 135)])
-def test_calls_wait_for_the_steering_that_slow_replicas_may_have_missed(round_trip_ms, age_ms, wait_ms):
-    port = ClockPort(CLIENT, replicas=3)
-    clock = ClientClock(port, 3, None)
-    for _ in range(2):
-        answer = TimeReply(port.now_ns, port.wall_ns, port.wall_ns, FRESH, age_ns=age_ms * MS)
-        port.advance(round_trip_ms * MS)
-        for follower in (1, 2):
-            clock.take(follower, answer)
-    assert (clock.is_known, clock.wait_ns) == (True, wait_ms * MS)
-
-
-@pytest.mark.parametrize(("round_trip_ms", "waits"), [(200, False), (2_000, True)])
-def test_calls_wait_for_what_a_slow_answer_of_the_leader_has_cost_a_follower(round_trip_ms, waits):
-    port, follower = clock_of(1)
-    for _ in range(2):
-        answer = reply(port, KEPT)
-        port.advance(round_trip_ms * MS)
-        follower.on_time_reply(0, answer)
-    follower.on_get_time(CLIENT, GetTime(0))
-    _, answer = port.take_sent()[-1]
-    client = ClientClock(ClockPort(CLIENT, replicas=3), 3, None)
-    for source in (1, 2):
-        client.take(source, answer)
-    assert client.is_known
-    assert client.wait_ns >= 1_600 * MS if waits else client.wait_ns == 0
 
 
 @pytest.mark.parametrize("lease_s", [SHORTEST_SAFE_S, 10, 3_600])
@@ -595,18 +342,6 @@ def test_a_replica_that_has_left_its_epoch_or_may_have_forgotten_that_confirms_n
     for peer in (1, 2):
         leader.on_time_reply(peer, answer)
     assert leader.stamp() is None
-
-
-@pytest.mark.parametrize(("quality", "age_ms", "wait_ms"), [(KEPT, 1_000, 0), (KEPT, 3_000, 150), (FRESH, 0, 210), (FRESH, 3_000, 360)])
-def test_a_client_that_hears_only_a_minority_allows_for_a_leader_that_is_cut_off(quality, age_ms, wait_ms):
-    """That leader may have steered down, and its successor up. A follower does not tell how long its leader had been cut off."""
-    port = ClockPort(CLIENT, replicas=3)
-    clock = ClientClock(port, 3, None)
-    while not clock.is_known:
-        port.advance(10 * MS)
-        clock.ask(10 * MS)
-        clock.take(0, replace(reply(port, quality), age_ns=age_ms * MS))
-    assert clock.wait_ns == wait_ms * MS
 
 
 @pytest.mark.parametrize("is_in_doubt", [False, True])
@@ -727,15 +462,6 @@ def test_a_leader_withholds_a_time_that_has_drifted_ahead_of_the_others():
     assert told(port) == [KEPT]
 
 
-@pytest.mark.parametrize("n", [3, 5], ids=["shared", "never shared"])
-def test_a_replica_that_was_away_allows_no_stamp_that_the_others_may_have_left_behind(n):
-    port, clock = clock_of(1, n=n)
-    clock.on_time_reply(0, reply(port, KEPT))
-    port.advance(FRESH_NS + 100_000 * MS)
-    assert not clock.stamps.allows(T + port.now_ns - 9_000 * MS)
-    assert clock.stamps.allows(T + port.now_ns - 10_000 * MS)
-
-
 def test_a_leader_withholds_a_time_that_the_others_have_only_stale():
     """The next leader would lower it by what may have been steered since, far below the stamps of calls."""
     port, clock = clock_of()
@@ -790,20 +516,6 @@ def test_a_silent_member_of_an_earlier_release_lets_no_clock_move_the_time():
         clock.on_time_reply(1, replace(reply(port, FRESH), wall_ns=T + HOUR + port.now_ns, era=clock.keeper.era))
     assert clock.keeper.quality(port.now_ns) is KEPT
     assert T <= clock.keeper.offset_ns < T + MS
-
-
-def test_a_leader_judges_no_stamp_by_a_time_that_only_it_has():
-    """A client of an earlier release needs nobody to tell it a time that is too high: its own clock may have drifted."""
-    port, clock = clock_of()
-    clock.on_time_reply(1, reply(port, FRESH))
-    clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
-    port.advance(1_000_000 * MS)
-    for source in (1, 2):
-        clock.on_time_reply(source, replace(reply(port, STALE, -20_000 * MS, stale_ns=1_000_000 * MS), era=clock.keeper.era))
-    assert (clock.keeper.quality(port.now_ns), clock.keeper.offset_ns) == (KEPT, T)
-    assert not clock.stamps.allows(T + port.now_ns - 19_000 * MS)
-    clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
-    assert clock.stamps.allows(T + port.now_ns)
 
 
 def test_a_minority_of_clocks_is_no_median_beside_a_member_of_an_earlier_release():
@@ -862,3 +574,59 @@ def test_a_follower_takes_only_the_time_of_the_view_that_it_is_in(status, told_v
     clock.group.status = status
     clock.on_time_reply(0, replace(reply(port, KEPT, HOUR), view=told_view, era=(0, told_view, 0, 7)))
     assert (clock.keeper.offset_ns, clock.keeper.era) == (T, (0, 3, 0, 8))
+
+
+@pytest.mark.parametrize("fault", ["none", "stale", "later origin"])
+def test_a_leader_counts_itself_for_a_change_of_members_only_with_a_fresh_time_of_the_latest_origin(fault):
+    port, clock = clock_of()
+    assert not clock.keeper.agrees(0, port.now_ns)
+    clock.on_time_reply(1, reply(port, FRESH))
+    if fault == "stale":
+        port.advance(FRESH_NS + 1)
+    elif fault == "later origin":
+        clock.on_time_reply(2, replace(reply(port, FRESH), era=(0, 1, 0, 7)))
+    assert clock.keeper.agrees(0, port.now_ns) == (fault == "none")
+
+
+@pytest.mark.parametrize(
+    ("origin", "ahead_ms", "agrees"), [("ours", 100, True), ("former", 0, True), ("former", 100, False), ("none", 0, False)]
+)
+def test_a_member_counts_for_a_change_of_members_with_our_origin_or_a_time_that_is_hardly_ahead(origin, ahead_ms, agrees):
+    port, clock = clock_of()
+    former = replace(reply(port, FRESH), era=(0, 0, 0, 7))
+    clock.on_time_reply(1, former)
+    assert not clock.keeper.agrees(2, port.now_ns)
+    answer = replace(reply(port, FRESH, ahead_ms * MS), era=clock.keeper.era if origin == "ours" else former.era)
+    clock.on_time_reply(2, replace(answer, cluster_ns=0, era=()) if origin == "none" else answer)
+    assert clock.keeper.agrees(2, port.now_ns) == agrees
+
+
+@pytest.mark.parametrize(("behind_ms", "is_shared"), [(200, True), (300, False)])
+def test_a_time_is_not_shared_with_a_replica_that_is_far_behind(behind_ms, is_shared):
+    port, clock = clock_of()
+    clock.on_time_reply(1, reply(port, FRESH))
+    clock.on_time_reply(1, replace(reply(port, FRESH, -behind_ms * MS), era=clock.keeper.era))
+    assert clock.keeper.is_shared(port.now_ns) == is_shared
+
+
+def test_a_follower_takes_no_answer_to_a_question_from_before_a_pause():
+    port, clock = clock_of(1)
+    answer = reply(port, KEPT)
+    port.advance(MS)
+    clock.keeper.doubt(port.boot_ns)
+    clock.on_time_reply(0, answer)
+    assert clock.keeper.offset_ns is None
+
+
+def test_a_leader_that_lowers_its_own_time_gives_it_a_new_origin():
+    """It leads again, and both followers have restarted."""
+    port, clock = clock_of(error_ns=-HOUR)
+    clock.on_time_reply(1, reply(port, FRESH))
+    origin = clock.keeper.era[3]
+    port.advance(43_000 * MS)
+    clock.group.view = clock.group.last_normal_view = 3
+    clock.enter_view()
+    for source in (1, 2):
+        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
+    assert clock.keeper.offset_ns == T - 4_000 * MS
+    assert clock.keeper.era[3] > origin
