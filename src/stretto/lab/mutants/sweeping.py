@@ -22,7 +22,8 @@ from hashlib import blake2b
 from itertools import zip_longest
 from pathlib import Path
 from time import monotonic, process_time
-from types import CodeType, FunctionType
+from traceback import walk_stack
+from types import CodeType, FrameType, FunctionType
 from typing import Any
 
 import pytest
@@ -275,8 +276,10 @@ class Sweep:
         return True
 
 
-def _skip(*_: object) -> None:
-    pytest.skip("it is slow")
+def _skip(_: int, interrupted: FrameType | None) -> None:
+    """Skip the test that is being set up or run. At any other moment, pytest would end with an internal error."""
+    if any(frame.f_code.co_name in ("pytest_runtest_setup", "pytest_runtest_call") for frame, _ in walk_stack(interrupted)):
+        pytest.skip("it is slow")
 
 
 def _end_when_idle() -> None:
