@@ -122,3 +122,19 @@ def test_a_leader_judges_no_stamp_by_a_time_that_only_it_has():
     assert not clock.stamps.allows(T + port.now_ns - 19_000 * MS)
     clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
     assert clock.stamps.allows(T + port.now_ns)
+
+
+def test_a_follower_allows_one_lead_over_its_log_until_it_gets_the_time_again():
+    """Its time may be far ahead of the leader's. Each entry that it adds causes the next view, so a lead in each would add up."""
+    port, clock = clock_of(1)
+    clock.on_time_reply(0, reply(port, KEPT))
+    commit(clock, T - HOUR)
+    enter(clock, 3)
+    enter(clock, 6)
+    assert clock.stamps.allows(T - HOUR + LEAD_NS)
+    clock.state.append(Request(CLIENT, 1, 2, T - HOUR + LEAD_NS, 0, ()))
+    enter(clock, 9)
+    assert not clock.stamps.allows(T - HOUR + LEAD_NS + 1)
+    clock.on_time_reply(0, replace(reply(port, KEPT), view=9))
+    enter(clock, 12)
+    assert clock.stamps.allows(T - HOUR + 2 * LEAD_NS)

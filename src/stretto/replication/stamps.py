@@ -37,6 +37,7 @@ class Stamps:
         self.limit_ns = _NEVER if shared.port.wall_ns is None else -_NEVER
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._logged_ns = 0  # the latest stamp that the log allowed when we came into our view; 0 if it had no time
+        self._lead = -1, 0  # the last view whose time we had, and the end of the lead over the log that we allow since
         self._held = PendingRequests(shared.config.limits.max_pending_requests, shared.pending.accept)
 
     def allows(self, time_ns: int) -> bool:
@@ -62,12 +63,16 @@ class Stamps:
     def note_log(self, time_ns: int) -> None:
         """Let the log's time limit stamps until we have the time of our view. The leader may take that over at the log's, however late.
 
-        It may have a stamp's lead already. So only a follower with a time allows another: it would differ after each reconciliation.
+        A follower allows a lead over it, or its log would differ after each reconciliation. The lead counts from the first view whose time
+        it lacks, since one lead in each view would add up.
         """
-        if self._port.wall_ns is not None:
-            has_lead = time_ns and not self._group.is_leader and self._keeper.offset_ns is not None
-            self._logged_ns = time_ns + (LEAD_NS if has_lead else 0)
-            self.forget_limit()
+        if self._port.wall_ns is None:
+            return
+        if self._lead[0] != self._keeper.view:
+            self._lead = self._keeper.view, time_ns + LEAD_NS
+        has_lead = time_ns and not self._group.is_leader
+        self._logged_ns = max(time_ns, min(self._lead[1], time_ns + LEAD_NS)) if has_lead else time_ns
+        self.forget_limit()
 
     def begin_merge(self, view: int) -> None:
         """We are about to start our view with logs of this one. If we have its time, no entry is of a lower time than ours."""
@@ -87,4 +92,4 @@ class Stamps:
 
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
-        return [self._logged_ns, list(self._held)]
+        return [self._logged_ns, *self._lead, list(self._held)]
