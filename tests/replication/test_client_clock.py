@@ -179,3 +179,12 @@ def test_a_client_that_hears_only_a_minority_allows_for_a_leader_that_is_cut_off
         clock.ask(10 * MS)
         clock.take(0, replace(reply(port, quality), age_ns=age_ms * MS))
     assert clock.wait_ns == wait_ms * MS
+
+
+def test_a_client_stamps_nothing_once_its_wall_clock_shows_a_pause():
+    port = ClockPort(CLIENT, replicas=1)
+    clock = ClientClock(port, 1, None)
+    clock.take(0, reply(port, KEPT))
+    assert (clock.is_known, clock.stamp()) == (True, T)
+    port.error_ns = HOUR
+    assert (clock.is_known, clock.stamp()) == (False, None)

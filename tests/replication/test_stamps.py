@@ -138,3 +138,11 @@ def test_a_follower_allows_one_lead_over_its_log_until_it_gets_the_time_again():
     clock.on_time_reply(0, replace(reply(port, KEPT), view=9))
     enter(clock, 12)
     assert clock.stamps.allows(T - HOUR + 2 * LEAD_NS)
+
+
+def test_a_limit_is_checked_anew_when_the_time_has_gone_back():
+    port, clock = clock_of(1)
+    clock.on_time_reply(0, replace(reply(port, KEPT), era=(0, 0, 0, 7)))
+    assert clock.stamps.allows(T)
+    clock.on_time_reply(0, replace(reply(port, KEPT, -HOUR), era=(0, 0, 0, 8)))
+    assert clock.stamps.limit_ns < T
