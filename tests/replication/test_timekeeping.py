@@ -89,6 +89,7 @@ def test_an_origin_lasts_while_one_leader_keeps_the_time():
     origins = []
     for view in (0, 3):
         clock.group.view = clock.group.last_normal_view = view
+        clock.stamps.begin_merge(0)
         clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era or (0, 0, 0, 77)))
         origins.append(clock.keeper.era[3])
     assert 77 < origins[0] == origins[1]
@@ -331,8 +332,8 @@ def test_a_leader_whose_log_ends_the_epoch_does_not_keep_the_time(monkeypatch, e
     assert told(port) == [STALE]
 
 
-@pytest.mark.parametrize(("name", "value"), [("successor", "the next members"), ("in_service", False)])
-def test_a_replica_that_has_left_its_epoch_or_may_have_forgotten_that_confirms_no_time(monkeypatch, name, value):
+@pytest.mark.parametrize(("name", "value"), [("successor", "the next members"), ("in_service", False), ("is_in_view", False)])
+def test_a_replica_that_has_left_its_epoch_or_is_in_no_view_confirms_no_time(monkeypatch, name, value):
     port, clock = clock_of(1)
     monkeypatch.setattr(Group, name, value)
     clock.on_get_time(0, GetTime(0))
@@ -452,7 +453,7 @@ def test_a_leader_withholds_a_time_that_has_drifted_ahead_of_the_others():
     """They may go on without it. A call with its stamp would then be ahead of the time, and wait for a replica that accepts it."""
     port, clock = clock_of()
     era = (0, 0, 0, 7)
-    clock.keeper.offset_ns, clock.keeper.era, clock.keeper._steered_ns = T, era, -HOUR
+    clock.keeper.offset_ns, clock.keeper.era, clock.keeper._steered_ns, clock.keeper.view = T, era, -HOUR, 0
     for source in (1, 2):
         clock.on_time_reply(source, replace(reply(port, STALE, -20_000 * MS, stale_ns=1 << 63), era=era))
     assert (clock.keeper.offset_ns, clock.keeper.era[3:]) == (T, (7,))
@@ -625,6 +626,7 @@ def test_a_leader_that_lowers_its_own_time_gives_it_a_new_origin():
     origin = clock.keeper.era[3]
     port.advance(43_000 * MS)
     clock.group.view = clock.group.last_normal_view = 3
+    clock.stamps.begin_merge(0)
     clock.enter_view()
     for source in (1, 2):
         clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))

@@ -17,6 +17,7 @@ from kinds import all_if_thorough
 from stretto.core.leases import MARGIN_S, SHARE
 from stretto.lab.simulation.world import EPOCH_NS
 from stretto.replication.messages import OPEN_SESSION, GetTime, Request
+from stretto.replication.timekeeping import Timekeeper
 
 OUTAGE_S = 200
 NO_SUSPICION = replace(RARE_HEARTBEATS, leader_timeout_ms=20_000)
@@ -204,5 +205,21 @@ def test_the_time_stays_while_one_replica_restarts_and_wall_clocks_are_set(seed)
                 random.choice(cluster.replicas).wall_offset_ns = random.choice([-HOUR_S, 0, HOUR_S]) * SECOND
             cluster.ask(other)
             cluster.run_until(0, seconds=1.2)
+    assert cluster.told
+    cluster.check_told()
+
+
+def test_a_leader_does_not_keep_its_origin_after_another_has_led(monkeypatch):
+    """Replica 2 has drifted ahead, and nobody gets its time. Replica 1 has only the first era of replica 0, which is before that of 2."""
+    cluster, hear, links = WatchedCluster(n=5, timeouts=NO_SUSPICION), Timekeeper.hear, set()
+    cluster.lead(cluster.replicas[4])
+    cluster.sleep_with(cluster.replicas[2])
+    monkeypatch.setattr(Timekeeper, "hear", lambda keeper, *told: (told[0], keeper._group.index) in links and hear(keeper, *told))
+    for leader, heard, hearing in (0, (1, 3), (1,)), (2, (3, 4), ()), (0, (1, 3), (3,)), (2, (1, 4), (1, 4)):
+        links = {(other, leader) for other in heard} | {(leader, other) for other in hearing}
+        cluster.lead(cluster.replicas[leader])
+        for _ in range(3):
+            cluster.ask(cluster.replicas[leader])
+            cluster.run(0.2)
     assert cluster.told
     cluster.check_told()

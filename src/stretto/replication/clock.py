@@ -167,7 +167,7 @@ class ClusterClock(Part):
         cluster_ns, age_ns = (0, 0) if offset_ns is None else (now_ns + offset_ns, self.keeper.age_ns(now_ns))
         median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0
         quality = self.keeper.quality(now_ns) if asker in self.group.peers or self.keeper.is_shared(now_ns) else TimeQuality.STALE
-        group, confirms = self.group, self.group.in_service and not self._ends_epoch()
+        group, confirms = self.group, self.group.is_in_view and not self._ends_epoch()
         times = sent_ns, min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, quality, median_ns
         answer = *times, group.life, self.state.committed, self.keeper.era, age_ns, group.n, confirms, group.view, self.keeper.slack_ns
         self.port.send(asker, TimeReply(*answer))

@@ -499,7 +499,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     - `life`, `committed`: in this life of the cluster, the log is committed up to this position;
     - `age_ns`: how long ago the cluster's time was last confirmed to the sender;
     - `replicas`: the number of members, which the digest of a later epoch does not cover;
-    - `confirms`: whether the answer counts for a leader's time. It does not if the sender's epoch ends, or it may have forgotten that;
+    - `confirms`: whether the answer counts for a leader's time. It does not if the sender's epoch ends, or it has not entered its view;
     - `view`: the sender's. It takes the time from that view's leader alone;
     - `slack_ns`: how far the sender's time may be too low, beyond the usual, because the leader's answer was slow.
     """

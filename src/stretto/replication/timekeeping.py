@@ -246,14 +246,17 @@ class Timekeeper:
         return bool(group.peers) and (has_forgotten or may_have_lost)
 
     def _go_on(self, now_ns: int, poll: _Poll, least_ns: int, last_ns: int) -> None:
-        """Go on with the highest time, or with the clocks' median if nobody has one. Only a time that is surely ours keeps its origin."""
+        """Go on with the highest time, or with the clocks' median if nobody has one.
+
+        The origin stays only if no other leader can have taken the time over since we did: its era would outrank our earlier ones.
+        """
         if not poll.times:
             self._group.port.report("cluster's time taken from the clocks")
             self._enter_era(poll.latest, (now_ns + self._clocks.offset_ns,))
             return self._keep(now_ns, self._clocks.offset_ns, last_ns)
         highest_ns, origin = _highest_ns(poll.times), origin_of(poll.latest)
         safe_ns = min(highest_ns, self._bound_ns(poll))
-        is_ours = self._steered_ns is not None and bool(origin) and origin == origin_of(self.era)
+        is_ours = self._steered_ns is not None and self.view == self._group.view and bool(origin) and origin == origin_of(self.era)
         if not is_ours or poll.may_be_behind or safe_ns < highest_ns:
             step = self._group.port.random.randrange(1, _ORIGINS)
             origin = (max(sum(origin), self._left_origin) + step,)  # higher, since the rest of the era may stay

@@ -113,6 +113,14 @@ MUTANTS = (
         scenario("test_time_under_long_faults.py::test_what_changes_of_leader_have_lost_does_not_come_back"),
     ),
     Mutant(
+        "time-keeps-its-origin-past-another-leader",
+        "A leader that leads again keeps its origin only if no other has led in between",
+        _TIMEKEEPING,
+        " and self.view == self._group.view and ",
+        " and ",
+        scenario("test_time_after_an_outage.py::test_a_leader_does_not_keep_its_origin_after_another_has_led"),
+    ),
+    Mutant(
         "time-lowest-answer-stamps",
         "A client stamps with the highest time that f+1 replicas tell",
         "stretto.replication.client_clock",
