@@ -589,10 +589,8 @@ def test_a_leader_counts_itself_for_a_change_of_members_only_with_a_fresh_time_o
     assert clock.keeper.agrees(0, port.now_ns) == (fault == "none")
 
 
-@pytest.mark.parametrize(
-    ("origin", "ahead_ms", "agrees"), [("ours", 100, True), ("former", 0, True), ("former", 100, False), ("none", 0, False)]
-)
-def test_a_member_counts_for_a_change_of_members_with_our_origin_or_a_time_that_is_hardly_ahead(origin, ahead_ms, agrees):
+@pytest.mark.parametrize(("origin", "ahead_ms", "agrees"), [("ours", 100, True), ("former", 0, False), ("none", 0, False)])
+def test_a_member_counts_for_a_change_of_members_only_with_our_origin(origin, ahead_ms, agrees):
     port, clock = clock_of()
     former = replace(reply(port, FRESH), era=(0, 0, 0, 7))
     clock.on_time_reply(1, former)

@@ -37,9 +37,6 @@ _MEDIAN_NS = 10_000_000_000
 _LAG_NS = 250_000_000
 """The largest difference that steering and delays cause between two fresh times, in nanoseconds. A lower time is of a paused machine."""
 
-_CLOSE_NS = 20_000_000
-"""The most that a time of a former origin may be ahead when the members change, in nanoseconds."""
-
 _ORIGINS = 1 << 30
 """The largest step from one origin to the next. It is drawn, so that two leaders do not choose the same."""
 
@@ -140,18 +137,14 @@ class Timekeeper:
         return is_fresh and is_close and origin_of(reading.era) == origin_of(self.era)
 
     def agrees(self, member: Address, now_ns: int) -> bool:
-        """Whether our time is fresh and of the latest origin, and this member's is fresh too, and has that origin or is hardly ahead."""
-        own_ns, answer = self.offset_ns, self._answers.get(member)
+        """Whether our time is fresh and of the latest origin, and this member has it too, and fresh even now."""
         is_left = any(self._is_another(reading.era) for reading in self._readings.values()) and not self.is_median
-        if own_ns is None or self.age_ns(now_ns) > FRESH_NS or is_left:
+        if self.age_ns(now_ns) > FRESH_NS or is_left:
             return False
         if member == self._group.index or self.is_median:
             return True
-        if answer is None or not answer.cluster_ns:
-            return False
-        reading = self._readings[member]
-        is_fresh = answer.age_ns + now_ns - reading.asked_ns <= FRESH_NS
-        return is_fresh and (origin_of(answer.era) == origin_of(self.era) or reading.most_ns <= own_ns + _CLOSE_NS)
+        answer, reading = self._answers.get(member), self._readings[member]
+        return answer is not None and answer.age_ns + now_ns - reading.asked_ns <= FRESH_NS and self._has_our_time(member, now_ns)
 
     def age_ns(self, now_ns: int) -> int:
         """How long ago the leader, or at the leader a majority, has confirmed our time."""

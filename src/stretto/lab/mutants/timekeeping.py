@@ -188,8 +188,8 @@ MUTANTS = (
         "time-of-a-former-origin-stays",
         "The members change only when enough of those that stay have the leader's time",
         _TIMEKEEPING,
-        "reading.most_ns <= own_ns + _CLOSE_NS",
-        "True",
+        " and self._has_our_time(member, now_ns)",
+        "",
         scenario("test_time_under_long_faults.py::test_the_members_change_only_when_the_one_that_stays_has_the_time"),
     ),
     Mutant(
