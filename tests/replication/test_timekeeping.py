@@ -400,9 +400,9 @@ def test_a_leader_withholds_a_new_origin_until_f_others_have_it():
     assert clock.keeper.is_shared(port.now_ns)
 
 
-@pytest.mark.parametrize(("age_ns", "ahead_ns"), [(FRESH_NS, HOUR), (FRESH_NS + HOUR, HOUR - HOUR // 10), (20 * HOUR, 0)])
-def test_a_time_that_only_a_minority_has_is_lowered_as_far_as_it_may_have_been_steered_to_the_clocks(age_ns, ahead_ns):
-    """The replicas that would know have restarted."""
+@pytest.mark.parametrize(("age_ns", "ahead_ns"), [(FRESH_NS, HOUR), (2 * FRESH_NS, HOUR - 300 * MS), (2 * FRESH_NS + 1, 0)])
+def test_an_old_time_that_only_a_minority_has_is_not_taken_above_the_clocks(age_ns, ahead_ns):
+    """The others' time may have sunk to the clocks faster than by steering, and a restart has forgotten that."""
     port, clock = clock_of()
     clock.on_time_reply(1, TimeReply(0, T, 0, STALE))
     clock.on_time_reply(2, replace(reply(port, FRESH, HOUR), age_ns=age_ns))
@@ -444,7 +444,7 @@ def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
     port, clock = clock_of(error_ns=-HOUR)
     clock.on_time_reply(1, replace(reply(port, STALE, stale_ns=43_000 * MS), era=(0, 0, 0, 7)))
     clock.on_time_reply(2, TimeReply(0, T, 0, STALE))
-    assert clock.keeper.offset_ns == T - 4_000 * MS
+    assert clock.keeper.offset_ns == port.wall_ns - port.now_ns
     assert clock.keeper.era > (0, 0, 0, 7)
     assert not clock.keeper.is_shared(port.now_ns)
 
@@ -628,5 +628,5 @@ def test_a_leader_that_lowers_its_own_time_gives_it_a_new_origin():
     clock.enter_view()
     for source in (1, 2):
         clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
-    assert clock.keeper.offset_ns == T - 4_000 * MS
+    assert clock.keeper.offset_ns == port.wall_ns - port.now_ns
     assert clock.keeper.era[3] > origin

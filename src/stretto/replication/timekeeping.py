@@ -37,6 +37,9 @@ _MEDIAN_NS = 10_000_000_000
 _LAG_NS = 250_000_000
 """The largest difference that steering and delays cause between two fresh times, in nanoseconds. A lower time is of a paused machine."""
 
+_YOUNG_NS = 2 * FRESH_NS
+"""The age up to which a time counts although only a minority has one, in nanoseconds. `doubt` adds up to `FRESH_NS` to a fresh one."""
+
 _ORIGINS = 1 << 30
 """The largest step from one origin to the next. It is drawn, so that two leaders do not choose the same."""
 
@@ -277,13 +280,15 @@ class Timekeeper:
     def _bound_ns(self, poll: _Poll) -> int:
         """The most that the time can safely be when we take it over.
 
-        Unless a majority has a time, a former leader may have steered a stale one down, and the replicas that knew of it have restarted.
-        It has steered at a limited rate, and not below the lowest wall clock: any majority has one that is no higher than the median.
+        Unless a majority has a time, a former leader may have lowered an old one, and the replicas that knew of it have restarted. The
+        lowest wall clock is safe: any majority has one that is no higher than the true median. So is a young time, which one wrong clock
+        must not set back.
         """
         having = sum(self._answers[peer].cluster_ns > 0 for peer in poll.heard) + (self.offset_ns is not None)
         if having >= self._group.quorums.majority:
             return _NEVER
-        return max([min(self._clocks.offsets_ns().values()), *(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in poll.times)])
+        young_ns = [_least_ns(offset_ns, age_ns) for age_ns, offset_ns in poll.times if age_ns <= _YOUNG_NS]
+        return max([min(self._clocks.offsets_ns().values()), *young_ns])
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
         """Go on with the `latest` era under this origin, or begin an era if we have not kept the time in this view yet."""

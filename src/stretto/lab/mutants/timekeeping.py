@@ -170,10 +170,10 @@ MUTANTS = (
     ),
     Mutant(
         "time-lowered-to-one-clock",
-        "A time that only a minority has is lowered by no more than steering and drift explain",
+        "A fresh time that only a minority has counts, also after its wall clock was set",
         _TIMEKEEPING,
-        "*(_least_ns(offset_ns, age_ns) for age_ns, offset_ns in poll.times)",
-        "*(offset_ns for age_ns, offset_ns in poll.times if age_ns <= FRESH_NS)",
+        "_YOUNG_NS = 2 * FRESH_NS",
+        "_YOUNG_NS = FRESH_NS",
         scenario("test_time_after_an_outage.py::test_the_time_stays_while_one_replica_restarts_and_wall_clocks_are_set"),
     ),
     Mutant(
