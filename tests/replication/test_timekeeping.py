@@ -22,7 +22,8 @@ STALE, FRESH, KEPT = TimeQuality.STALE, TimeQuality.FRESH, TimeQuality.KEPT
 
 def reply(port, quality, ahead_ns=0, stale_ns=FRESH_NS + 1):
     """An answer that has taken no time, of a replica whose cluster's time is ahead of its correct wall clock by `ahead_ns`."""
-    return TimeReply(port.now_ns, T + port.now_ns, T + port.now_ns + ahead_ns, quality, age_ns=stale_ns if quality is STALE else 0)
+    now_ns, is_stale = port.now_ns, quality is STALE
+    return TimeReply(now_ns, T + now_ns, T + now_ns + ahead_ns, quality, age_ns=stale_ns if is_stale else 0, was_shared=not is_stale)
 
 
 def commit(clock, time_ns):
@@ -400,12 +401,12 @@ def test_a_leader_withholds_a_new_origin_until_f_others_have_it():
     assert clock.keeper.is_shared(port.now_ns)
 
 
-@pytest.mark.parametrize(("age_ns", "ahead_ns"), [(FRESH_NS, HOUR), (2 * FRESH_NS, HOUR - 300 * MS), (2 * FRESH_NS + 1, 0)])
-def test_an_old_time_that_only_a_minority_has_is_not_taken_above_the_clocks(age_ns, ahead_ns):
+@pytest.mark.parametrize(("was_shared", "ahead_ns"), [(True, HOUR), (False, 0)])
+def test_a_time_that_only_a_minority_has_is_taken_above_the_clocks_only_if_it_was_shared_lately(was_shared, ahead_ns):
     """The others' time may have sunk to the clocks faster than by steering, and a restart has forgotten that."""
     port, clock = clock_of()
     clock.on_time_reply(1, TimeReply(0, T, 0, STALE))
-    clock.on_time_reply(2, replace(reply(port, FRESH, HOUR), age_ns=age_ns))
+    clock.on_time_reply(2, replace(reply(port, FRESH, HOUR), was_shared=was_shared))
     assert clock.keeper.offset_ns == T + ahead_ns
 
 
@@ -428,7 +429,8 @@ def test_a_leader_counts_what_it_has_steered_since_an_answer():
 
     def answer(source, ahead_ns=0, age_ns=0):
         time_ns = port.now_ns + (clock.keeper.offset_ns or T) + ahead_ns
-        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, time_ns, FRESH, era=clock.keeper.era, age_ns=age_ns))
+        fresh = replace(reply(port, FRESH), wall_ns=port.wall_ns, cluster_ns=time_ns, era=clock.keeper.era, age_ns=age_ns)
+        clock.on_time_reply(source, fresh)
 
     answer(1)
     answer(1)

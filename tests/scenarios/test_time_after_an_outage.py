@@ -63,6 +63,13 @@ class WatchedCluster(Cluster):
             replica.submit(replica.node.view_change.start_led_by, replica.address, "a test")
             self.run(0.1)
 
+    def serve(self, replica):
+        """Let a replica lead, and give it the time to share its time."""
+        self.lead(replica)
+        for _ in range(3):
+            self.ask(replica)
+            self.run(0.2)
+
     def run_until(self, changes, seconds):
         """Stop as soon as replicas have changed their view or their time this often."""
         self.changes = changes
@@ -217,9 +224,27 @@ def test_a_leader_does_not_keep_its_origin_after_another_has_led(monkeypatch):
     monkeypatch.setattr(Timekeeper, "hear", lambda keeper, *told: (told[0], keeper._group.index) in links and hear(keeper, *told))
     for leader, heard, hearing in (0, (1, 3), (1,)), (2, (3, 4), ()), (0, (1, 3), (3,)), (2, (1, 4), (1, 4)):
         links = {(other, leader) for other in heard} | {(leader, other) for other in hearing}
-        cluster.lead(cluster.replicas[leader])
-        for _ in range(3):
-            cluster.ask(cluster.replicas[leader])
-            cluster.run(0.2)
+        cluster.serve(cluster.replicas[leader])
     assert cluster.told
+    cluster.check_told()
+
+
+def test_a_time_that_was_taken_over_and_never_shared_does_not_outlast_a_restart(monkeypatch):
+    """It has drifted ahead of the wall clocks, which are right. The only replica that knows of the present time forgets it."""
+    cluster = WatchedCluster(durability="disk", timeouts=NO_SUSPICION)
+    first, drifted, forgetful = cluster.replicas
+    cluster.sleep_with(drifted)
+    drifted.wall_offset_ns -= drifted.slept_ns - first.slept_ns
+    with monkeypatch.context() as deaf:
+        cluster.connect([drifted, forgetful])
+        deafen(deaf, [forgetful], drifted.address)
+        cluster.serve(drifted)
+    cluster.connect([first, forgetful])
+    cluster.serve(forgetful)
+    served = len(cluster.told)
+    cluster.lifecycle.crash(forgetful)
+    cluster.connect([drifted, forgetful])
+    cluster.lifecycle.restart(forgetful)
+    cluster.serve(forgetful)
+    assert 0 < served < len(cluster.told)
     cluster.check_told()

@@ -37,8 +37,8 @@ _MEDIAN_NS = 10_000_000_000
 _LAG_NS = 250_000_000
 """The largest difference that steering and delays cause between two fresh times, in nanoseconds. A lower time is of a paused machine."""
 
-_YOUNG_NS = 2 * FRESH_NS
-"""The age up to which a time counts although only a minority has one, in nanoseconds. `doubt` adds up to `FRESH_NS` to a fresh one."""
+_LATELY_NS = 2 * FRESH_NS
+"""The age up to which a shared time counts although only a minority still has one, in nanoseconds. It outlasts a rest and an election."""
 
 _ORIGINS = 1 << 30
 """The largest step from one origin to the next. It is drawn, so that two leaders do not choose the same."""
@@ -130,6 +130,10 @@ class Timekeeper:
     def is_shared(self, now_ns: int) -> bool:
         """Whether the next leader will go on with our time, since f others have it."""
         return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f or self.is_median
+
+    def was_shared(self, now_ns: int) -> bool:
+        """Whether f others had our time lately. A leader's time is fresh as soon as it has heard them, which proves less."""
+        return self._shared is not None and now_ns - self._shared[1] <= _LATELY_NS
 
     def _has_our_time(self, peer: Address, now_ns: int) -> bool:
         """Whether a replica has lately told a fresh time of our origin that is hardly lower. A next leader may lower a stale one."""
@@ -251,7 +255,8 @@ class Timekeeper:
             self._enter_era(poll.latest, (now_ns + self._clocks.offset_ns,))
             return self._keep(now_ns, self._clocks.offset_ns, last_ns)
         highest_ns, origin = _highest_ns(poll.times), origin_of(poll.latest)
-        safe_ns = min(highest_ns, self._bound_ns(poll))
+        lowest_ns = min(self._clocks.offsets_ns().values())  # any majority has a clock that is no higher than the true median
+        safe_ns = min(highest_ns, lowest_ns) if self._may_have_been_left(poll) else highest_ns
         is_ours = self._steered_ns is not None and self.view == self._group.view and bool(origin) and origin == origin_of(self.era)
         if not is_ours or poll.may_be_behind or safe_ns < highest_ns:
             step = self._group.port.random.randrange(1, _ORIGINS)
@@ -277,18 +282,12 @@ class Timekeeper:
         latest = max((era for era, _, _ in told), default=())
         return latest, [(age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
 
-    def _bound_ns(self, poll: _Poll) -> int:
-        """The most that the time can safely be when we take it over.
-
-        Unless a majority has a time, a former leader may have lowered an old one, and the replicas that knew of it have restarted. The
-        lowest wall clock is safe: any majority has one that is no higher than the true median. So is a young time, which one wrong clock
-        must not set back.
-        """
-        having = sum(self._answers[peer].cluster_ns > 0 for peer in poll.heard) + (self.offset_ns is not None)
-        if having >= self._group.quorums.majority:
-            return _NEVER
-        young_ns = [_least_ns(offset_ns, age_ns) for age_ns, offset_ns in poll.times if age_ns <= _YOUNG_NS]
-        return max([min(self._clocks.offsets_ns().values()), *young_ns])
+    def _may_have_been_left(self, poll: _Poll) -> bool:
+        """Whether the others may have gone on with a lower time, and the replicas that knew of it have restarted."""
+        own = self.offset_ns is not None, self.era, self.was_shared(self._group.port.boot_ns)
+        told = [own, *((answer.cluster_ns > 0, answer.era, answer.was_shared) for answer in map(self._answers.__getitem__, poll.heard))]
+        is_recent = any(was_shared and origin_of(era) == origin_of(poll.latest) for _, era, was_shared in told)
+        return not is_recent and sum(has_time for has_time, _, _ in told) < self._group.quorums.majority
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
         """Go on with the `latest` era under this origin, or begin an era if we have not kept the time in this view yet."""
@@ -320,6 +319,9 @@ class Timekeeper:
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
-        answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
+        answers = [
+            [peer, answer.cluster_ns > 0, answer.quality, answer.age_ns, answer.was_shared]
+            for peer, answer in sorted(self._answers.items())
+        ]
         own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self.slack_ns, self._steered_ns, self._shared, self._left_origin]
         return [*own, self._kept_view, self._led_view, self.resumed_view, self._since_ns, readings, answers]
