@@ -619,16 +619,17 @@ def test_a_follower_takes_no_answer_to_a_question_from_before_a_pause():
     assert clock.keeper.offset_ns is None
 
 
-def test_a_leader_that_lowers_its_own_time_gives_it_a_new_origin():
-    """It leads again, and both followers have restarted."""
+@pytest.mark.parametrize("away_ms", [1_000, 43_000])
+@pytest.mark.parametrize(("merged_view", "goes_on"), [(0, True), (1, False)])
+def test_a_leader_goes_on_alone_with_its_own_time_only_if_no_other_has_led(merged_view, goes_on, away_ms):
+    """Its time was never shared, and both followers have restarted."""
     port, clock = clock_of(error_ns=-HOUR)
     clock.on_time_reply(1, reply(port, FRESH))
     origin = clock.keeper.era[3]
-    port.advance(43_000 * MS)
+    port.advance(away_ms * MS)
     clock.group.view = clock.group.last_normal_view = 3
-    clock.stamps.begin_merge(0)
+    clock.stamps.begin_merge(merged_view)
     clock.enter_view()
     for source in (1, 2):
         clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
-    assert clock.keeper.offset_ns == port.wall_ns - port.now_ns
-    assert clock.keeper.era[3] > origin
+    assert (clock.keeper.offset_ns, clock.keeper.era[3] == origin) == (T if goes_on else T - HOUR, goes_on)

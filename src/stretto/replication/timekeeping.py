@@ -248,21 +248,23 @@ class Timekeeper:
     def _go_on(self, now_ns: int, poll: _Poll, least_ns: int, last_ns: int) -> None:
         """Go on with the highest time, or with the clocks' median if nobody has one.
 
-        The origin stays only if no other leader can have taken the time over since we did: its era would outrank our earlier ones.
+        The time is still ours only if no other leader can have taken it over since we did: its era would outrank our earlier ones.
         """
         if not poll.times:
             self._group.port.report("cluster's time taken from the clocks")
             self._enter_era(poll.latest, (now_ns + self._clocks.offset_ns,))
             return self._keep(now_ns, self._clocks.offset_ns, last_ns)
         highest_ns, origin = _highest_ns(poll.times), origin_of(poll.latest)
-        lowest_ns = min(self._clocks.offsets_ns().values())  # any majority has a clock that is no higher than the true median
-        safe_ns = min(highest_ns, lowest_ns) if self._may_have_been_left(poll) else highest_ns
         is_ours = self._steered_ns is not None and self.view == self._group.view and bool(origin) and origin == origin_of(self.era)
-        if not is_ours or poll.may_be_behind or safe_ns < highest_ns:
+        if not is_ours:
+            self._steered_ns = None
+            if self._may_have_been_left(poll):  # any majority has a clock that is no higher than the true median
+                highest_ns = min(highest_ns, *self._clocks.offsets_ns().values())
+        if not is_ours or poll.may_be_behind:
             step = self._group.port.random.randrange(1, _ORIGINS)
             origin = (max(sum(origin), self._left_origin) + step,)  # higher, since the rest of the era may stay
         self._enter_era(poll.latest, origin)
-        return self._keep(now_ns, safe_ns, least_ns)
+        return self._keep(now_ns, highest_ns, least_ns)
 
     def _was_in_view(self, peer: Address) -> bool:
         """Whether a replica was in our view when it answered. In any other, that view's leader may give it another time."""
@@ -292,8 +294,6 @@ class Timekeeper:
     def _enter_era(self, latest: Era, origin: Era) -> None:
         """Go on with the `latest` era under this origin, or begin an era if we have not kept the time in this view yet."""
         group = self._group
-        if origin_of(latest) != origin_of(self.era):
-            self._steered_ns = None
         begins = (group.epoch, group.view, group.port.written or 0) if self._kept_view != group.view else ()
         self.era = max(latest[:3], begins) + origin
 

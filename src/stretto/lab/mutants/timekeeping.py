@@ -100,7 +100,7 @@ MUTANTS = (
         "time-in-doubt-keeps-its-origin",
         "A leader that goes on with a time that may be behind gives it a new origin",
         _TIMEKEEPING,
-        "if not is_ours or poll.may_be_behind or safe_ns < highest_ns:",
+        "if not is_ours or poll.may_be_behind:",
         "if not origin:",
         scenario("test_time.py::test_a_time_that_fell_behind_unnoticed_does_not_jump_when_a_witness_returns"),
     ),
