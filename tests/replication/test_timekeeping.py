@@ -22,8 +22,7 @@ STALE, FRESH, KEPT = TimeQuality.STALE, TimeQuality.FRESH, TimeQuality.KEPT
 
 def reply(port, quality, ahead_ns=0, stale_ns=FRESH_NS + 1):
     """An answer that has taken no time, of a replica whose cluster's time is ahead of its correct wall clock by `ahead_ns`."""
-    now_ns, is_stale = port.now_ns, quality is STALE
-    return TimeReply(now_ns, T + now_ns, T + now_ns + ahead_ns, quality, age_ns=stale_ns if is_stale else 0, was_shared=not is_stale)
+    return TimeReply(port.now_ns, T + port.now_ns, T + port.now_ns + ahead_ns, quality, age_ns=stale_ns if quality is STALE else 0)
 
 
 def commit(clock, time_ns):
@@ -401,12 +400,16 @@ def test_a_leader_withholds_a_new_origin_until_f_others_have_it():
     assert clock.keeper.is_shared(port.now_ns)
 
 
-@pytest.mark.parametrize(("was_shared", "ahead_ns"), [(True, HOUR), (False, 0)])
-def test_a_time_that_only_a_minority_has_is_taken_above_the_clocks_only_if_it_was_shared_lately(was_shared, ahead_ns):
-    """The others' time may have sunk to the clocks faster than by steering, and a restart has forgotten that."""
+@pytest.mark.parametrize(
+    ("merged_view", "age_ns", "ahead_ns"), [(1, 0, HOUR), (1, FRESH_NS + HOUR, HOUR - HOUR // 10), (1, 20 * HOUR, 0), (2, 0, 0)]
+)
+def test_a_time_that_only_a_minority_has_is_taken_above_the_clocks_only_if_it_is_of_the_last_view(merged_view, age_ns, ahead_ns):
+    """In a later view, the time may have sunk faster than by steering, and a restart has forgotten that."""
     port, clock = clock_of()
+    clock.group.view = clock.group.last_normal_view = 3
+    clock.stamps.begin_merge(merged_view)
     clock.on_time_reply(1, TimeReply(0, T, 0, STALE))
-    clock.on_time_reply(2, replace(reply(port, FRESH, HOUR), was_shared=was_shared))
+    clock.on_time_reply(2, replace(reply(port, FRESH, HOUR), era=(0, 1, 0, 7), age_ns=age_ns))
     assert clock.keeper.offset_ns == T + ahead_ns
 
 
@@ -446,7 +449,7 @@ def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
     port, clock = clock_of(error_ns=-HOUR)
     clock.on_time_reply(1, replace(reply(port, STALE, stale_ns=43_000 * MS), era=(0, 0, 0, 7)))
     clock.on_time_reply(2, TimeReply(0, T, 0, STALE))
-    assert clock.keeper.offset_ns == port.wall_ns - port.now_ns
+    assert clock.keeper.offset_ns == T - 4_000 * MS
     assert clock.keeper.era > (0, 0, 0, 7)
     assert not clock.keeper.is_shared(port.now_ns)
 
