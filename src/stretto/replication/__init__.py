@@ -59,8 +59,14 @@ Agreement
     merging            merging the logs of a majority
     sealing            views whose log ends with a configuration entry
     outcomes           whether equal logs have given equal states
-    clock              the replicas' clocks, and whether a stamp is allowed
+
+Time
+
+    clock              asking for the time, and telling it
+    wall_clocks        the median of the replicas' wall clocks
+    readings           what one answer proves about the cluster's time
     timekeeping        the cluster's time, which the leader keeps
+    stamps             whether a request's stamp is allowed
     pauses             how a node notices a pause of its virtual machine
 
 Starting and catching up
