@@ -150,7 +150,7 @@ def test_a_replica_that_is_alone_steers_towards_its_clock_when_that_is_set() -> 
     clock.on_timer()
     clock.on_get_time(CLIENT, GetTime(0))
     times = port.wall_ns, T + HOUR + 950 * MS, TimeQuality.KEPT, port.wall_ns
-    assert port.take_sent() == [(CLIENT, TimeReply(0, *times, era=(0, 0, 0, T + HOUR), replicas=1, view=0))]
+    assert port.take_sent() == [(CLIENT, TimeReply(0, *times, era=(0, 0, 0, T + HOUR), replicas=1, view=0, was_shared=True))]
     assert clock.metrics()["time_ahead_s"] == 3_599.95
 
 
@@ -276,7 +276,7 @@ def test_a_server_drops_a_request_of_another_century() -> None:
     assert len(port.take_sent()) == 1
     assert server.clock.stamps.limit_ns == limit_ns, "clocks are compared only for a stamp that was not allowed yet"
     server.on_message(CLIENT, GetTime(5))
-    told = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1, view=0)
+    told = TimeReply(5, T + MS, T + MS, TimeQuality.KEPT, T + MS, server.group.life, 2, (0, 0, 0, T), MS, 1, view=0, was_shared=True)
     assert port.take_sent() == [(CLIENT, told)]
     assert server.metrics()["clock_offsets_ms"] == {"0": 0.0}
 

@@ -22,7 +22,8 @@ STALE, FRESH, KEPT = TimeQuality.STALE, TimeQuality.FRESH, TimeQuality.KEPT
 
 def reply(port, quality, ahead_ns=0, stale_ns=FRESH_NS + 1):
     """An answer that has taken no time, of a replica whose cluster's time is ahead of its correct wall clock by `ahead_ns`."""
-    return TimeReply(port.now_ns, T + port.now_ns, T + port.now_ns + ahead_ns, quality, age_ns=stale_ns if quality is STALE else 0)
+    now_ns, is_stale = port.now_ns, quality is STALE
+    return TimeReply(now_ns, T + now_ns, T + now_ns + ahead_ns, quality, age_ns=stale_ns if is_stale else 0, was_shared=not is_stale)
 
 
 def commit(clock, time_ns):
@@ -400,16 +401,12 @@ def test_a_leader_withholds_a_new_origin_until_f_others_have_it():
     assert clock.keeper.is_shared(port.now_ns)
 
 
-@pytest.mark.parametrize(
-    ("merged_view", "age_ns", "ahead_ns"), [(1, 0, HOUR), (1, FRESH_NS + HOUR, HOUR - HOUR // 10), (1, 20 * HOUR, 0), (2, 0, 0)]
-)
-def test_a_time_that_only_a_minority_has_is_taken_above_the_clocks_only_if_it_is_of_the_last_view(merged_view, age_ns, ahead_ns):
-    """In a later view, the time may have sunk faster than by steering, and a restart has forgotten that."""
+@pytest.mark.parametrize(("was_shared", "ahead_ns"), [(True, HOUR), (False, 0)])
+def test_a_time_that_only_a_minority_has_is_taken_above_the_clocks_only_if_it_was_shared_lately(was_shared, ahead_ns):
+    """The others' time may have sunk to the clocks faster than by steering, and a restart has forgotten that."""
     port, clock = clock_of()
-    clock.group.view = clock.group.last_normal_view = 3
-    clock.stamps.begin_merge(merged_view)
     clock.on_time_reply(1, TimeReply(0, T, 0, STALE))
-    clock.on_time_reply(2, replace(reply(port, FRESH, HOUR), era=(0, 1, 0, 7), age_ns=age_ns))
+    clock.on_time_reply(2, replace(reply(port, FRESH, HOUR), was_shared=was_shared))
     assert clock.keeper.offset_ns == T + ahead_ns
 
 
@@ -449,7 +446,7 @@ def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
     port, clock = clock_of(error_ns=-HOUR)
     clock.on_time_reply(1, replace(reply(port, STALE, stale_ns=43_000 * MS), era=(0, 0, 0, 7)))
     clock.on_time_reply(2, TimeReply(0, T, 0, STALE))
-    assert clock.keeper.offset_ns == T - 4_000 * MS
+    assert clock.keeper.offset_ns == port.wall_ns - port.now_ns
     assert clock.keeper.era > (0, 0, 0, 7)
     assert not clock.keeper.is_shared(port.now_ns)
 
@@ -636,3 +633,28 @@ def test_a_leader_goes_on_alone_with_its_own_time_only_if_no_other_has_led(merge
     for source in (1, 2):
         clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
     assert (clock.keeper.offset_ns, clock.keeper.era[3] == origin) == (T if goes_on else T - HOUR, goes_on)
+
+
+@pytest.mark.parametrize(("idle_ms", "ahead_ns"), [(1_000, HOUR), (60_000, 0)])
+def test_a_lone_time_counts_above_the_clocks_in_a_new_epoch_only_if_it_was_shared_lately(idle_ms, ahead_ns):
+    """A member that stays may have missed a new origin."""
+    port, former = clock_of(1)
+    former.on_time_reply(0, reply(port, KEPT, HOUR))
+    port.advance(idle_ms * MS)
+    former.group.epoch = 1
+    former.group.view = former.group.last_normal_view = 1
+    clock = ClusterClock(former.shared)
+    clock.take_over(former)
+    clock.begin()
+    for source in (0, 2):
+        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
+    assert clock.keeper.offset_ns == T + ahead_ns
+
+
+def test_a_time_that_was_shared_lately_is_not_lowered_to_the_slow_clock_of_a_restarted_leader():
+    """The leader's recovery has begun a view, whose time the follower has not got yet."""
+    port, clock = clock_of(error_ns=-HOUR)
+    clock.group.view = clock.group.last_normal_view = 3
+    clock.stamps.begin_merge(2)
+    clock.on_time_reply(1, replace(reply(port, FRESH), era=(0, 1, 0, 7)))
+    assert clock.keeper.offset_ns == T

@@ -195,21 +195,23 @@ def test_a_follower_does_not_bring_back_a_stamp_from_the_pause_of_its_leader(mon
     assert float(cluster.call(1)) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE
 
 
-@pytest.mark.parametrize("seed", all_if_thorough(range(20), 0, 1))
+@pytest.mark.parametrize("seed", all_if_thorough(range(100), 19, 20))
 def test_the_time_stays_while_one_replica_restarts_and_wall_clocks_are_set(seed):
-    """The restarted replica meets only one other."""
+    """The restarted replica has forgotten which origin is the latest, and meets the others one after another."""
     random = Random(seed)
     cluster = WatchedCluster(random.choice(["adaptive", "multipaxos"]), durability="disk", seed=seed)
     for _ in range(3):
         cluster.connect(cluster.replicas)
         cluster.run_until(0, seconds=4)
-        forgetful, other = random.sample(cluster.replicas, 2)
-        cluster.lifecycle.crash(forgetful)
-        cluster.connect([forgetful, other])
-        cluster.lifecycle.restart(forgetful)
-        other.wall_offset_ns = random.choice([-HOUR_S, 0, HOUR_S]) * SECOND
-        cluster.ask(other)
-        cluster.run_until(0, seconds=1.2)
+        forgetful, *others = random.sample(cluster.replicas, 3)
+        for other in others:
+            cluster.lifecycle.crash(forgetful)
+            cluster.connect([forgetful, other])
+            cluster.lifecycle.restart(forgetful)
+            if random.random() < 0.5:
+                random.choice(cluster.replicas).wall_offset_ns = random.choice([-HOUR_S, 0, HOUR_S]) * SECOND
+            cluster.ask(other)
+            cluster.run_until(0, seconds=1.2)
     assert cluster.told
     cluster.check_told()
 
@@ -227,7 +229,7 @@ def test_a_leader_does_not_keep_its_origin_after_another_has_led(monkeypatch):
     cluster.check_told()
 
 
-def test_a_time_of_a_former_view_does_not_outlast_a_restart(monkeypatch):
+def test_a_time_that_was_taken_over_and_never_shared_does_not_outlast_a_restart(monkeypatch):
     """It has drifted ahead of the wall clocks, which are right. The only replica that knows of the present time forgets it."""
     cluster = WatchedCluster(durability="disk", timeouts=NO_SUSPICION)
     first, drifted, forgetful = cluster.replicas

@@ -170,7 +170,7 @@ class ClusterClock(Part):
         group, confirms = self.group, self.group.is_in_view and not self._ends_epoch()
         times = sent_ns, min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, quality, median_ns
         answer = *times, group.life, self.state.committed, self.keeper.era, age_ns, group.n, confirms, group.view, self.keeper.slack_ns
-        self.port.send(asker, TimeReply(*answer))
+        self.port.send(asker, TimeReply(*answer, self.keeper.was_shared(now_ns)))
 
     def on_time_reply(self, source: Address, message: TimeReply) -> None:
         """Take another replica's clocks. Report when our wall clock is far from the median, and when it is not any more."""

@@ -501,7 +501,8 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     - `replicas`: the number of members, which the digest of a later epoch does not cover;
     - `confirms`: whether the answer counts for a leader's time. It does not if the sender's epoch ends, or it has not entered its view;
     - `view`: the sender's. It takes the time from that view's leader alone;
-    - `slack_ns`: how far the sender's time may be too low, beyond the usual, because the leader's answer was slow.
+    - `slack_ns`: how far the sender's time may be too low, beyond the usual, because the leader's answer was slow;
+    - `was_shared`: whether a majority had the sender's time in the last seconds.
     """
 
     sent_ns: Nanoseconds
@@ -517,6 +518,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     confirms: bool = True
     view: View | None = None
     slack_ns: Nanoseconds = 0
+    was_shared: bool = False
 
 
 class GetResult(Message, frozen=True, array_like=True, tag=81, gc=False):

@@ -76,7 +76,8 @@ class Stamps:
 
     def begin_merge(self, view: int) -> None:
         """We are about to start our view with logs of this one. If we have its time, no entry is of a lower time than ours."""
-        self._keeper.note_merge(view)
+        if self._keeper.view == view:
+            self._keeper.view = self._group.view
         self.note_log(self._state.time_at(self._state.committed))
 
     def hold(self, request: Request) -> None:

@@ -37,6 +37,9 @@ _MEDIAN_NS = 10_000_000_000
 _LAG_NS = 250_000_000
 """The largest difference that steering and delays cause between two fresh times, in nanoseconds. A lower time is of a paused machine."""
 
+_LATELY_NS = 2 * FRESH_NS
+"""The age up to which a shared time counts although only a minority still has one, in nanoseconds. It outlasts a rest and an election."""
+
 _ORIGINS = 1 << 30
 """The largest step from one origin to the next. It is drawn, so that two leaders do not choose the same."""
 
@@ -101,7 +104,6 @@ class Timekeeper:
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
         self._kept_view = -1  # the last view in which we have taken the time over
         self._shared: tuple[int, int] | None = None  # the last offset that f others had too, and when it was confirmed
-        self._last_era: Era = ()  # the least that the latest era can be, by the logs of our last merge
         self._left_origin = 0  # the highest origin that we have left for the clocks' median
         self._led_view = -1  # the last view that we led
         self._since_ns = -_NEVER  # answers to earlier questions do not count
@@ -128,6 +130,10 @@ class Timekeeper:
     def is_shared(self, now_ns: int) -> bool:
         """Whether the next leader will go on with our time, since f others have it."""
         return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f or self.is_median
+
+    def was_shared(self, now_ns: int) -> bool:
+        """Whether f others had our time lately. A leader's time is fresh as soon as it has heard them, which proves less."""
+        return self._shared is not None and now_ns - self._shared[1] <= _LATELY_NS
 
     def _has_our_time(self, peer: Address, now_ns: int) -> bool:
         """Whether a replica has lately told a fresh time of our origin that is hardly lower. A next leader may lower a stale one."""
@@ -173,13 +179,6 @@ class Timekeeper:
     def _is_another(self, era: Era) -> bool:
         """Whether this era is later than ours, and does not continue our time."""
         return era > self.era and origin_of(era) != origin_of(self.era)
-
-    def note_merge(self, view: int) -> None:
-        """We are about to start our view with logs of this one. If we have its time, no other leader has taken the time over since."""
-        if self.view == view:
-            self.view, self._last_era = self._group.view, self.era
-        else:
-            self._last_era = self._group.epoch, view
 
     def doubt(self, now_ns: int) -> None:
         """This machine may have been paused: our time and what we have heard so far may be behind."""
@@ -258,7 +257,9 @@ class Timekeeper:
         highest_ns, origin = _highest_ns(poll.times), origin_of(poll.latest)
         is_ours = self._steered_ns is not None and self.view == self._group.view and bool(origin) and origin == origin_of(self.era)
         if not is_ours:
-            self._steered_ns, highest_ns = None, min(highest_ns, self._bound_ns(poll))
+            self._steered_ns = None
+            if self._may_have_been_left(poll, now_ns):  # any majority has a clock that is no higher than the true median
+                highest_ns = min(highest_ns, *self._clocks.offsets_ns().values())
         if not is_ours or poll.may_be_behind:
             step = self._group.port.random.randrange(1, _ORIGINS)
             origin = (max(sum(origin), self._left_origin) + step,)  # higher, since the rest of the era may stay
@@ -283,17 +284,15 @@ class Timekeeper:
         latest = max((era for era, _, _ in told), default=())
         return latest, [(age_ns, offset_ns) for era, age_ns, offset_ns in told if origin_of(era) == origin_of(latest)]
 
-    def _bound_ns(self, poll: _Poll) -> int:
-        """The most that the time can safely be when we take it over from another leader.
+    def _may_have_been_left(self, poll: _Poll, now_ns: int) -> bool:
+        """Whether the others may have gone on with a lower time, and the replicas that knew of it have restarted.
 
-        Unless a majority has a time, the replicas that knew how it went on may have restarted. The lowest wall clock is safe then: any
-        majority has one that is no higher than the true median. A time of the last view that the logs show can only have been steered.
+        They cannot if a majority has a time still, or had one lately. A view's number would tell less: an epoch's first view has no merge,
+        and many views pass without a change of the time.
         """
-        having = sum(self._answers[peer].cluster_ns > 0 for peer in poll.heard) + (self.offset_ns is not None)
-        if having >= self._group.quorums.majority:
-            return _NEVER
-        steered_ns = [_least_ns(offset_ns, age_ns) for age_ns, offset_ns in poll.times if poll.latest >= self._last_era]
-        return max([min(self._clocks.offsets_ns().values()), *steered_ns])
+        answers = [self._answers[peer] for peer in poll.heard]
+        having = sum(answer.cluster_ns > 0 for answer in answers) + (self.offset_ns is not None)
+        return having < self._group.quorums.majority and not (self.was_shared(now_ns) or any(answer.was_shared for answer in answers))
 
     def _enter_era(self, latest: Era, origin: Era) -> None:
         """Go on with the `latest` era under this origin, or begin an era if we have not kept the time in this view yet."""
@@ -323,6 +322,9 @@ class Timekeeper:
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
         readings = [[peer, *reading.snapshot()] for peer, reading in self._readings.items()]
-        answers = [[peer, answer.cluster_ns > 0, answer.quality, answer.age_ns] for peer, answer in sorted(self._answers.items())]
+        answers = [
+            [peer, answer.cluster_ns > 0, answer.quality, answer.age_ns, answer.was_shared]
+            for peer, answer in sorted(self._answers.items())
+        ]
         own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self.slack_ns, self._steered_ns, self._shared, self._left_origin]
-        return [*own, self._kept_view, self._led_view, self._last_era, self.resumed_view, self._since_ns, readings, answers]
+        return [*own, self._kept_view, self._led_view, self.resumed_view, self._since_ns, readings, answers]
