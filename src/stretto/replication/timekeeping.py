@@ -287,8 +287,8 @@ class Timekeeper:
     def _may_have_been_left(self, poll: _Poll, now_ns: int) -> bool:
         """Whether the others may have gone on with a lower time, and the replicas that knew of it have restarted.
 
-        They cannot if a majority has a time still, or had one lately. A view's number would tell less: an epoch's first view has no merge,
-        and many views pass without a change of the time.
+        They cannot if a majority has a time. One that a majority had lately counts too, or one slow clock would set it back; only such a
+        takeover in the last seconds can have left it. Views tell less: an epoch's first has no merge, and most do not change the time.
         """
         answers = [self._answers[peer] for peer in poll.heard]
         having = sum(answer.cluster_ns > 0 for answer in answers) + (self.offset_ns is not None)
