@@ -37,7 +37,8 @@ class Stamps:
         self.limit_ns = _NEVER if shared.port.wall_ns is None else -_NEVER
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._logged_ns = 0  # the latest stamp that the log allowed when we came into our view; 0 if it had no time
-        self._lead = -1, 0  # the last view whose time we had, and the end of the lead over the log that we allow since
+        self._timed_view = -1  # the last view whose time we had
+        self._lead_end_ns = 0  # where the lead over the log ends that we allow since that view
         self._held = PendingRequests(shared.config.limits.max_pending_requests, shared.pending.accept)
 
     def allows(self, time_ns: int) -> bool:
@@ -68,10 +69,10 @@ class Stamps:
         """
         if self._port.wall_ns is None:
             return
-        if self._lead[0] != self._keeper.view:
-            self._lead = self._keeper.view, time_ns + LEAD_NS
+        if self._timed_view != self._keeper.view:
+            self._timed_view, self._lead_end_ns = self._keeper.view, time_ns + LEAD_NS
         has_lead = time_ns and not self._group.is_leader
-        self._logged_ns = max(time_ns, min(self._lead[1], time_ns + LEAD_NS)) if has_lead else time_ns
+        self._logged_ns = max(time_ns, min(self._lead_end_ns, time_ns + LEAD_NS)) if has_lead else time_ns
         self.forget_limit()
 
     def begin_merge(self, view: int) -> None:
@@ -92,4 +93,4 @@ class Stamps:
 
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
-        return [self._logged_ns, *self._lead, list(self._held)]
+        return [self._logged_ns, self._timed_view, self._lead_end_ns, list(self._held)]
