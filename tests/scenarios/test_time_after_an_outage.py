@@ -248,3 +248,15 @@ def test_a_time_that_was_taken_over_and_never_shared_does_not_outlast_a_restart(
     cluster.serve(forgetful)
     assert 0 < served < len(cluster.told)
     cluster.check_told()
+
+
+@pytest.mark.parametrize("leader_s", [0, 5])
+def test_replicas_that_end_a_long_operation_one_after_the_other_keep_their_view(leader_s):
+    cluster = Cluster(timeouts=replace(NO_SUSPICION, client_retransmit_ms=20))
+    cluster.call()
+    leader, view = cluster.replicas[0], cluster.replicas[0].node.view
+    for replica, seconds in zip(cluster.replicas, [leader_s, 5.3, 5.35], strict=True):
+        cluster.world.at(cluster.world.now_ns + round(seconds * SECOND), replica.release, replica.hold())
+    cluster.run(5.1)
+    assert cluster.ahead_s() == pytest.approx(0, abs=0.2)
+    assert leader.node.view == view

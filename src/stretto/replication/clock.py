@@ -16,6 +16,7 @@ from stretto.core.node import Address, Message
 from stretto.replication.messages import GetTime, StartView, TimeQuality, TimeReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.pauses import Pauses
+from stretto.replication.readings import FRESH_NS
 from stretto.replication.stamps import LEAD_NS, Stamps
 from stretto.replication.timekeeping import Timekeeper
 from stretto.replication.wall_clocks import LATEST_NS, LONGEST_ROUND_TRIP_NS, ClockSamples
@@ -178,6 +179,9 @@ class ClusterClock(Part):
         now_ns = self.port.boot_ns
         self.samples.add(source, message.sent_ns, message.wall_ns, now_ns)
         self._round_trips_ns[source].append(now_ns - message.sent_ns)
+        if self._is_stale() and now_ns - max(self._answered_ns.values(), default=now_ns) > FRESH_NS - INTERVAL_NS:
+            self._questions = 0  # a long operation or a partition has ended, so the others may answer soon too
+            self.port.set_timer("clock", _SOON_NS)
         self._answered_ns[source] = now_ns
         self._unheard.discard(source)
         was_kept = self.keeper.quality(now_ns) is TimeQuality.KEPT
