@@ -245,7 +245,7 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
     from stretto.runtime.status import ask_members
 
     question = partial(Reconfigure, epoch=config.epoch_number, replicas=places)
-    reason = "a member that stays did not confirm it in time: see stretto status, or raise view_change_timeout_ms for a slow network"
+    reason = "a member that stays did not confirm it in time: see stretto status, or raise view_change_timeout_ms for slow disks or links"
     shows_at = time.monotonic()
     new = [place for place in places if place not in config.places]
     said = [member["metrics"] or {} for member in ask_members(config)]
