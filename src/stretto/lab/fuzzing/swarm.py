@@ -78,9 +78,10 @@ def draw_spec(
     sessions = round(between(1, 40))
     drawn: Literal["memory", "disk"] = random.choice(("memory", "disk"))
     durability = fixed.durability or drawn
-    likely = 0.7 if fixed.faults else 0.35
     possible = [name for name in faults_for(durability, sequencers) if not fixed.faults or name in fixed.faults]
-    faults = tuple(name for name in possible if name not in (MEMBER, OLD_FILE, RESTORE, *OF_SECONDS) and random.random() < likely)
+    faults = tuple(
+        name for name in possible if name not in (MEMBER, OLD_FILE, RESTORE, *OF_SECONDS) and random.random() < _likelihood(fixed)
+    )
     pace = between(0.05, 1)
     timeouts = {name: round(getattr(Timeouts(), name) * pace * between(0.5, 2), 3) for name in Timeouts.__struct_fields__}
     transit = Delay("uniform", round(between(1_000, 200_000)), round(between(10, 50_000)))
@@ -117,13 +118,19 @@ def draw_spec(
     if "cpu_quota" in spec.weather:  # what comes while a machine stands still must have room, or hardly anything else gets in
         limits = msgspec.structs.replace(spec.limits, max_pending_requests=Limits().max_pending_requests)
         spec = msgspec.structs.replace(spec, costs=msgspec.structs.replace(costs, queue=Costs().queue), limits=limits)
+    return _with_extras(spec, possible, random, fixed, has_deadlines=has_deadlines).with_settings(fixed.settings)
+
+
+def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixed: Fixed, *, has_deadlines: bool) -> SimulationSpec:
+    """Add what only some runs have: changes of members, another order, identity files, a crowd, faults of time, a restore."""
+    seed, likely = spec.seed, _likelihood(fixed)
     if MEMBER in possible and (strike := Random(f"{MEMBER}/{seed}")).random() < likely:
         spec = _with_fault(_without(spec, APART_FROM_MEMBER), MEMBER, strike, fixed)
         if OLD_FILE in possible and strike.random() < _SHARE_OF_OLD_FILES:
             spec = _with_fault(spec, OLD_FILE, strike, fixed)
     if has_deadlines and not fixed.faults:
         spec = msgspec.structs.replace(spec, order=Random(f"order/{seed}").choice(("arrival", "arrival", "deadline", "auto")))
-    if durability == "memory" and not fixed.faults:
+    if spec.durability == "memory" and not fixed.faults:
         spec = msgspec.structs.replace(spec, identity_files=Random(f"identity_files/{seed}").random() < 0.5)
     if random.random() < 0.5 and "slow_operations" not in spec.weather:  # hundreds of callers would need many minutes
         spec = _crowded(spec, random, fixed.operations)
@@ -132,7 +139,12 @@ def draw_spec(
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)
     if RESTORE in possible and (strike := Random(f"{RESTORE}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
         spec = _with_fault(spec, RESTORE, strike, fixed)
-    return spec.with_settings(fixed.settings)
+    return spec
+
+
+def _likelihood(fixed: Fixed) -> float:
+    """The probability that a run has a certain fault."""
+    return 0.7 if fixed.faults else 0.35
 
 
 def _with_seconds(spec: SimulationSpec, faults: tuple[str, ...], random: Random, fixed: Fixed) -> SimulationSpec:
