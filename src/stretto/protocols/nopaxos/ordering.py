@@ -52,7 +52,7 @@ class Ordering(Part):
         shared: Shared,
         view_change: ViewChange,
         session: SequencerSession,
-        stamps: Stamps,
+        time_stamps: Stamps,
         append: Callable[[Request], None],
         answer_range: Callable[[int, int], None],
     ) -> None:
@@ -60,7 +60,7 @@ class Ordering(Part):
         config = shared.config
         self.view_change = view_change
         self.session = session
-        self.stamps = stamps
+        self.time_stamps = time_stamps
         self.origin = 0
         self.known = 0
         self.out_of_order: dict[int, Request] = {}
@@ -121,7 +121,7 @@ class Ordering(Part):
         if position < next_position:
             return group.ignore("stamp for a place that is taken")
         time_ns = message.request.time_ns
-        if time_ns > self.stamps.limit_ns and not self.stamps.allows(time_ns):
+        if time_ns > self.time_stamps.limit_ns and not self.time_stamps.allows(time_ns):
             group.ignore("stamped far ahead of the cluster's time")
             return self.notice(position)  # as if it were lost
         if position == next_position and group.accepting:
