@@ -162,16 +162,25 @@ class ClusterClock(Part):
             self.port.set_timer("clock", 0)
 
     def _tell(self, asker: Address, sent_ns: int) -> None:
-        now_ns = self.port.boot_ns
-        self.keeper.steer(now_ns)
-        offset_ns = self.keeper.offset_ns
-        cluster_ns, age_ns = (0, 0) if offset_ns is None else (now_ns + offset_ns, self.keeper.age_ns(now_ns))
-        median_ns = now_ns + self.samples.offset_ns if self.samples.known else 0
-        quality = self.keeper.quality(now_ns) if asker in self.group.peers or self.keeper.is_shared(now_ns) else TimeQuality.STALE
-        group, confirms = self.group, self.group.is_in_view and not self._ends_epoch()
-        times = sent_ns, min(self.port.wall_ns or 0, LATEST_NS), cluster_ns, quality, median_ns
-        answer = *times, group.life, self.state.committed, self.keeper.era, age_ns, group.n, confirms, group.view, self.keeper.slack_ns
-        self.port.send(asker, TimeReply(*answer, self.keeper.was_shared(now_ns)))
+        now_ns, group, keeper = self.port.boot_ns, self.group, self.keeper
+        keeper.steer(now_ns)
+        answer = TimeReply(
+            sent_ns,
+            wall_ns=min(self.port.wall_ns or 0, LATEST_NS),
+            cluster_ns=0 if keeper.offset_ns is None else now_ns + keeper.offset_ns,
+            quality=keeper.quality(now_ns) if asker in group.peers or keeper.is_shared(now_ns) else TimeQuality.STALE,
+            median_ns=now_ns + self.samples.offset_ns if self.samples.known else 0,
+            life=group.life,
+            committed=self.state.committed,
+            era=keeper.era,
+            age_ns=0 if keeper.offset_ns is None else keeper.age_ns(now_ns),
+            replicas=group.n,
+            confirms=group.is_in_view and not self._ends_epoch(),
+            view=group.view,
+            slack_ns=keeper.slack_ns,
+            was_shared=keeper.was_shared(now_ns),
+        )
+        self.port.send(asker, answer)
 
     def on_time_reply(self, source: Address, message: TimeReply) -> None:
         """Take another replica's clocks. Report when our wall clock is far from the median, and when it is not any more."""
