@@ -27,7 +27,7 @@ _NEVER = 1 << 63
 class Stamps:
     """Judges stamps. `limit_ns`: the latest that was allowed at the last check. Stamps up to it need no new check.
 
-    Parameters: `on_refused`, which is called for each stamp beyond the limit. Without a wall clock, every stamp is allowed.
+    Without a wall clock, no stamp is beyond that limit. Parameters: `on_refused`, which is called for each stamp that is not allowed.
     """
 
     def __init__(self, shared: Shared, keeper: Timekeeper, on_refused: Callable[[], None]) -> None:
@@ -51,7 +51,7 @@ class Stamps:
                 self.note_log(self._state.time_ns)
             limits_ns += [self._logged_ns] if self._logged_ns else []
         if not limits_ns:
-            return self._port.wall_ns is None or not self._state.committed
+            return not self._state.committed
         self.limit_ns = min(limits_ns)
         if time_ns > self.limit_ns:
             self._on_refused()
@@ -76,9 +76,8 @@ class Stamps:
         self.forget_limit()
 
     def begin_merge(self, view: int) -> None:
-        """We are about to start our view with logs of this one. If we have its time, no entry is of a lower time than ours."""
-        if self._keeper.view == view:
-            self._keeper.view = self._group.view
+        """We are about to start our view with logs of this one."""
+        self._keeper.succeed(view)
         self.note_log(self._state.time_at(self._state.committed))
 
     def hold(self, request: Request) -> None:

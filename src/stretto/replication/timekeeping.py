@@ -115,6 +115,11 @@ class Timekeeper:
         self.offset_ns, self.era, self._confirmed_ns, self._shared = former.offset_ns, former.era, former._confirmed_ns, former._shared
         self.slack_ns = former.slack_ns
 
+    def succeed(self, view: int) -> None:
+        """We start our view with logs of this one. If we have its time, that is our view's too: no entry is of a lower time."""
+        if self.view == view:
+            self.view = self._group.view
+
     @property
     def is_median(self) -> bool:
         """Whether the time is the median of the wall clocks: a member of an earlier release tells that, and all must tell the same."""

@@ -147,8 +147,8 @@ MUTANTS = (
     Mutant(
         "stamp-merged-by-a-former-view",
         "A new leader relies on its time only if that is of the view whose logs it merges",
-        _STAMPS,
-        "if self._keeper.view == view:",
+        _TIMEKEEPING,
+        "if self.view == view:",
         "if True:",
         _WENT_BACK,
     ),
