@@ -252,7 +252,7 @@ def test_a_limit_that_was_allowed_once_is_not_computed_again() -> None:
 
 def test_a_replica_that_has_just_started_allows_no_stamp_until_it_has_heard_the_others() -> None:
     port, clock = clock_of()
-    assert clock.stamps.allows(T), "a new cluster has no leases, and its first calls need not wait"
+    assert not clock.stamps.allows(T), "a merge could put it behind the first lease of a new cluster"
     clock.state.append(Request(CLIENT, OPEN_SESSION, 1, T - HOUR, 0, ()))
     clock.state.commit_up_to(1)
     assert not clock.stamps.allows(T), "its wall clock may be ahead of the cluster's time"

@@ -146,3 +146,11 @@ def test_a_limit_is_checked_anew_when_the_time_has_gone_back():
     assert clock.stamps.allows(T)
     clock.on_time_reply(0, replace(reply(port, KEPT, -HOUR), era=(0, 0, 0, 8)))
     assert clock.stamps.limit_ns < T
+
+
+def test_a_merge_in_a_new_cluster_is_not_judged_by_the_entries_that_it_merges():
+    _, clock = clock_of(2)
+    clock.state.append(Request(CLIENT, 1, 1, T, 0, ()))
+    clock.group.view = 2
+    clock.stamps.begin_merge(1)
+    assert not clock.stamps.allows(T)

@@ -42,16 +42,16 @@ class Stamps:
         self._held = PendingRequests(shared.config.limits.max_pending_requests, shared.pending.accept)
 
     def allows(self, time_ns: int) -> bool:
-        """Whether a stamp is not too far ahead of the cluster's time. In a new cluster, nothing limits the first stamp."""
+        """Whether a stamp is not too far ahead of the cluster's time. A replica that knows no time allows only requests without one."""
         now_ns, keeper = self._port.boot_ns, self._keeper
         lead_ns = 2 * self._skew_ns if keeper.is_median else min(2 * self._skew_ns, LEAD_NS)
         limits_ns = [] if (least_ns := keeper.least_offset_ns(now_ns)) is None else [now_ns + least_ns + lead_ns]
         if keeper.lacks_views_time:
             if not self._logged_ns:
-                self.note_log(self._state.time_ns)
+                self.note_log(self._state.time_at(self._state.committed))
             limits_ns += [self._logged_ns] if self._logged_ns else []
         if not limits_ns:
-            return not self._state.committed
+            return not time_ns
         self.limit_ns = min(limits_ns)
         if time_ns > self.limit_ns:
             self._on_refused()
