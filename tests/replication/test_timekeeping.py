@@ -658,3 +658,16 @@ def test_a_time_that_was_shared_lately_is_not_lowered_to_the_slow_clock_of_a_res
     clock.stamps.begin_merge(2)
     clock.on_time_reply(1, replace(reply(port, FRESH), era=(0, 1, 0, 7)))
     assert clock.keeper.offset_ns == T
+
+
+def test_a_lone_time_is_not_lowered_to_the_clock_of_a_replica_that_no_longer_answers():
+    """That clock may have been set right since."""
+    port, clock = clock_of(1)
+    clock.on_time_reply(2, replace(reply(port, FRESH), wall_ns=T - HOUR))
+    clock.on_time_reply(0, reply(port, KEPT))
+    port.advance(15_000 * MS)
+    clock.group.view = clock.group.last_normal_view = 1
+    clock.on_time_reply(0, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
+    for _ in range(6):
+        clock.on_timer()
+    assert (clock.keeper.offset_ns, clock.keeper.quality(port.now_ns)) == (T, KEPT)

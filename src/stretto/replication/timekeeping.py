@@ -264,7 +264,8 @@ class Timekeeper:
         if not is_ours:
             self._steered_ns = None
             if self._may_have_been_left(poll, now_ns):  # any majority has a clock that is no higher than the true median
-                highest_ns = min(highest_ns, *self._clocks.offsets_ns().values())
+                clocks_ns = self._clocks.offsets_ns()
+                highest_ns = min(highest_ns, *(clocks_ns[member] for member in (self._group.index, *poll.heard)))
         if not is_ours or poll.may_be_behind:
             step = self._group.port.random.randrange(1, _ORIGINS)
             origin = (max(sum(origin), self._left_origin) + step,)  # higher, since the rest of the era may stay
