@@ -285,3 +285,11 @@ def test_version_4_collects_garbage_again_after_a_script_with_weak_tables():
     (state,) = runtime._kept
     run(machine, b"EVAL", b"for i = 1, 100 do local text = string.rep('x', 1e6) .. i end", b"0")
     assert runtime._kept == [state]
+
+
+def test_a_script_with_the_text_of_a_library_does_not_name_its_errors():
+    library = b"#!lua name=l\nredis.register_function('f', function() return select(2, pcall(function() error('x') end)) end)"
+    store = Store()
+    store.call([b"SCRIPT", b"LOAD", b"--" + library], 2)
+    store.call([b"FUNCTION", b"LOAD", library], 2)
+    assert "user_function" in repr(store.call([b"FCALL", b"f", b"0"], 2))

@@ -88,7 +88,7 @@ class _State:
         most_bytes = self.memory.most_bytes
         self._functions = library_of(version) | STRUCT
         self._random: Random | None = None
-        self._codes: dict[bytes, Any] = {}
+        self._codes: dict[tuple[int, bytes], Any] = {}  # by kind too: compiled code keeps the name that its errors show
         functions: dict[bytes, Callable[..., Any]] = {
             b"call": self._call,
             b"call_many": self._call_many,
@@ -109,7 +109,7 @@ class _State:
         self.host, self._random = host, None
         try:
             tables = [self.lua.table_from(each) if isinstance(each, list | tuple) else each for each in arguments]
-            status, result = self.begin[kind](self._boxed(code), *tables)
+            status, result = self.begin[kind](self._boxed(kind, code), *tables)
         except lua51.LuaMemoryError:
             status = b"memory"
         finally:
@@ -132,13 +132,13 @@ class _State:
             if type(error) is MemoryError:
                 raise
 
-    def _boxed(self, code: bytes) -> Any:
+    def _boxed(self, kind: int, code: bytes) -> Any:
         """A table of Lua that holds this code and, later, what it is compiled to. Passing the code itself would copy it each time."""
-        box = self._codes.get(code)
+        box = self._codes.get((kind, code))
         if box is None:
             if len(self._codes) == _MOST_COMPILED:
                 self._codes.clear()
-            box = self._codes[code] = self.lua.table_from((code,))
+            box = self._codes[kind, code] = self.lua.table_from((code,))
         return box
 
     def _call(self, *words: Any) -> Any:
