@@ -22,6 +22,8 @@ class OrderedKeys:
 
     Invariant: `_chunks[i]` holds, in order, the keys that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist. A
     chunk is empty only if it is the only one. How the keys are divided into chunks depends on their history; no result does.
+
+    `add` and `remove` call nothing while the invariant is broken, since the stack can end at any call.
     """
 
     __slots__ = ("_bounds", "_chunks")
@@ -39,8 +41,8 @@ class OrderedKeys:
         if len(chunk) > _MOST:
             upper = chunk[_MOST // 2 :]
             del chunk[_MOST // 2 :]
-            self._chunks.insert(place + 1, upper)
-            self._bounds.insert(place, upper[0])
+            self._chunks[place + 1 : place + 1] = [upper]
+            self._bounds[place:place] = [upper[0]]
 
     def extend(self, keys: Iterable[Any]) -> None:
         """Add many keys, which must be missing. That is fast if they are greater than all present keys."""
@@ -63,7 +65,7 @@ class OrderedKeys:
         del chunk[bisect_left(chunk, key)]
         if not chunk and self._bounds:
             del self._chunks[place]
-            del self._bounds[max(place - 1, 0)]
+            del self._bounds[place - 1 if place else 0]
 
     def span(self, start: Any = None, stop: Any = None, reverse: bool = False) -> Iterator[Any]:
         """The keys with `start` <= key < `stop`, in ascending or descending order. The keys must not change during the iteration."""

@@ -62,11 +62,11 @@ class PartedDict:
     def __setitem__(self, key: Any, value: Any) -> None:
         place = hash((key,)) & self._mask
         part = self._parts[place]
-        size = len(part)
+        is_new = key not in part
         part[key] = value
-        if len(part) > size:
-            self._size += 1
-            if size >= PART:
+        if is_new:
+            self._size += 1  # before any call, at which the stack could end
+            if len(part) > PART:
                 self._divide(place)
 
     def __delitem__(self, key: Any) -> None:
@@ -99,8 +99,9 @@ class PartedDict:
     def clear(self) -> None:
         """See `dict`."""
         for part in self._parts:
+            size = len(part)
             part.clear()
-        self._size = 0
+            self._size -= size
 
     def parts(self) -> Iterator[dict[Any, Any]]:
         """Yield each part once. The items may change meanwhile: a key that stays is in exactly one of the yielded parts.
@@ -141,7 +142,7 @@ class PartedDict:
             if len(parts) == _MAX_PARTS:
                 return  # the hashes collide, so dividing would not help
             parts += parts
-            self._mask = len(parts) - 1
+            self._mask = 2 * self._mask + 1
         divided: list[dict[Any, Any]] = [{} for _ in range(_WAYS)]
         for key, value in part.items():
             divided[hash((key,)) // bit % _WAYS][key] = value
