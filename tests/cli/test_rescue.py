@@ -213,13 +213,13 @@ def test_the_last_survivor_is_not_taken_for_a_forgotten_file(tmp_path, monkeypat
     assert run(["backup", "rescue", "data", "at-12:30", "--config", "cluster.toml"]) == 0
 
 
-def rescue_running(folder, monkeypatch, **metrics):
-    """Rescue a replica that has these metrics, and sends nothing. Returns the exit status and its address."""
+def rescue_running(folder, monkeypatch, changes=(), **metrics):
+    """Rescue a replica that has these metrics with their present `changes`, and sends nothing. Returns the exit status and its address."""
     config = loopback_config(3, "adaptive", CONFIG.service)
     usual = {"status": "normal", "in_service": True, "life": "aa", "view": 2, "last_normal_view": 2, "rolled_back_operations": 0}
     metrics = usual | {"committed": 0} | metrics
     monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: config)
-    monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics)
+    monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics | dict(changes))
     address = "{}:{}".format(*config.places[1])
     return run(["backup", "rescue", address, str(folder / "rescued"), "--config", config_in(folder), "--json"]), address
 
@@ -237,6 +237,13 @@ def test_a_process_that_is_not_in_service_is_not_left_out_if_it_has_a_log(tmp_pa
     monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)
     rescue_running(tmp_path, monkeypatch, status=status, in_service=False, last_position=210)
     assert "no data has come from" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("busy", "status"), [(None, 0), ({"for_s": 0.1}, 1)])
+def test_a_rescue_does_not_end_where_a_busy_replica_had_rolled_back_for_a_moment(tmp_path, monkeypatch, busy, status):
+    later = {}
+    monkeypatch.setattr("stretto.cli.rescuing.copy_state", AsyncMock(side_effect=lambda *_, **__: later.update(last_position=12)))
+    assert rescue_running(tmp_path, monkeypatch, later, last_position=8, busy=busy)[0] == status
 
 
 def test_a_replica_that_waits_for_its_disk_is_not_left_out(tmp_path, monkeypatch, capsys):

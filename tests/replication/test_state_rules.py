@@ -68,6 +68,7 @@ def test_entries_that_are_rolled_back_are_counted():
     append(state)
     state.roll_back_to(1)
     assert state.rolled_back_operations == 2
+    assert state.rolled_back_from == state.log.last + 2
 
 
 def test_a_clients_operation_that_looks_like_a_configuration_is_none():

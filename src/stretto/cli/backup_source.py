@@ -58,11 +58,11 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
             epoch, target = latest, None
         known = _most_advanced(config, {index: metrics for index, metrics in known.items() if metrics.get("epoch", 0) == epoch})
         if target is None and len(known) > config.n // 2:
-            target = max(metrics["last_position"] for metrics in known.values())
+            target = max(map(_last_position, known.values()))
         if target == 0:
             raise StrettoError("the cluster has executed nothing yet, so there is nothing to copy")
         # What is not committed may be rolled back, so that no log reaches the target. Then all logs end at one committed position.
-        ends = {position for metrics in known.values() for position in (metrics["committed"], metrics["last_position"])}
+        ends = {position for metrics in known.values() for position in (metrics["committed"], _last_position(metrics))}
         is_quiet = len(known) > config.n // 2 and len(ends) == 1
         for index, metrics in sorted(known.items(), key=lambda item: item[0] == item[1]["leader"]):
             if target is not None and (metrics["committed"] >= target or is_quiet):
@@ -76,6 +76,11 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
                 problem = f"the observer stays at position {observed['committed']:,}, behind the members; leave out --from"
         time.sleep(_PAUSE_SECONDS)
     raise ClusterUnavailable(problem)
+
+
+def _last_position(metrics: dict[str, Any]) -> int:
+    """Where a replica's log ends, at most. One that is busy may have rolled back entries of answered calls, and be about to redo them."""
+    return int(max(metrics["last_position"], metrics.get("rolled_back_from", 0) if metrics.get("busy") else 0))
 
 
 def _in_service(config: ClusterConfig) -> _Answers:

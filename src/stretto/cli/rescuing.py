@@ -128,7 +128,8 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     with BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
         asyncio.run(copy_state(asked, protocol_for(config).message_types, index, position, writer, progress, rescues=True))
         after = fetch_metrics(asked, index)
-        if any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
+        may_be_redoing = before.get("busy") and before["last_position"] != after["last_position"]  # what it has just rolled back
+        if may_be_redoing or any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
     if missing := before["last_position"] - position:

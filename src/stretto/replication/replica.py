@@ -427,6 +427,7 @@ class Replica(ABC):
             "sessions": len(state.sessions.records),
             "pending_requests": len(self.pending),
             "rolled_back_operations": state.rolled_back_operations,
+            "rolled_back_from": state.rolled_back_from,
             "ignored_messages": dict(group.ignored),
         }
         for part in self.parts:

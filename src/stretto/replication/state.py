@@ -63,6 +63,7 @@ class ReplicatedState:
     - `operations`: how many operations the log has had up to its last entry; an entry without any counts as one.
     - `configuration`: the present one; it begins with version 1 and the given `max_sessions` and `max_result_bytes`. `is_sealed`: whether
       the last entry is a configuration that is not committed yet.
+    - `rolled_back_from`: the highest position from which the log was rolled back. The entries may come back in the same call.
     - `membership`: the members after the last change that is committed; None if there was none.
     - `events`: the events of uncommitted entries, by position. `keeps_events`: whether they become news when they are committed. A program
       that takes no news leaves it False; committed events are then dropped.
@@ -83,7 +84,7 @@ class ReplicatedState:
         *("_due", "_is_large", "made_events", "_news", "_parameters", "_repeats", "agreement", "arrival", "attempted", "checkpoints"),
         *("committed", "committed_in_view", "configuration", "effects", "events", "has_news", "is_sealed", "keeps_events", "life", "log"),
         *("machine", "membership", "on_checkpoint", "on_large_result", "operations", "persist", "rolled_back_operations", "sessions"),
-        *("time_ns",),
+        *("time_ns", "rolled_back_from"),
     )
 
     size, kept_after = _of("checkpoints", "size"), _of("checkpoints", "kept_after")
@@ -104,17 +105,15 @@ class ReplicatedState:
         self.machine = machine
         self.time_ns = 0
         self.committed = self.committed_in_view = 0
-        self.rolled_back_operations = 0
+        self.rolled_back_operations = self.rolled_back_from = 0
         self.persist: Callable[[Message], None] | None = None
         self.on_checkpoint: Callable[[], None] | None = None
         self.on_large_result: Callable[[bytes, bytes], None] | None = None
         self.events: list[tuple[int, MadeEvents]] = []
-        self.keeps_events = False
-        self.has_news = False
+        self.keeps_events = self.has_news = False
         self._news = News()
         self._due = NEVER  # the first position whose commit calls `_settle`
-        made = machine.events if isinstance(machine, PublishingMachine) else []
-        self.made_events: list[tuple[str, bytes]] = made
+        self.made_events: list[tuple[str, bytes]] = machine.events if isinstance(machine, PublishingMachine) else []
         self.configuration = Configuration(1, max_sessions, max_result_bytes=max_result_bytes)
         self.attempted = 1
         self.membership: Membership | None = None
@@ -320,6 +319,7 @@ class ReplicatedState:
     def roll_back_to(self, position: int) -> list[Request]:
         """Undo every operation after `position`, the last one first. Returns their requests in the order of the log."""
         assert self.committed <= position <= self.log.last, f"cannot roll back to {position}: {self.committed} is committed"
+        self.rolled_back_from = max(self.rolled_back_from, self.log.last)
         removed = self.log.entries(position + 1)
         followed, effects = self.checkpoints.followed(), self.effects
         for place in range(self.log.last, position, -1):
