@@ -1,27 +1,32 @@
-"""A change of a container is undone wherever it stops. The stack can end at any call, also at one of a built-in function."""
+"""A change of a container is undone wherever it stops.
 
+The stack can end at any call, also at one of a built-in function. A signal's handler needs it too, after a call or in a loop.
+"""
+
+import dis
 import sys
 from itertools import count
 
 import pytest
 
 from stretto.services import containers, ordered, parted
-from stretto.services.containers import Map, SortedMap, SortedSet
+from stretto.services.containers import List, Map, SortedMap, SortedSet
 from stretto.services.journal import roll_back
+from stretto.services.service import Service
 
-KEYS = range(0, 40, 2)
+KEYS = range(0, 16, 2)
 
 
 @pytest.fixture(autouse=True)
 def small_chunks_and_parts(monkeypatch):
     monkeypatch.setattr(ordered, "_MOST", 4)
-    monkeypatch.setattr(parted, "PART", 4)
+    monkeypatch.setattr(parted, "PART", 2)
     for module in (containers, parted):
-        monkeypatch.setattr(module, "LARGE", 24)
+        monkeypatch.setattr(module, "LARGE", 8)
 
 
 def grow(container):
-    for key in range(1, 120, 2):
+    for key in range(1, 21, 2):
         container.add(key) if isinstance(container, SortedSet) else container.__setitem__(key, key)
 
 
@@ -35,38 +40,83 @@ def grow_and_clear(container):
     container.clear()
 
 
-def is_stopped(change, container, calls):
-    """Make the change, and let it fail at the call after these. Returns False if it has fewer."""
-    left = iter(range(calls))
+def is_stopped(change, container, steps):
+    """Make the change, and let it fail after this many steps. Returns False if it has fewer."""
+    left = iter(range(steps))
 
-    def watch(frame, event, _):
-        if event in ("call", "c_call") and frame.f_globals["__name__"].startswith("stretto") and next(left, None) is None:
+    def step(frame):
+        if frame.f_globals["__name__"].startswith("stretto") and next(left, None) is None:
             raise RecursionError
 
-    sys.setprofile(watch)
+    def watch_calls(frame, event, _):
+        if event in ("call", "c_call", "c_return"):
+            step(frame)
+
+    def watch_loops(frame, event, _):
+        frame.f_trace_opcodes = True
+        if event == "opcode" and "JUMP_BACKWARD" in dis.opname[frame.f_code.co_code[frame.f_lasti]]:
+            step(frame)
+        return watch_loops
+
+    former = sys.gettrace()
+    sys.settrace(watch_loops)
+    sys.setprofile(watch_calls)
     try:
         change(container)
     except RecursionError:
         return True
     finally:
         sys.setprofile(None)
+        sys.settrace(former)
     return False
 
 
 @pytest.mark.parametrize("change", [grow, shrink, grow_and_clear])
 @pytest.mark.parametrize("kind", [Map[int, int], SortedMap[int, int], SortedSet[int]], ids=["Map", "SortedMap", "SortedSet"])
-def test_a_change_is_undone_at_whichever_call_it_stops(kind, change):
-    for calls in count():
+def test_a_change_is_undone_wherever_it_stops(kind, change):
+    for steps in count():
         container, journal = kind(), []
         container.attach("Test.it", journal)
         state = list(KEYS) if isinstance(container, SortedSet) else [(key, key) for key in KEYS]
         container.restore(state)
-        if not is_stopped(change, container, calls):
+        if not is_stopped(change, container, steps):
             break
         for _ in range(2):
             roll_back(reversed(journal))
             journal.clear()
-            assert (container.state(), len(container)) == (state, len(KEYS)), calls
+            assert (container.state(), len(container)) == (state, len(KEYS)), steps
             grow(container)
             shrink(container)
-    assert calls >= len(KEYS)
+    assert steps >= len(KEYS)
+
+
+def change_list(items):
+    items.append(4)
+    items.insert(1, 5)
+    items[0] = items.pop(2)
+    items.pop()
+    items.clear()
+
+
+def test_a_change_of_a_list_is_undone_wherever_it_stops():
+    for steps in count():
+        items, journal = List[int](), []
+        items.attach("Test.it", journal)
+        items.restore([1, 2, 3])
+        if not is_stopped(change_list, items, steps):
+            break
+        roll_back(reversed(journal))
+        assert items.state() == [1, 2, 3], steps
+    assert steps > 10
+
+
+def test_an_event_is_withdrawn_wherever_publish_stops():
+    for steps in count():
+        service = Service()
+        context = service.__stretto_context__
+        context.time_ns, context.events[:] = 1, [("earlier", b"")]
+        if not is_stopped(lambda service: service.publish("topic"), service, steps):
+            break
+        roll_back(reversed(context.journal))
+        assert context.events == [("earlier", b"")], steps
+    assert steps > 3

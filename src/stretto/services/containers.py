@@ -8,7 +8,8 @@ may depend on history. A plain dict iterates in the order of insertion, which un
 sorting it in every loop would hide the cost; a `SortedMap` iterates in the order of its keys. Methods that read many items return a new
 list: an iterator over an index that changes meanwhile would show how the index is divided.
 
-A change may stop half done, when the stack ends. So it is recorded first, and its undo (`_insert`, `_take_back`) works at any point of it.
+A change may stop half done, when the stack ends: at any call, and in a signal's handler, which Python runs after a call or in a loop. So a
+change is recorded first, and its undo works at any such point of it.
 """
 
 from __future__ import annotations
@@ -382,12 +383,14 @@ def _set_item(container: List[V], index: int, value: V) -> None:
     container._items[index] = value
 
 
-def _insert_item(container: List[V], index: int, value: V) -> None:
-    container._items.insert(index, value)
+def _insert_item(container: List[V], index: int, value: V, former_length: int) -> None:
+    if len(container._items) < former_length:
+        container._items.insert(index, value)
 
 
-def _remove_item(container: List[V], index: int) -> None:
-    del container._items[index]
+def _remove_item(container: List[V], index: int, former_length: int) -> None:
+    if len(container._items) > former_length:
+        del container._items[index]
 
 
 class List(Container, Generic[V]):
@@ -434,7 +437,7 @@ class List(Container, Generic[V]):
     def append(self, value: V) -> None:
         """Add `value` at the end."""
         value = self._type.accept(value)
-        self._record((_remove_item, self, -1))
+        self._record((_remove_item, self, -1, len(self._items)))
         self._items.append(value)
 
     def extend(self, values: Iterable[V]) -> None:
@@ -446,14 +449,14 @@ class List(Container, Generic[V]):
         """Insert `value` before the item at `index`."""
         value = self._type.accept(value)
         place = slice(as_index(index), None).indices(len(self._items))[0]
-        self._record((_remove_item, self, place))
+        self._record((_remove_item, self, place, len(self._items)))
         self._items.insert(place, value)
 
     def pop(self, index: int = -1) -> V:
         """Remove the item at `index` and return it."""
         value = self._items[as_index(index)]
         place = index if index >= 0 else index + len(self._items)
-        self._record((_insert_item, self, place, value))
+        self._record((_insert_item, self, place, value, len(self._items)))
         del self._items[place]
         return value
 

@@ -23,7 +23,7 @@ class OrderedKeys:
     Invariant: `_chunks[i]` holds, in order, the keys that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist. A
     chunk is empty only if it is the only one. How the keys are divided into chunks depends on their history; no result does.
 
-    `add` and `remove` call nothing while the invariant is broken, since the stack can end at any call.
+    `add` and `remove` call nothing while chunks and bounds disagree, since the stack can end at any call.
     """
 
     __slots__ = ("_bounds", "_chunks")

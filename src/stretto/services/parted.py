@@ -98,10 +98,8 @@ class PartedDict:
 
     def clear(self) -> None:
         """See `dict`."""
-        for part in self._parts:
-            size = len(part)
-            part.clear()
-            self._size -= size
+        empty: dict[int, dict[Any, Any]] = {id(part): {} for part in self._parts}  # `parts` may be on its way through these places
+        self._parts, self._size = [empty[id(part)] for part in self._parts], 0
 
     def parts(self) -> Iterator[dict[Any, Any]]:
         """Yield each part once. The items may change meanwhile: a key that stays is in exactly one of the yielded parts.
@@ -146,8 +144,7 @@ class PartedDict:
         divided: list[dict[Any, Any]] = [{} for _ in range(_WAYS)]
         for key, value in part.items():
             divided[hash((key,)) // bit % _WAYS][key] = value
-        for other in range(place & bit - 1, len(parts), bit):
-            parts[other] = divided[other // bit % _WAYS]
+        parts[place & bit - 1 :: bit] = divided * (len(parts) // bit // _WAYS)  # in one step, since the stack can end in a loop
 
 
 def values_of(items: dict[Any, Any] | PartedDict, keys: Iterable[Any], default: Any) -> list[Any]:

@@ -228,8 +228,8 @@ class Service:
         size = len(name) + len(encoded)
         if size > MOST_EVENT_BYTES:
             raise ValueError(f"an event of {size} bytes; at most {MOST_EVENT_BYTES} are allowed")
-        context.events.append((name.decode(), encoded))
-        context.journal.append((_withdraw, context))
+        context.events += [(name.decode(), encoded)]  # no call, at which the stack could end, comes between these two
+        context.journal += [(_withdraw, context)]
 
 
 def _withdraw(context: _Context) -> None:
