@@ -20,9 +20,10 @@ KEYS = range(0, 16, 2)
 @pytest.fixture(autouse=True)
 def small_chunks_and_parts(monkeypatch):
     monkeypatch.setattr(ordered, "_MOST", 4)
-    monkeypatch.setattr(parted, "PART", 2)
+    monkeypatch.setattr(parted, "PART", 4)
+    monkeypatch.setattr(parted, "_WAYS", 2)
     for module in (containers, parted):
-        monkeypatch.setattr(module, "LARGE", 8)
+        monkeypatch.setattr(module, "LARGE", 2)
 
 
 def grow(container):
@@ -42,10 +43,10 @@ def grow_and_clear(container):
 
 def is_stopped(change, container, steps):
     """Make the change, and let it fail after this many steps. Returns False if it has fewer."""
-    left = iter(range(steps))
+    taken = count()
 
     def step(frame):
-        if frame.f_globals["__name__"].startswith("stretto") and next(left, None) is None:
+        if frame.f_globals["__name__"].startswith("stretto") and next(taken) == steps:
             raise RecursionError
 
     def watch_calls(frame, event, _):
