@@ -117,6 +117,13 @@ def test_a_message_without_a_rule_is_for_no_replica() -> None:
     assert Recorder(PEER_RULES).take(0, prepare()) == "not for a replica"
 
 
+def test_a_replica_does_not_hear_its_own_messages() -> None:
+    """It would acknowledge its own entries, and count that as a follower's vote."""
+    refused = "from a sender that may not send it"
+    assert Recorder(LEADER_LOG_RULES, index=1).take(1, prepare()) == refused
+    assert Recorder(PEER_RULES, index=1).take(1, Entries(1, [])) == refused
+
+
 def test_a_prepare_counts_from_the_leader_of_its_view() -> None:
     follower = Recorder(LEADER_LOG_RULES, index=2)
     assert follower.take(1, prepare()) == ["hear 1", "handle"]

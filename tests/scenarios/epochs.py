@@ -175,7 +175,7 @@ class Epochs:
         """A node of an epoch that is over hears of the last one; its host has asked."""
         stage = self.last
         if isinstance(stage, NextStage) and stage.membership.epoch > epoch and address in self.stages[epoch].nodes:
-            self.stages[epoch].nodes[address].on_message(0, NewEpoch(stage.membership))
+            self.stages[epoch].nodes[address].on_message(int(address == 0), NewEpoch(stage.membership))
             self.stages[epoch]._end_burst(address)
 
     def run(self, duration_ns: int) -> None:

@@ -341,6 +341,8 @@ class Gate:
             return Sender.CLIENT in senders or (Sender.ADMIN in senders and role_of(source) is Role.ADMIN)
         if source >= n:
             return Sender.SEQUENCER in senders
+        if source == self._group.index and Sender.SEQUENCER not in senders:
+            return False  # a peer's outdated name may lead to our own address, and our answer would count as that peer's
         return Sender.REPLICA in senders or (Sender.LEADER in senders and message.view % n == source)
 
     def _otherwise(self, action: Action, reason: str, handler: Handler, source: Address, message: Any) -> None:
