@@ -40,6 +40,7 @@ from stretto.replication.messages import (
 from stretto.replication.records import EpochBegan
 from stretto.replication.replica import Replica
 from stretto.replication.sealing import needed_to_end, needed_to_stay
+from stretto.replication.state import ReplicatedState
 from stretto.replication.survivors import log_of
 from stretto.services.service import ServiceCodec, ServiceMachine, newest
 from stretto.testing.stage import InFlight, Stage
@@ -670,3 +671,24 @@ def test_only_random_bits_name_a_start_across_several_epochs(own, named, counts)
     members = Membership(2, b"", b"life", tuple(places(0)), (named,), 0, 9, b"")
     assert (carried_over(own, 0, members, members.replicas[0]) == named) == counts
     assert carried_over(own, 1, members, members.replicas[0]) == named
+
+
+def test_a_replica_says_that_its_epoch_ends_from_the_moment_of_the_commit(monkeypatch):
+    """The watchdog may answer for it before the change is executed. A backup would then miss all calls of the next epoch."""
+    epochs = Epochs(protocol("adaptive"), 3, machine)
+    client, stage = epochs.client(), epochs.last
+    stage.call(client, CODEC.encode("put", (b"a", b"1")))
+    stage.run(100 * MS)
+    replica, said, configure = stage.replicas[1], [], ReplicatedState._configure
+
+    def look_and_configure(state, former):
+        if state is replica.state:
+            said.append(replica.metrics()["is_ending"])
+        configure(state, former)
+
+    monkeypatch.setattr(ReplicatedState, "_configure", look_and_configure)
+    assert not replica.metrics()["is_ending"]
+    epochs.wait_to_join(places(3)[0])
+    stage.replicas[0].on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    stage.run(100 * MS)
+    assert said == [True]

@@ -42,6 +42,7 @@ from stretto.core.membership import Membership, Place
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
 from stretto.replication.clock import ClusterClock
+from stretto.replication.configurations import configuration_in, is_sealed
 from stretto.replication.messages import Join, JoinReply, NewEpoch, Reconfigure, ReconfigureReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import Known
@@ -280,10 +281,17 @@ class Reconfiguration(Part):
         return {
             "epoch": self.group.epoch,
             "membership": msgspec.to_builtins(self.group.successor if has_ended else self.group.membership),
-            "is_ending": self.group.successor is not None and not has_ended,
+            "is_ending": self._has_committed_change() and not has_ended,
             "places": list(map(_text, self._config.places)),
             "joining": [_text(place) for place in self.joining if self._is_joining(place)],
         }
+
+    def _has_committed_change(self) -> bool:
+        """Whether this epoch is over. Another thread may ask between the commit of the change and its execution."""
+        log = self.state.log
+        committed = [log.entry_at(log.last)] if self.state.committed == log.last > log.start else []
+        last = configuration_in(committed[0]) if is_sealed(committed) else None
+        return self.group.successor is not None or bool(last and last.membership and last.membership.epoch > self.group.epoch)
 
     def snapshot(self) -> Any:
         """See `Part`."""
