@@ -239,11 +239,12 @@ def test_a_restore_names_the_calls_that_the_code_cannot_execute(tmp_path, remove
     assert ("without its calls of removed, which this code cannot execute" in description) == removed
 
 
+@pytest.mark.parametrize("told", [{"rolled_back_from": 12}, {}], ids=["present release", "a670420"])
 @pytest.mark.parametrize("committed", [8, 5])
-def test_a_backup_waits_for_entries_that_a_busy_replica_has_just_rolled_back(monkeypatch, committed):
+def test_a_backup_waits_for_entries_that_a_busy_replica_has_just_rolled_back(monkeypatch, committed, told):
     """It has acknowledged them, and is installing a checkpoint that has them. The other two were cut off."""
     behind = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 8, "last_position": 8}
-    busy = behind | {"committed": committed, "last_position": committed, "rolled_back_from": 12, "busy": {"for_s": 0.1}}
+    busy = behind | {"committed": committed, "last_position": committed, "busy": {"for_s": 0.1}} | told
     done = behind | {"committed": 20, "last_position": 20, "rolled_back_from": 12}
     answers = iter([None, behind, busy, None, behind, done])
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: next(answers))
