@@ -14,7 +14,7 @@ from stretto.services.containers import List, Map, SortedMap, SortedSet
 from stretto.services.journal import roll_back
 from stretto.services.service import Service
 
-KEYS = range(0, 16, 2)
+KEYS, NEW_KEYS = range(0, 16, 2), range(1, 21, 2)
 
 
 @pytest.fixture(autouse=True)
@@ -26,14 +26,23 @@ def small_chunks_and_parts(monkeypatch):
         monkeypatch.setattr(module, "LARGE", 2)
 
 
-def grow(container):
-    for key in range(1, 21, 2):
+def filled(kind):
+    """A container with KEYS, its journal, and its state."""
+    container, journal = kind(), []
+    container.attach("Test.it", journal)
+    state = list(KEYS) if isinstance(container, SortedSet) else [(key, key) for key in KEYS]
+    container.restore(state)
+    return container, journal, state
+
+
+def grow(container, keys=NEW_KEYS):
+    for key in keys:
         container.add(key) if isinstance(container, SortedSet) else container.__setitem__(key, key)
 
 
-def shrink(container):
-    for key in KEYS:
-        container.discard(key) if isinstance(container, SortedSet) else container.pop(key)
+def shrink(container, keys=KEYS):
+    for key in keys:
+        container.discard(key) if isinstance(container, SortedSet) else container.pop(key, None)
 
 
 def grow_and_clear(container):
@@ -76,10 +85,7 @@ def is_stopped(change, container, steps):
 @pytest.mark.parametrize("kind", [Map[int, int], SortedMap[int, int], SortedSet[int]], ids=["Map", "SortedMap", "SortedSet"])
 def test_a_change_is_undone_wherever_it_stops(kind, change):
     for steps in count():
-        container, journal = kind(), []
-        container.attach("Test.it", journal)
-        state = list(KEYS) if isinstance(container, SortedSet) else [(key, key) for key in KEYS]
-        container.restore(state)
+        container, journal, state = filled(kind)
         if not is_stopped(change, container, steps):
             break
         for _ in range(2):
@@ -89,6 +95,18 @@ def test_a_change_is_undone_wherever_it_stops(kind, change):
             grow(container)
             shrink(container)
     assert steps >= len(KEYS)
+
+
+@pytest.mark.parametrize(("change", "clean_up", "keys"), [(grow, shrink, NEW_KEYS), (shrink, grow, KEYS)])
+@pytest.mark.parametrize("kind", [SortedMap[int, int], SortedSet[int]], ids=["SortedMap", "SortedSet"])
+def test_a_finally_may_go_on_with_a_half_changed_container(kind, change, clean_up, keys):
+    for steps in count():
+        container, journal, state = filled(kind)
+        if not is_stopped(change, container, steps):
+            break
+        clean_up(container, keys)
+        roll_back(reversed(journal))
+        assert (container.state(), len(container)) == (state, len(KEYS)), steps
 
 
 def change_list(items):

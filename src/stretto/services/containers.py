@@ -9,7 +9,7 @@ sorting it in every loop would hide the cost; a `SortedMap` iterates in the orde
 list: an iterator over an index that changes meanwhile would show how the index is divided.
 
 A change may stop half done, when the stack ends: at any call, and in a signal's handler, which Python runs after a call or in a loop. So a
-change is recorded first, and its undo works at any such point of it.
+change is recorded first, and its undo works at any such point of it, even after a `finally` has made further changes.
 """
 
 from __future__ import annotations
@@ -196,13 +196,11 @@ class SortedMap(Map[K, V], Generic[K, V]):
 
     def _insert(self, key: K, value: V) -> None:
         self._items[key] = value
-        if key not in self._order:
-            self._order.add(key)
+        self._order.add(key)
 
     def _take_back(self, key: K) -> None:
         super()._take_back(key)
-        if key in self._order:
-            self._order.remove(key)
+        self._order.remove(key)
 
     def _remove(self, key: K) -> None:
         del self._items[key]
@@ -325,14 +323,12 @@ class SortedSet(Container, Generic[K]):
 
     def _insert(self, member: K, value: None) -> None:
         self._items[member] = value
-        if member not in self._order:
-            self._order.add(member)
+        self._order.add(member)
 
     def _take_back(self, member: K) -> None:
         if member in self._items:
             del self._items[member]
-        if member in self._order:
-            self._order.remove(member)
+        self._order.remove(member)
 
     def _remove(self, member: K) -> None:
         del self._items[member]

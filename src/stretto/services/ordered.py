@@ -6,7 +6,7 @@ since it also counts positions.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from sys import maxsize
@@ -34,10 +34,13 @@ class OrderedKeys:
         self.extend(keys)
 
     def add(self, key: Any) -> None:
-        """Add `key`, which must be missing."""
+        """Add `key`, if it is missing."""
         place = bisect_right(self._bounds, key)
         chunk = self._chunks[place]
-        insort(chunk, key)
+        index = bisect_right(chunk, key)
+        if index and chunk[index - 1] == key:
+            return
+        chunk.insert(index, key)
         if len(chunk) > _MOST:
             upper = chunk[_MOST // 2 :]
             del chunk[_MOST // 2 :]
@@ -59,10 +62,12 @@ class OrderedKeys:
         self._bounds += [chunk[0] for chunk in chunks[0 if last else 1 :]]
 
     def remove(self, key: Any) -> None:
-        """Remove `key`, which must be there."""
+        """Remove `key`, if it is there."""
         place = bisect_right(self._bounds, key)
         chunk = self._chunks[place]
-        del chunk[bisect_left(chunk, key)]
+        index = bisect_right(chunk, key)
+        if index and chunk[index - 1] == key:
+            del chunk[index - 1]
         if not chunk and self._bounds:
             del self._chunks[place]
             del self._bounds[place - 1 if place else 0]
