@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import decimal
+import enum
 import inspect
 import sys
 import threading
@@ -249,3 +250,39 @@ def test_a_service_rounds_as_it_was_set_up_on_any_stack_and_in_any_context():
     for depth in (0, 2 * sys.getrecursionlimit()):
         result, _ = machine.execute(codec.encode("bill", (depth,)), 0, 0)
     assert codec.decode("bill", result) == ["0.13"] * 4
+
+
+class Walks(Service):
+    @operation
+    def walk(self, depth: int) -> int:
+        found = {}
+        try:
+            found[depth] = self.walk(depth - 1) + 1 if depth else 0
+        finally:
+            steps = found.pop(depth)
+        return steps
+
+
+def test_a_deep_operation_runs_again_although_its_finally_has_raised_another_error():
+    depth = 2 * sys.getrecursionlimit()
+    assert local(Walks).walk(depth) == depth
+
+
+class Right(enum.Flag):
+    READ = 1
+    WRITE = 2
+
+
+class Rights(Service):
+    def __init__(self):
+        self.rights = Map[int, Right]()
+
+    @operation
+    def grant(self, depth: int) -> int:
+        self.rights[depth] = Right.READ | Right.WRITE
+        return self.grant(depth - 1) if depth else len(self.rights)
+
+
+def test_a_deep_operation_runs_again_although_a_library_has_turned_the_overflow_into_another_error():
+    depth = 2 * sys.getrecursionlimit()
+    assert local(Rights).grant(depth) == depth + 1

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import PurePath
-from traceback import clear_frames
+from traceback import clear_frames, walk_tb
 from types import CodeType
 
 from stretto.core.errors import ApplicationError, NotActive, ResultTooLarge
@@ -20,6 +20,9 @@ from stretto.core.results import LARGE
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, encode
 from stretto.services.interruption import is_interrupt
 from stretto.services.signatures import RUN
+
+_SHALLOW = 100
+"""The most nested calls from which an error certainly comes with room left on the stack."""
 
 _MOST_TEXT_BYTES = LARGE - 64
 """The size limit of a mistake's text, in bytes. The text may differ between replicas, so it must never be large enough to be replaced by a
@@ -98,6 +101,18 @@ def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]],
         text = type(error).__name__ + (f": {shown}" if shown else "") + (f" ({place})" if place else "")
     most = None if name != UNCOMPARED_FAILURE else _MOST_TEXT_BYTES
     return FAILURE + encode((name, text.encode("utf-8", "backslashreplace")[:most].decode("utf-8", "ignore")))
+
+
+def may_hide_overflow(error: BaseException) -> bool:
+    """Whether the end of the stack may have caused `error`. A `finally` or a library can raise another error in place of RecursionError."""
+    seen: set[int] = set()
+    cause: BaseException | None = error
+    while cause is not None and id(cause) not in seen:
+        if isinstance(cause, RecursionError) or sum(1 for _ in walk_tb(cause.__traceback__)) > _SHALLOW:
+            return True
+        seen.add(id(cause))
+        cause = cause.__context__
+    return False
 
 
 def error_with(kind: type[ApplicationError], text: str) -> ApplicationError:

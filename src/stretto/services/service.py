@@ -33,7 +33,7 @@ import msgspec
 
 from stretto.core.errors import ApplicationError, NotActive, NotPermitted, OperationFailed, OperationSkipped, ResultTooLarge
 from stretto.core.state_machine import FAILURE, Past, Refill, Undo, encode, name_in
-from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, place_of, release_locals
+from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, may_hide_overflow, place_of, release_locals
 from stretto.services.interruption import is_interrupt, raise_interrupted
 from stretto.services.journal import Container, Journal, roll_back
 from stretto.services.pieces import ServicePast, ServiceRefill
@@ -332,7 +332,7 @@ class ServiceMachine:
             if is_interrupt(error):
                 raise
             try:
-                if not isinstance(error, RecursionError):
+                if not (isinstance(error, RecursionError) if self._is_deep else may_hide_overflow(error)):
                     return self._failed(error, self._codes.get(type(call))), None
             except RecursionError:
                 pass  # the text of the error needs a deeper stack
