@@ -1,8 +1,8 @@
 """Running an operation on a stack of its own, so that its outcome does not depend on the depth of its caller.
 
 How deep a call may recurse depends on how deep its caller is, and that differs: a replica executes a request when it arrives, when its
-leader sends it, when logs are merged, and when it starts again. So an operation that raises RecursionError is undone and run once more
-here, where the depth that remains is the same at every replica. An outcome then depends on the log and not on the path to the call.
+leader sends it, when logs are merged, and when it starts again. So an operation that may have overflowed is undone and run once more
+here, where every replica begins at the same depth. Except near `DEPTH`, an outcome then depends on the log and not on the path to the call.
 """
 
 from __future__ import annotations
