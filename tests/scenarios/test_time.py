@@ -58,14 +58,20 @@ class Cluster:
         self.run(10)
         return outcomes[0]
 
+    def time_s(self, client=0):
+        """The time of a call, which must be answered."""
+        outcome = self.call(client)
+        assert isinstance(outcome, bytes), outcome
+        return float(outcome)
+
     def ahead_s(self, client=0):
         """How far the time of a call is ahead of true time."""
-        return float(self.call(client)) - self.world.now_ns / SECOND
+        return self.time_s(client) - self.world.now_ns / SECOND
 
     def gain_s(self, holder, rival):
         """How much more the log's time advances than true time, from one client's call until another's returns."""
-        called_ns, granted_s = self.world.now_ns, float(self.call(holder))
-        return float(self.call(rival)) - granted_s - (self.world.now_ns - called_ns) / SECOND
+        called_ns, granted_s = self.world.now_ns, self.time_s(holder)
+        return self.time_s(rival) - granted_s - (self.world.now_ns - called_ns) / SECOND
 
     def suspend(self, machine, seconds, *, notices):
         """Let a machine stand still. `notices`: whether its boot clock goes on."""
@@ -305,14 +311,14 @@ def test_a_resting_cluster_tells_the_time_whenever_it_is_asked():
 
 def test_time_goes_on_from_the_log_when_all_are_started_again_with_clocks_that_are_behind_it():
     cluster = Cluster(ahead_s=HOUR_S, durability="disk")
-    before_s = float(cluster.call())
+    before_s = cluster.time_s()
     cluster.set_clocks(0)
     for machine in cluster.replicas:
         cluster.lifecycle.crash(machine)
     for machine in cluster.replicas:
         cluster.lifecycle.restart(machine)
     cluster.run(4)
-    assert float(cluster.call()) - before_s == about(3.8)
+    assert cluster.time_s() - before_s == about(3.8)
 
 
 def test_without_a_majority_nothing_is_stamped_and_the_error_says_that_replicas_answer():
@@ -465,9 +471,9 @@ def test_the_time_goes_on_after_a_start_with_clocks_of_another_century():
     cluster.call()
     cluster.set_clocks(0)
     cluster.run(5)
-    before_s = float(cluster.call())
+    before_s = cluster.time_s()
     cluster.run(10)
-    assert float(cluster.call()) - before_s > 9
+    assert cluster.time_s() - before_s > 9
 
 
 class Dated(Service):

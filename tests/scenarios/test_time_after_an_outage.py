@@ -148,7 +148,7 @@ def test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_int
     """The request reaches them before or after they take part in a view again. They hear of the present time only later."""
     cluster, slow, witnesses, request = lose_the_time(name, n)
     cluster.run(0.5)
-    called_ns, granted_s = cluster.world.now_ns, float(cluster.call(1))
+    called_ns, granted_s = cluster.world.now_ns, cluster.time_s(1)
     assert EPOCH_NS + granted_s * SECOND < request.time_ns - 30 * SECOND
     leader = witnesses[0] if leads == "a witness" else slow[0]
     with monkeypatch.context() as deaf:
@@ -162,7 +162,7 @@ def test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_int
             cluster.lead(leader)
     cluster.connect(cluster.replicas)
     cluster.run(1)
-    assert float(cluster.call(1)) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE
+    assert cluster.time_s(1) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE
 
 
 @pytest.mark.parametrize("restarted", [1, 3])
@@ -187,12 +187,12 @@ def test_a_follower_does_not_bring_back_a_stamp_from_the_pause_of_its_leader(mon
     cluster.suspend(leader, 7, notices=False)
     stamp_ns = witness.boot_ns + witness.node.clock.keeper.offset_ns - SECOND
     cluster.run(0.5)
-    called_ns, granted_s = cluster.world.now_ns, float(cluster.call(1))
+    called_ns, granted_s = cluster.world.now_ns, cluster.time_s(1)
     assert EPOCH_NS + granted_s * SECOND < stamp_ns - 4 * SECOND
     witness.arrive(cluster.clients[2].address, [Request(cluster.clients[2].address, OPEN_SESSION, 1 << 20, stamp_ns, 0, ())])
     cluster.connect([other, witness])
     cluster.lead(witness)
-    assert float(cluster.call(1)) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE
+    assert cluster.time_s(1) - granted_s < (cluster.world.now_ns - called_ns) / SECOND / SHARE
 
 
 @pytest.mark.parametrize("seed", all_if_thorough(range(100), 19, 20))
