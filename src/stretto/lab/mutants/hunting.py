@@ -28,7 +28,8 @@ _EFFORTS = ("operations", "runs", "states", "walks", "steps")
 _NO_PROGRAM = ("AttributeError", "NameError", "TypeError", "UnboundLocalError")
 """What a mutant raises whose text does not fit the code around it: that it fails says nothing about the checks."""
 _SCENARIOS = PACKAGE.parents[1] / "tests" / "scenarios"
-_PYTEST_OPTIONS = ("-o", "addopts=", "-p", "no:cacheprovider", "--tb=line", "--no-header", "-q")
+_PYTEST_OPTIONS = ("-o", "addopts=", "-p", "no:cacheprovider", "--tb=line", "--no-header", "-q", "-rN")
+"""Without the summary, whose lines pytest cuts to the terminal's width except in CI, the output ends with the errors."""
 _TEST_FAILED = 1
 """The exit status of pytest if a test has failed; others say that there is none, or that it could not be read."""
 _GRACE_SECONDS = 30.0
@@ -114,12 +115,13 @@ async def _play(mutant: Mutant, seconds: float) -> Finding:
         plant(mutant, Path(directory))
         status, output, _ = await _run(words, Path(directory), seconds)
         finding = partial(Finding, mutant.name, mutant.rule, str(mutant.hunter), effort={}, seconds=round(monotonic() - began, 1))
-        text = " ".join(output.decode(errors="replace").split())[-500:]
+        printed = " ".join(output.decode(errors="replace").split())
+        text = printed[-500:]
         if status == 0:
             return finding(found=False)
         if status != _TEST_FAILED:
             return finding(found=False, kind="the hunter failed", description=text)
-        if any(error in text for error in _NO_PROGRAM):
+        if any(error in printed for error in _NO_PROGRAM):
             return finding(found=False, kind="the mutant is no program", description=text)
     status, _, _ = await _run(words, PACKAGE.parent, seconds)
     return finding(found=status == 0, kind="the scenario fails" if status == 0 else "found without the mutant too", description=text)
