@@ -83,13 +83,7 @@ def draw_spec(
         name for name in possible if name not in (MEMBER, OLD_FILE, RESTORE, *OF_SECONDS) and random.random() < _likelihood(fixed)
     )
     pace = between(0.05, 1)
-    timeouts = {name: round(getattr(Timeouts(), name) * pace * between(0.5, 2), 3) for name in Timeouts.__struct_fields__}
-    transit = Delay("uniform", round(between(1_000, 200_000)), round(between(10, 50_000)))
-    skew = Delay(random.choice(("uniform", "exponential", "lognormal")), 0, round(between(1, 20_000)))
-    costs = Costs()
-    if random.random() < 0.5:
-        datagram, message = round(between(100, 20_000)), round(between(100, 10_000))
-        costs = Costs(datagram, message, datagram, message, queue=round(between(16, 4_096)))
+    timeouts, links, costs = _draw_timeouts(random, pace), _draw_links(random), _draw_costs(random)
     replicas, operations = random.choice(sizes) if sizes else 1, round(between(30, 600))
     spec = SimulationSpec(
         protocol,
@@ -106,9 +100,9 @@ def draw_spec(
         strengths={} if fixed.faults else {name: _draw_strength(random) for name in faults},
         seed=seed,
         fault_ns=round(log_uniform(Random(f"fault_ns/{seed}"), *_FAULT_NS)),
-        timeouts=Timeouts(**timeouts),
+        timeouts=timeouts,
         limits=_draw_limits(random, sessions),
-        links=Links(transit, skew),
+        links=links,
         keys=round(between(1, 1_000)),
         costs=costs,
         disk=_draw_disk(random, pace),
@@ -234,6 +228,24 @@ def _draw_strength(random: Random) -> Strength:
     """From rare, short and mild to so strong that hardly any work is done."""
     frequency, duration = log_uniform(random, 0.02, 1.5), log_uniform(random, 0.02, 1.5)
     return Strength(round(frequency, 3), round(duration, 3), round(random.uniform(0.2, 1), 2))
+
+
+def _draw_timeouts(random: Random, pace: float) -> Timeouts:
+    usual = msgspec.structs.asdict(Timeouts())
+    return Timeouts(**{name: round(value * pace * log_uniform(random, 0.5, 2), 3) for name, value in usual.items()})
+
+
+def _draw_links(random: Random) -> Links:
+    transit = Delay("uniform", round(log_uniform(random, 1_000, 200_000)), round(log_uniform(random, 10, 50_000)))
+    skew = Delay(random.choice(("uniform", "exponential", "lognormal")), 0, round(log_uniform(random, 1, 20_000)))
+    return Links(transit, skew)
+
+
+def _draw_costs(random: Random) -> Costs:
+    if random.random() >= 0.5:
+        return Costs()
+    datagram, message = round(log_uniform(random, 100, 20_000)), round(log_uniform(random, 100, 10_000))
+    return Costs(datagram, message, datagram, message, queue=round(log_uniform(random, 16, 4_096)))
 
 
 def _draw_limits(random: Random, sessions: int) -> Limits:
