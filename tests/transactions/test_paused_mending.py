@@ -1,13 +1,15 @@
 """A mending may stand still at any step, while others change the store."""
 
 from contextlib import suppress
+from itertools import count
 from random import Random
 
 import pytest
 from test_mending import Groups
 
 from local_groups import Client
-from stretto.core.errors import StrettoError
+from stretto.core.errors import SessionExpired, StrettoError
+from stretto.transactions import GroupUnavailable
 from stretto.transactions.coordinator import Coordinator
 
 
@@ -27,3 +29,22 @@ def test_it_takes_no_keys_back_from_a_group_that_was_added(steps, lost):
     assert groups.owners("a") == ["third"]
     groups.take(groups.client().mend())
     assert groups.read("a") == [2]
+
+
+def test_it_names_the_range_that_went_back_at_whichever_call_its_session_expires():
+    for expiring in count():
+        groups = Groups()
+        groups.lose("second", groups.backup("second"))
+        calls = count(-expiring)
+
+        def perform(ask, calls=calls, usual=groups.perform):
+            return usual(ask) if next(calls) else SessionExpired("dropped")
+
+        groups.perform = perform
+        try:
+            report = "; ".join(map(str, groups.mend().ranges))
+        except GroupUnavailable as error:
+            report = str(error)
+        assert "in second, as of its backup" in report
+        if next(calls) <= 0:
+            break

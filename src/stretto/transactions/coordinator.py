@@ -228,7 +228,10 @@ class Coordinator:
                 yield from self._read_map()
 
     def mend(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Steps[Mended]:
-        """See `stretto.transactions.mending`. It begins anew whenever a group has lost this client's session, as after a restore."""
+        """See `stretto.transactions.mending`. It begins anew if a group has lost this client's session, as after a restore.
+
+        Once all groups are frozen, such a loss has an error of its own: a second attempt could not report what the first has changed.
+        """
         self._map = None
 
         def steps() -> Steps[Mended]:

@@ -28,7 +28,7 @@ from stretto.transactions.directory import Directory, Move, Places
 from stretto.transactions.participant import Holdings, Participant
 from stretto.transactions.ranges import hashed, is_within
 from stretto.transactions.resets import GroupReset, first_number, generation_of
-from stretto.transactions.steps import Steps, call, unknown_group
+from stretto.transactions.steps import GroupUnavailable, Steps, call, unknown_group
 
 AsOf: TypeAlias = Literal["now", "backup", "move", "empty"]
 
@@ -38,6 +38,9 @@ _AS_OF = {
     "move": "as of the move that took them from there",
     "empty": "empty, since no group had them",
 }
+_SUPERSEDED = (
+    "another client has begun to mend the store, or a group has begun again. Let the other mending finish; if there is none, mend again"
+)
 _SKIPPED = range(1_024, 4_096)
 """How many generations are skipped if no group remembers the last one."""
 _SKIPPED_BELOW = 1 << 22
@@ -100,35 +103,44 @@ def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_spl
     if added := sorted(_named_by(places) - {"", *groups}):  # any time may have passed since the inspection
         raise StrettoError(f"the group {added[0]!r} was added meanwhile. No key was changed, but the map is frozen: mend again with it")
     by_hash = places.by_hash if places.ranges else by_hash
+    holdings: dict[str, Holdings] = {}
     try:
-        ranges, given_up = yield from _reassign(groups, places, generation, by_hash)
+        for group in groups:
+            holdings[group] = yield from call(group, Participant.freeze_items, generation)
     except GroupReset as error:
-        raise GroupReset(
-            "this mending has ended halfway: another client has begun to mend the store, or a group has begun again. Let the other"
-            " mending finish; if there is none, mend again"
-        ) from error
+        raise _ended_halfway(error, ()) from error
+    ranges = _plan(holdings, places, first)
     if not lost:  # all keys had an owner when the groups were inspected, so a piece without one has only just left it
         ranges = [msgspec.structs.replace(part, as_of="now") if part.as_of == "move" else part for part in ranges]
+    try:
+        given_up = yield from _end_prepared(holdings)
+        yield from _reassign(ranges, holdings, places, generation, by_hash)
+    except (GroupReset, GroupUnavailable) as error:
+        raise _ended_halfway(error, ranges) from error
     return Mended(generation, _joined(ranges), given_up)
 
 
-def _reassign(groups: Sequence[str], places: Places, generation: int, by_hash: bool) -> Steps[tuple[list[MendedRange], int]]:
-    """Give each range one owner, and open the frozen map. Returns the ranges, and how many transactions were given up."""
-    first = groups[0]
-    holdings: dict[str, Holdings] = {}
-    for group in groups:
-        holdings[group] = yield from call(group, Participant.freeze_items, generation)
-    given_up = yield from _end_prepared(holdings)
-    ranges = _plan(holdings, places, first)
+def _ended_halfway(error: GroupReset | GroupUnavailable, ranges: Iterable[MendedRange]) -> StrettoError:
+    """The error that ends a mending. It names the ranges that lose writes, since a group that has been opened forgets its restore."""
+    reason = _SUPERSEDED if isinstance(error, GroupReset) else f"{error}. Mend again"
+    changed = "; ".join(str(part) for part in _joined(ranges) if part.as_of != "now")
+    warning = f". The next mending may report these as unchanged: {changed}" if changed else ""
+    return type(error)(f"this mending has ended halfway: {reason}{warning}")
+
+
+def _reassign(
+    ranges: Sequence[MendedRange], holdings: Mapping[str, Holdings], places: Places, generation: int, by_hash: bool
+) -> Steps[None]:
+    """Give each range to its group, and open the frozen groups and the map, which is in the first of them."""
+    first = next(iter(holdings))
     for part in ranges:
         yield from _give(part, holdings, generation)
-    for group in groups:
+    for group in holdings:
         yield from call(group, Participant.open_items, generation)
     for part in ranges:
         if _owner(places, part.start) != part.group:
             yield from call(first, Directory.mend_place, generation, part.start, part.stop, part.group, by_hash)
     yield from call(first, Directory.open_places, generation)
-    return ranges, given_up
 
 
 def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]:
