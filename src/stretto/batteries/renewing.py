@@ -29,6 +29,9 @@ logger = logging.getLogger("stretto.client")
 _RENEWALS = 3
 """The number of renewals within the time for which a holder counts on its lease."""
 
+_AGAIN_S = 0.1
+"""The longest pause after a renewal that has failed, in seconds."""
+
 
 def milliseconds(seconds: float) -> float:
     """The milliseconds that a call would carry, for a check of their bounds. What is not finite stays so."""
@@ -74,7 +77,7 @@ def grantor(cluster: C, life: int) -> C:
 
 @contextmanager
 def renewing(renew: Callable[[], bool], lease: float, used_s: float) -> Iterator[None]:
-    """In the block, a thread calls `renew` three times in each `lease`, until it returns False. A call that fails is repeated.
+    """In the block, a thread calls `renew` three times in each `lease`, until it returns False. A call that fails is soon repeated.
 
     A lease counts from the beginning of the call that asks for it, and so do the intervals. `used_s`: how long ago the first one began.
     Ctrl-C may come at any step. Inside a `Thread` or an `Event`, it could become a RuntimeError, or leave a lock taken.
@@ -89,9 +92,11 @@ def renewing(renew: Callable[[], bool], lease: float, used_s: float) -> Iterator
                 if not due.has_come:
                     continue
                 due = Expiry(interval_s)
-                with suppress(StrettoError):
+                try:
                     if not renew():
                         return None
+                except StrettoError:
+                    due = Expiry(min(due.wait_s(), _AGAIN_S))
 
     try:
         start_new_thread(run, (Expiry(interval_s - used_s),))
@@ -121,9 +126,11 @@ async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float, use
             if not due.has_come:
                 continue
             due = Expiry(interval_s)
-            with suppress(StrettoError):
+            try:
                 if not await renew():
                     return
+            except StrettoError:
+                due = Expiry(min(due.wait_s(), _AGAIN_S))
 
     def start(due: Expiry) -> asyncio.Task[None]:
         started = asyncio.create_task(run(due))
