@@ -73,8 +73,7 @@ class Inquiry:
                 self._thread.start()
 
     def _ask(self, endpoints: Collection[int], strangers: Collection[int]) -> None:
-        epoch, is_confirmed = self._config.epoch_number, False
-        objection, is_refuted = "", _is_refuted if self._place is None else _is_of_clone  # a replica judges another life itself
+        epoch, is_confirmed, objection = self._config.epoch_number, False, ""
         for endpoint in endpoints:
             with suppress(StrettoError, msgspec.ValidationError):
                 membership = stored_members_in(ask(self._config, "a member", endpoint_of(endpoint), _PATIENCE_S))
@@ -82,6 +81,7 @@ class Inquiry:
                     continue
                 if membership.epoch > epoch and (endpoint not in strangers or self._place in membership.replicas):
                     answers = _answers(self._config)
+                    is_refuted = _is_of_clone if self._judges_lives(answers, endpoint in strangers) else _is_refuted
                     if not is_refuted(self._config, answers, membership):
                         return self._tell(partial(self._succeed, membership))
                     objection = objection or why_to_call_neither(self._config, answers)
@@ -92,6 +92,14 @@ class Inquiry:
         if epoch and not objection and not is_confirmed and (life := life_in_earlier_epoch(self._config)):
             self._tell(partial(self._go_back, life))
         return None
+
+    def _judges_lives(self, answers: Sequence[dict[str, Any]], is_stranger: bool) -> bool:
+        """Whether the node itself decides about members of another life, as a replica does; see `why_not_to_follow`.
+
+        One that is not in service may have no life to compare. It would follow a stranger that was down during a restore.
+        """
+        serving = [place for place, metrics in zip(self._config.places, answers, strict=True) if metrics.get("in_service")]
+        return self._place in serving if is_stranger else self._place is not None
 
     def _tell(self, news: Callable[[], None]) -> None:
         with suppress(RuntimeError):  # the loop has ended
