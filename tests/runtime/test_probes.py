@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hosting import Hosting, Note, Recorder, Scenario, local_config
-from stretto.core.config import ClusterConfig, Limits
+from stretto.core.config import ClusterConfig, Epoch, Limits
 from stretto.runtime.addresses import endpoint_of, endpoint_to_int, member_endpoint
 from stretto.runtime.probes import Path, Probe, frame_of, probe_in
 
@@ -168,3 +168,17 @@ def test_an_observer_that_is_taken_for_a_member_is_not_said_to_have_other_settin
     caplog.set_level(logging.WARNING)
     play(config.observed_at(config.places[0]), scenario)
     assert all("who is a member and who an observer" in record.getMessage() for record in caplog.records)
+
+
+def test_a_client_of_a_later_epoch_asks_the_members_without_waiting_for_silence(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
+    config, asked = local_config(1), []
+    monkeypatch.setattr("stretto.runtime.upkeep._SILENCE_NS", 1 << 62)
+    monkeypatch.setattr("stretto.runtime.upkeep.Upkeep.inquire", lambda _, endpoints: asked.extend(endpoints))
+
+    async def scenario(hosting: Hosting) -> None:
+        hosting.replica(0)
+        hosting.config = msgspec.structs.replace(config, epoch=Epoch(1, config.cluster_digest().hex()))
+        ticking(hosting.client())
+        await hosting.until(lambda: member_endpoint(config, 0) in asked)
+
+    play(config, scenario)

@@ -165,9 +165,10 @@ class Path:
 class Probing:
     """What `host` learns by probes, and what it does with that.
 
-    - `paths`: those to the other members. The smallest decides how large the host's datagrams are; larger messages go over streams. -
-      Clients tell their address and their largest datagram. Answers go to the new address, and larger ones over a stream. - Nodes with
-      other settings do not hear each other, and both log the setting. A node of an earlier epoch asks for the present members.
+    - `paths`: those to the other members. The smallest decides how large the host's datagrams are; larger messages go over streams.
+    - Clients tell their address and their largest datagram. Answers go to the new address, and larger ones over a stream.
+    - Nodes with other settings do not hear each other, and both log the setting.
+    - A node of an earlier epoch asks for the present members, and so does a client of a later one.
 
     `warn(kind, text)` writes to the log, with a rate limit; `on_stranger` is called if a member answers from another endpoint than its own.
     """
@@ -240,6 +241,8 @@ class Probing:
         if epochs[0] != epochs[1]:
             if int(epochs[0]) > int(epochs[1]):
                 self._host.upkeep.inquire([source])
+            elif self._host.address >= FIRST_ENDPOINT:  # a restored cluster counts its epochs anew
+                self._host.upkeep.inquire_of_members()
             return
         who, protocols = f"the node at {text_of(source)}", (settings.get("protocol"), self._settings["protocol"])
         if protocols.count(OBSERVER) == 1:  # the other settings of an observer's place say nothing about its file

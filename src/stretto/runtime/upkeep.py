@@ -132,7 +132,7 @@ class Upkeep:
             if host.sealing is not None:
                 host.sealing.read_again()
         if now_ns - self._heard_ns > _SILENCE_NS:
-            self.inquire([host.endpoints[member] for member in host.other_replicas])
+            self.inquire_of_members()
         is_round_due = now_ns - self._probed_ns >= self._round_ns(is_wrong)
         if is_wrong or (self._member is not None and now_ns - self._placed_ns >= _AGAIN_NS):
             self._placed_ns = now_ns
@@ -141,6 +141,10 @@ class Upkeep:
             self._probed_ns = now_ns
             self._probe()
             self._due_ns = now_ns + _ANSWERS_NS
+
+    def inquire_of_members(self) -> None:
+        """`inquire` of all members."""
+        self.inquire([self._host.endpoints[member] for member in self._host.other_replicas])
 
     def inquire(self, endpoints: Sequence[int]) -> None:
         """Ask the members at these endpoints whether the members have changed, at most once in `_SILENCE_NS`."""
