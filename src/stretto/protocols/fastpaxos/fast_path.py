@@ -116,7 +116,8 @@ class FastPath(Part):
 
     def resolve_if_needed(self) -> None:
         """Begin a classic round if the fast path cannot commit the next entries. There is one round at a time."""
-        fast = self.group.n - len(self.differing | self.detector.unresponsive) >= self.group.quorums.superquorum
+        agreeing = self.group.n - len(self.differing | self.detector.unresponsive)
+        fast = agreeing >= self.group.quorums.superquorum and bool(self.group.peers)  # only a follower's Accepted commits there
         committed = self.state.committed
         if not fast and self.leader_log.prepared <= committed < self.state.log.last:
             self._resolve()
