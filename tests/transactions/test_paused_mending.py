@@ -5,7 +5,7 @@ from itertools import count
 from random import Random
 
 import pytest
-from test_mending import Groups
+from test_mending import Groups, run_until
 
 from local_groups import Client
 from stretto.core.errors import SessionExpired, StrettoError
@@ -48,3 +48,21 @@ def test_it_names_the_range_that_went_back_at_whichever_call_its_session_expires
         assert "in second, as of its backup" in report
         if next(calls) <= 0:
             break
+
+
+def test_a_transaction_that_its_client_finishes_between_two_freezes_is_not_counted_as_given_up():
+    groups = Groups()
+    writing, answers = groups.writing(a=2, t=2, u=2), None  # the third group decides
+    while (step := writing.send(answers))[0].method.__name__ != "finish_transaction":
+        answers = [groups.perform(ask) for ask in step]
+    results = []
+
+    def mend():
+        results.append((yield from groups.client().mend()))
+
+    mending = Client(groups, mend())
+    run_until(mending, "freeze_items")
+    mending.act()
+    groups.take(writing, answers=[groups.perform(ask) for ask in step])
+    groups.finish(mending)
+    assert (results[0].given_up, groups.read("a", "t")) == (0, [2, 2])

@@ -238,14 +238,17 @@ def _check_all_owned(ranges: Iterable[MendedRange]) -> None:
 
 
 def _end_prepared(holdings: Mapping[str, Holdings]) -> Steps[int]:
-    """Finish the prepared transactions that have a record, and give up the others. Returns how many were given up."""
+    """Finish the prepared transactions that have a record, and give up the others. Returns how many were given up.
+
+    One that is no longer prepared does not count: its client may have finished it since the freeze, and deleted its record.
+    """
     given_up = set[str]()
     for group, held in holdings.items():
         for holder in held.prepared:
             happened = yield from call(holder.decides, Participant.settle_transaction, holder.transaction, holder.until_ns, True)
-            yield from call(group, Participant.finish_transaction, holder.transaction, happened is True)
-            if not happened:
+            if not happened and holder in (yield from call(group, Participant.read_holdings)).prepared:
                 given_up.add(holder.transaction)
+            yield from call(group, Participant.finish_transaction, holder.transaction, happened is True)
     return len(given_up)
 
 
