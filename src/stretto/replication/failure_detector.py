@@ -48,6 +48,7 @@ class FailureDetector(Part):
         self._timeout_ns = config.timeouts.ns("leader_timeout")
         self._heard_ns: dict[int, int] = {}
         self._busy_ns: dict[int, int] = {}  # when each member last said that it is busy
+        self._has_little_room: dict[int, bool] = {}  # what it said of its disk then
         self._leader_heard_ns = self._began_ns = self.port.now_ns
         self.handlers = {Suspect: self.on_suspect, Busy: self.on_busy, Ended: self.on_notice}
         self.timers = {"leader": self.on_leader_timer}
@@ -57,6 +58,7 @@ class FailureDetector(Part):
         now = self.port.now_ns
         self._heard_ns = dict.fromkeys(range(self.group.n), now)
         self._busy_ns = {}
+        self._has_little_room = {}
         self._leader_heard_ns = self._began_ns = now
         if self.group.is_leader:
             self.give_up_waiting_for(self.unresponsive)
@@ -94,7 +96,7 @@ class FailureDetector(Part):
             self.group.note_alive(source)
         if source in self._heard_ns:
             self.hear(source)
-            self._busy_ns[source] = self.port.now_ns
+            self._busy_ns[source], self._has_little_room[source] = self.port.now_ns, message.has_little_room
         if source == self.group.leader:
             self.hear_leader()
         return self._on_busy(source)
@@ -141,11 +143,16 @@ class FailureDetector(Part):
         return 1 + sum(self.heard_since(peer, since) for peer in self.group.peers) >= self.group.quorums.majority
 
     def _lacks_room(self) -> bool:
-        """Whether this leader's disk is full while a majority has room. False early in a view, before followers could report full disks."""
+        """Whether a majority takes all requests while this leader does not, or small ones while it takes none.
+
+        False early in a view, before followers could report full disks.
+        """
         since = self.port.now_ns - self._timeout_ns
         if self.port.room_bytes is None or self._began_ns > since:
             return False
-        return sum(self.heard_since(peer, since) and not self.is_busy(peer) for peer in self.group.peers) >= self.group.quorums.majority
+        takes_none = self.port.room_bytes == 0
+        roomier = [peer for peer in self.group.peers if not self.is_busy(peer) or (takes_none and self._has_little_room[peer])]
+        return sum(self.heard_since(peer, since) for peer in roomier) >= self.group.quorums.majority
 
     def give_up_waiting_for(self, followers: Iterable[int]) -> None:
         """As the leader, no longer wait for these followers and those that have ended, until they are heard again. Wait for all others."""
@@ -177,8 +184,8 @@ class FailureDetector(Part):
         self.port.set_timer("leader", self._timeout_ns // 4)
         self._on_look()
         self._excuse()
-        if self.port.room_bytes is not None:
-            self.port.send(self.group.leader, Busy(0))  # it names no view, so a former leader would take it for support
+        if (room_bytes := self.port.room_bytes) is not None:
+            self.port.send(self.group.leader, Busy(0, room_bytes > 0))  # it names no view, so a former leader would take it for support
         if self.group.leader in self.group.ended or self.port.now_ns - self._leader_heard_ns >= self._timeout_ns:
             self.suspect()
 
@@ -217,6 +224,7 @@ class FailureDetector(Part):
             "leader_silent": self._leader_heard_ns <= silent_since,
             "heard": sorted(peer for peer, heard_ns in self._heard_ns.items() if heard_ns >= silent_since),
             "busy": [peer for peer in sorted(self._busy_ns) if self.is_busy(peer)],
+            "has_little_room": sorted(self._has_little_room.items()),
             "suspects": sorted(self.suspects.items()),
             "unresponsive": sorted(self.unresponsive),
         }
