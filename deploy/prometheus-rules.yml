@@ -38,7 +38,7 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: no call completes, because the disks of a majority are full; make room."
+          summary: "{{ $labels.job }}: no call completes, because the disk is full at the leader or at a majority; make room."
       - alert: StrettoNothingCommitted
         expr: min by (job) (stretto_warning{kind="nothing_committed"}) > 0
         for: 15s

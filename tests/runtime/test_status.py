@@ -158,6 +158,12 @@ def test_a_wait_for_the_disk_is_no_endless_operation(what):
     assert {kind.name for kind, _ in warned(CONFIG, members(waiting, waiting, {}))} == {"waits_for_disk", "busy"}
 
 
+def test_no_call_completes_while_the_leader_has_no_room():
+    full = {"disk_full": {"left_bytes": 0, "largest_request_bytes": 0}}
+    assert "no_room" in {kind.name for kind, _ in warned(CONFIG, members({}, full, {}))}
+    assert "no_room" not in {kind.name for kind, _ in warned(CONFIG, members(full, {}, {}))}
+
+
 def test_a_disk_without_inodes_says_so(tmp_path, monkeypatch):
     with closing(DirectoryFiles(tmp_path)) as files:
         ballast = files.ballast

@@ -201,10 +201,10 @@ def waits_for_disk(seen: Seen) -> Iterator[str]:
     return _held_up(seen, by_disk=True)
 
 
-@_kind("critical", "15s", "no call completes, because the disks of a majority are full; make room.")
+@_kind("critical", "15s", "no call completes, because the disk is full at the leader or at a majority; make room.")
 def no_room(seen: Seen) -> Iterator[str]:
     full = [address for address, metrics in seen.replicas.items() if (metrics.get("disk_full") or {}).get("largest_request_bytes") == 0]
-    if len(full) > seen.config.n - seen.replicas_needed:
+    if len(full) > seen.config.n - seen.replicas_needed or seen.leader in full:
         yield f"no call completes: the disk is full at {seen.names(full)}; make room there. Queries are answered"
 
 
