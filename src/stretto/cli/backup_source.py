@@ -50,7 +50,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
 
     target: int | None = None
     epoch = config.epoch_number
-    problem = "no majority of the replicas is in service; to copy what is left: stretto backup rescue"
+    problem = "no majority of the replicas commits calls; see stretto status. To copy what is left: stretto backup rescue"
     deadline = time.monotonic() + _PATIENCE_SECONDS
     while time.monotonic() < deadline:
         known = _of_these_members(config, _in_service(config))
