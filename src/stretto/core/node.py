@@ -46,8 +46,8 @@ class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Busy(Message, frozen=True, array_like=True, tag=25, gc=False):
     """A host tells the other members that its node cannot send, because it has been busy with one event for `for_ms`.
 
-    It comes from the host and not from the node, so it says only that the process is alive. A follower with a full disk sends it
-    to its leader too. `has_little_room`: that follower still takes small requests.
+    It says only that the process is alive. The node of a follower with a full disk also sends it, to its leader. `has_little_room`: that
+    follower still takes small requests.
     """
 
     for_ms: int
