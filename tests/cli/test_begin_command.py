@@ -12,6 +12,7 @@ from msgspec.structs import replace
 import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
+from stretto.core.http import host_and_port
 from stretto.runtime import beginning
 from stretto.runtime.inspection import WAITING_FOR_ROOM
 from stretto.runtime.local_cluster import LocalCluster, in_service, loopback_config
@@ -122,6 +123,28 @@ def test_one_start_line_from_the_beginning_to_a_rescue(machines):
     for index, options in enumerate([restoring, (*restoring, "--bootstrap")]):
         machines.start(index, options=options)
         machines.await_service()
+
+
+@pytest.mark.thorough
+def test_an_observer_with_the_only_copy_is_shown_and_spared(machines):
+    machines.configure(1)
+    machines.start(0)
+    place = "{}:{}".format(*loopback_config(1, "adaptive", machines.config.service).places[0])
+    machines.begin_process("--at", place)
+    assert machines.run("begin")[0] == 0
+    machines.call(KeyValueStore.put, b"key", b"value")
+    written = metrics_or_none(machines.config, 0)["last_position"]
+    observed = machines.config.observed_at(host_and_port(place, "observer"))
+    wait_for(lambda: (metrics_or_none(observed, 0) or {}).get("committed", 0) >= written, "the observer has the value")
+
+    machines.start(0)
+    wait_for(lambda: place in machines.run("status")[1], "status shows the observer")
+    status, said = machines.run("begin")
+    assert (status, f"the observer at {place} may have the only copy" in said) == (1, True)
+    assert machines.run("backup", "rescue", place, machines.backup)[0] == 0
+    machines.start(0, options=("--at", "--data", "--restore"))
+    assert machines.run("begin", "--lost")[0] == 0
+    assert machines.call(KeyValueStore.get, b"key") == b"value"
 
 
 def test_an_old_start_line_begins_and_status_says_so(machines):

@@ -8,10 +8,11 @@ from acting import MS, members, operations
 from stretto.core.beginning import Begin, Beginning, BeginReply, advice, objections
 from stretto.core.errors import ConfigurationError
 from stretto.core.protocol import Backup, Start
+from stretto.core.roles import Role, address_for
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive import ADAPTIVE
 from stretto.protocols.unreplicated import UNREPLICATED
-from stretto.replication.messages import OPEN_SESSION, Bootstrap, BootstrapReply, Request
+from stretto.replication.messages import OPEN_SESSION, Bootstrap, BootstrapReply, Join, JoinReply, Request
 from stretto.replication.state import ReplicatedState
 from stretto.testing.stage import CLIENT_BASE, Stage
 
@@ -413,3 +414,17 @@ def test_an_order_that_comes_after_a_replica_has_joined_the_first_start_changes_
     stage.run(500 * MS)
     assert (statuses(stage), node.is_obeyed) == ([SERVING] * 3, True)
     assert [replica.group.incarnations[2] for replica in stage.replicas] == [joined] * 3
+
+
+@pytest.mark.parametrize(
+    ("position", "options", "status"),
+    [(9, {}, WAITING), (0, {}, SERVING), (9, {"lost": True}, SERVING), (9, {"listen_ns": 0}, SERVING)],
+)
+def test_an_observer_with_state_stops_an_operator_who_listens(position, options, status):
+    stage = blank()
+    node = operator(stage, **{"listen_ns": 100 * MS, **options})
+    stage.replicas[1].on_message(address_for(Role.ADMIN, CLIENT_BASE), Join(("10.0.0.4", 7000), 1, position, ticket=b""))
+    assert not stage.waiting(JoinReply)
+    stage.run(500 * MS)
+    assert statuses(stage) == [status] * 3
+    assert ("the observer at 10.0.0.4:7000" in "".join(node.objections)) == (status == WAITING)

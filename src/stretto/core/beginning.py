@@ -37,6 +37,7 @@ class BeginReply(Message, frozen=True, array_like=True, tag=121, gc=False):
     - `knows_of_state`: whether the member has been in service, or has heard of one that is.
     - `backup`: the backup with which it would begin, in words; empty for none. `problem`: why it cannot use that backup; empty if it can.
     - `wall_s`: its clock, in seconds since 1970; None if it has none.
+    - `observer`: the address of an observer with state that the member has heard while it had none; empty for none.
     """
 
     nonce: int
@@ -46,9 +47,10 @@ class BeginReply(Message, frozen=True, array_like=True, tag=121, gc=False):
     backup: str = ""
     problem: str = ""
     wall_s: int | None = None
+    observer: str = ""
 
 
-def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool) -> list[str]:
+def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool, heeds_observers: bool = True) -> list[str]:
     """Why no cluster of `n` may begin after these answers. `lost`: the operator accepts that a former state is lost."""
     found = []
     for member, answer in sorted(answers.items()):
@@ -65,7 +67,14 @@ def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool) -> 
     if len({answer.backup for answer in answers.values()}) > 1:
         each = ", ".join(f"replica {member} with {answer.backup or 'none'}" for member, answer in sorted(answers.items()))
         found.append(f"the replicas were started with different backups ({each}): give all the same --restore")
-    if not lost and (knowing := sorted(member for member, answer in answers.items() if answer.knows_of_state)):
+    if lost:
+        return found
+    if heeds_observers and (observer := max(answer.observer for answer in answers.values())):
+        found.append(
+            f"the observer at {observer} may have the only copy of the state, and a new cluster would end it. Copy it with stretto backup"
+            " rescue, and name any other observer too. Once it is copied or no longer needed, run stretto begin --lost"
+        )
+    elif knowing := sorted(member for member, answer in answers.items() if answer.knows_of_state):
         found.append(
             f"this cluster has been in service, according to {_names(knowing)}: if its state is lost for good, run stretto begin --lost"
         )
@@ -107,7 +116,7 @@ class Beginning:
     """The node of an operator who begins a cluster of `n` replicas. It gives its order once, or never.
 
     Parameters: `lost`, see `objections`; `listen_ns`, for how long each member must have been without state, so that a running cluster
-    which counts it as a member has had time to contact it.
+    which counts it as a member, or an observer, has had time to contact it. With 0, observers do not count: chance would decide.
 
     - `answers`: each member's last answer. `ready`: the members that have been without state for long enough.
     - `tickets`: the tickets sent with the order; empty until then. `backup`: the backup that the cluster begins with, in words.
@@ -151,7 +160,7 @@ class Beginning:
             self.ready.discard(source)
         if self._port.now_ns - self._since_ns[source] >= self._listen_ns:
             self.ready.add(source)
-        self.objections = objections(self.answers, self._n, lost=self._lost)
+        self.objections = objections(self.answers, self._n, lost=self._lost, heeds_observers=self._listen_ns > 0)
         if not self.objections and len(self.ready) == self._n:
             self.backup = message.backup
             self.tickets = {member: answer.ticket for member, answer in self.answers.items()}

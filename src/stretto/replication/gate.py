@@ -182,7 +182,7 @@ PEER_RULES: Rules = {
     WrittenReply: Rule(FROM_REPLICA, (Status.RESUMING,)),
     Upgrade: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
     HandOver: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
-    Join: Rule((Sender.ADMIN,), IN_SERVICE),
+    Join: Rule((Sender.ADMIN,), (*IN_SERVICE, Status.LOST_STATE)),
     Follow: Rule((Sender.ADMIN,), IN_SERVICE),
     Reconfigure: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
     NewEpoch: Rule(FROM_REPLICA, ANY_STATUS),

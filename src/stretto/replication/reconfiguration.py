@@ -102,17 +102,23 @@ class Reconfiguration(Part):
     `joining`: by place, the processes that want to become members.
 
     Parameters: `subscribers`, the clients that wait for events now; `heard_since(member, time_ns)` tells whether a
-    member has been heard since that time.
+    member has been heard since that time; `on_observer(address)` is called if an observer has state and this replica has lost its own.
     """
 
     def __init__(
-        self, shared: Shared, clock: ClusterClock, subscribers: Iterable[Address], heard_since: Callable[[Address, int], bool]
+        self,
+        shared: Shared,
+        clock: ClusterClock,
+        subscribers: Iterable[Address],
+        heard_since: Callable[[Address, int], bool],
+        on_observer: Callable[[str], None],
     ) -> None:
         super().__init__(shared)
         self._clock = clock
         self.pending = shared.pending
         self._subscribers = subscribers
         self._heard_since = heard_since
+        self._on_observer = on_observer
         self.joining: dict[Place, Joining] = {}
         self._tickets = Tickets(self.port)  # by place
         self._is_leaving = False
@@ -124,7 +130,9 @@ class Reconfiguration(Part):
     # Changing the members
 
     def on_join(self, source: Address, message: Join) -> None:
-        """Remember a process that wants to become a member."""
+        """Remember a process that wants to become a member. A replica without state remembers those with state, for the operator."""
+        if not self.group.in_service and not message.position:
+            return
         if self.group.successor is not None:
             self.group.redirect(source)
         late = [place for place in self.joining if not self._is_joining(place)]
@@ -133,7 +141,9 @@ class Reconfiguration(Part):
         lacking = self._lacking_after(message.position)
         is_close = sum(lacking) <= min(_CLOSE_BYTES, _CLOSE_CHUNKS * self._config.limits.max_transfer_bytes)
         self.joining[message.place] = Joining(message, self.port.now_ns, source, *lacking, is_close, self._alive_ns(message))
-        if message.ticket is not None:
+        if not self.group.in_service:
+            self._on_observer(_text(message.place))
+        elif message.ticket is not None:
             self.port.send(source, JoinReply(message.incarnation, self._tickets.give(message.place)))
 
     def _alive_ns(self, message: Join) -> int | None:

@@ -65,6 +65,7 @@ class Startup(Part):
         self._may_begin = False  # whether this process was told to begin a first start
         self._is_unattended = False  # whether only its command line has said so
         self._knows_of_state = False  # whether it has been in service, or has heard of a member that is
+        self._observer = ""  # see `BeginReply`
         self.ticket = 0
         self._began_empty_ns: int | None = None
         self.answered: set[Address] = set()
@@ -240,11 +241,15 @@ class Startup(Part):
         group = self.group
         return group.status in (Status.LOST_STATE, Status.BOOTSTRAPPING) and not (group.epoch or group.view or self.state.log.last)
 
+    def note_observer(self, address: str) -> None:
+        """The observer at this address has state, while this replica has none."""
+        self._observer = address
+
     def on_begin(self, source: Address, message: Begin) -> None:
         """Tell an operator whether a cluster could begin here, and begin if the message has our ticket."""
         group = self.group
         if self._is_blank and self.ticket and message.ticket == self.ticket:
-            self._may_begin, self._is_unattended, self._knows_of_state = True, False, False
+            self._may_begin, self._is_unattended, self._knows_of_state, self._observer = True, False, False, ""
             if group.life:  # otherwise nothing has been said yet that could contradict the others
                 self._forget()
             self._bootstrap()
@@ -257,8 +262,8 @@ class Startup(Part):
             backup, problem = None, str(error)
         description = "" if backup is None else backup.description
         wall_s = None if self.port.wall_ns is None else self.port.wall_ns // 1_000_000_000
-        reply = BeginReply(message.nonce, self.ticket, group.status.value, self._knows_of_state, description, problem, wall_s)
-        return self.port.send(source, reply)
+        known = self._knows_of_state, description, problem, wall_s, self._observer
+        return self.port.send(source, BeginReply(message.nonce, self.ticket, group.status.value, *known))
 
     def _read_backup(self) -> Backup | None:
         return self._to_restore() if callable(self._to_restore) else self._to_restore
@@ -452,7 +457,7 @@ class Startup(Part):
         """See `Part`."""
         return [
             self.bootstrapping,
-            [self._may_begin, self._is_unattended, self._knows_of_state, self.ticket],
+            [self._may_begin, self._is_unattended, self._knows_of_state, self._observer, self.ticket],
             sorted(self.answered),
             sorted(self.told.items()),
             self.installing,
