@@ -12,6 +12,7 @@ import pytest
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol_for, service
 from stretto.cli.backup import backup_for
+from stretto.cli.log import read_directory
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
@@ -104,6 +105,17 @@ def test_a_directory_that_has_lost_its_epoch_file_is_refused(tmp_path, capsys):
     assert "lacks the file epoch" in capsys.readouterr().err
     assert run(["log", "verify", str(tmp_path / "data")]) == 2
     assert "lacks the file epoch" in capsys.readouterr().err
+
+
+def test_a_damaged_directory_gets_advice_that_needs_no_majority(tmp_path, capsys):
+    for name in ("whole", "damaged"):
+        store_in(tmp_path, name, [FIRST, *after_appends(2).records()])
+    file = tmp_path / "damaged" / read_directory(tmp_path / "damaged")[1][0].name
+    file.write_bytes(b"junk" + file.read_bytes()[4:])
+    assert rescue_all(tmp_path, "whole", "damaged") == 1
+    said = " ".join(capsys.readouterr().err.split())
+    assert (str(file) in said, "rescue the other survivors without it" in said, "--repair" in said) == (True, True, False)
+    assert not list(tmp_path.glob("*rescue*"))
 
 
 def test_a_replica_that_waits_with_its_data_is_not_said_to_have_none(tmp_path, monkeypatch, capsys):

@@ -148,7 +148,7 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
 def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Rescued:
     """Copy the replicated state in a data directory into `file`.
 
-    Raises ConfigurationError if a replica uses it, or if it belongs to another cluster than this configuration.
+    Raises Corrupt if it is damaged, and ConfigurationError if a replica uses it or it belongs to another cluster.
     """
     from stretto.catalog import protocol_for
     from stretto.cli.old_data import former_digests, records_of_today
@@ -165,7 +165,11 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     if epoch is not None:
         check_same_cluster(config.with_members(epoch.membership))
     owner = None if epoch is None or epoch.owner is None else epoch.owner[0]
-    files, contents = read_directory(directory)
+    try:
+        files, contents = read_directory(directory)
+    except Corrupt as damage:  # its own advice, --repair, needs a majority
+        advice = "no backup was written. Keep this directory, and rescue the other survivors without it, or restore a backup"
+        raise Corrupt(damage.file, damage.offset, damage.reason, advice) from None
     if is_in_use(directory):
         advice = "name its HOST:PORT instead, or use stretto backup make. If it runs as an observer, name a copy of this directory too"
         raise ConfigurationError(f"is in use by a running replica; {advice}", file=directory)

@@ -32,14 +32,14 @@ class NoRoom(StorageFailure):
 class Corrupt(StrettoError):
     """A file differs from what was written. The message names the file, the byte, the reason, and how to repair it.
 
-    Parameters: `file`, with its directory; `offset`, in bytes; `reason`, a sentence.
+    Parameters: `file`, with its directory; `offset`, in bytes; `reason`, a sentence; `advice`, what the operator can do.
     """
 
-    def __init__(self, file: str, offset: int, reason: str) -> None:
+    def __init__(self, file: str, offset: int, reason: str, advice: str = REPAIR) -> None:
         self.file = file
         self.offset = offset
         self.reason = reason
-        super().__init__(f"{file}: byte {offset}: {reason}; {REPAIR}")
+        super().__init__(f"{file}: byte {offset}: {reason}; {advice}")
 
 
 class ReadableFiles(Protocol):
