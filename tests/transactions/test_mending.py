@@ -582,3 +582,15 @@ def test_the_only_group_that_is_left_does_not_spread_its_keys_anew(groups):
         groups.read("a")
     groups.take(groups.client().mend())
     assert groups.read("a", "t") == [1, 2]
+
+
+@pytest.mark.parametrize("moving_steps", range(1, 8))
+def test_a_move_during_a_mending_does_not_say_that_the_map_is_lost(groups, moving_steps):
+    moving, answers = groups.client().move("b", "c", "second"), None
+    for _ in range(moving_steps):
+        answers = [groups.perform(ask) for ask in moving.send(answers)]
+    mending, told = groups.client().mend(), None
+    while (step := mending.send(told))[0].method.__name__ != "open_places":
+        told = [groups.perform(ask) for ask in step]
+    with pytest.raises(GroupReset, match="the store is being mended"):
+        groups.take(moving, answers=answers)

@@ -545,6 +545,7 @@ class Coordinator:
                         raise ConfigurationError(
                             f"the group {group!r} has the map of a store: name it first, or, to add it to another store, begin it empty"
                         )
+                    yield from call(self._groups[0], Directory.read_places)  # raises during a mending, which opens the map last
                     _, moves_begun = yield from call(self._groups[0], Directory.inspect_places)
                     if moves_begun < holdings.last_move:
                         knows = "its own keys need" if group == self._groups[0] else f"{group!r} knows"
