@@ -633,6 +633,21 @@ def test_a_restored_that_hides_that_of_a_base_gets_a_warning():
         type("Helping", (base,), {"restored": lambda self, key: None})
 
 
+class Positioned(msgspec.Struct, array_like=True, kw_only=True):
+    amount: int = 0
+
+
+def test_a_struct_whose_fields_a_subclass_would_move_gets_a_warning():
+    subclass = msgspec.defstruct("Subclass", [("own", int)], bases=(Positioned,))
+    assert msgspec.to_builtins(subclass(amount=1, own=2)) == [2, 1]
+    with pytest.warns(UserWarning, match="Positioned is array_like and has kw_only fields"):
+
+        class Bank(Service):
+            @query
+            def echo(self, value: Positioned) -> int:
+                return value.amount
+
+
 class Balance(msgspec.Struct, frozen=True, omit_defaults=True):
     amount: float = 0.0
 

@@ -143,6 +143,14 @@ def check_replicable(declared: Any, where: str) -> None:
                 if type(field.default) is float or (type(field.default) is bytes and field.default):
                     reason = "its encoding may differ on a replica that has restarted; use no omit_defaults"
                     warnings.warn(f"{part.cls.__name__}.{field.name} has a default that may be omitted, so {reason}", stacklevel=1)
+        if isinstance(part, inspect.StructType) and _has_movable_fields(part):
+            reason = "a subclass's own fields would arrive in the places of these; use only one of the two options"
+            warnings.warn(f"{part.cls.__name__} is array_like and has kw_only fields, so {reason}", stacklevel=1)
+
+
+def _has_movable_fields(struct: inspect.StructType) -> bool:
+    """Whether a Struct is encoded by position and has keyword-only fields, which msgspec puts behind a subclass's positional ones."""
+    return struct.array_like and len((get_origin(struct.cls) or struct.cls).__match_args__) < len(struct.fields)
 
 
 def _options(struct: inspect.StructType) -> msgspec.structs.StructConfig:
