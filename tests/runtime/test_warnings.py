@@ -29,6 +29,7 @@ from stretto.lab.torture.namespaces import CLIENTS, host_address, replica_port
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.status import ask_members
 from stretto.runtime.warnings import KINDS, Seen, alerts, completes_calls, is_whole, warned
+from stretto.security.keys import new_ring, write_keys
 from waiting import wait_for
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
@@ -278,3 +279,27 @@ def test_an_observer_at_the_place_of_a_member_is_not_blamed_on_a_restore(monkeyp
     monkeypatch.setattr("stretto.runtime.metrics.ask", ask)
     (member,) = ask_members(ClusterConfig((Member("127.0.0.1", 1),)))
     assert member["problem"].startswith("replica 0 at 127.0.0.1:1 runs as an observer")
+
+
+@pytest.mark.thorough
+def test_status_names_a_process_that_the_files_do_not_list(tmp_path, clusters, start_stretto):
+    write_keys(tmp_path / "ring", new_ring())
+    config = msgspec.structs.replace(loopback_config(3, "adaptive", KV), keys=str(tmp_path / "ring"))
+    cluster = LocalCluster.create(tmp_path / "cluster", config)
+    clusters.append(cluster)
+    cluster.start()
+    (other,) = loopback_config(1, "adaptive", KV).replicas
+    outdated, place = tmp_path / "outdated.toml", f"{other.host}:{other.port}"
+    outdated.write_text(msgspec.structs.replace(config, replicas=(*config.replicas[:2], other)).to_toml())
+    line = "replica", "--config", str(outdated), "--at", place, "--log", str(tmp_path / "log")
+
+    def await_warning(text):
+        wait_for(lambda: any(text in said for _, said in warned(config, ask_members(config))), text)
+
+    beside = start_stretto(*line)
+    await_warning(f"the node at {place} is not heard as member 2")
+    beside.kill()
+    beside.wait()
+    cluster.kill(2)
+    start_stretto(*line)
+    await_warning(f"replica 2 was last heard at {place}")

@@ -512,8 +512,6 @@ def test_a_member_without_state_moves_when_its_former_process_has_been_silent(wi
     member, former = of_life(wire, b"running", 0), of_life(wire, b"running", 1)
     former.say(0, b"here")
     new = wire.member(1, place=201)
-    knock(wire, new, 0, seconds=10)
-    assert member.endpoints[1] == 101, "the former process says nothing by itself, but answers"
     del wire.processes[101]
     knock(wire, new, 0, seconds=2.5)
     assert member.endpoints[1] == 101
@@ -522,6 +520,28 @@ def test_a_member_without_state_moves_when_its_former_process_has_been_silent(wi
     wire.processes[101] = former  # it was only cut off
     former.say(0, b"back")
     assert member.heard[-1] == (101, b"back")
+
+
+@pytest.mark.parametrize("way_in", ["restart", "listing"])
+def test_an_empty_process_that_has_run_beside_a_member_does_not_take_over_at_its_next_pause(wire, way_in):
+    member, present = of_life(wire, b"running", 0), of_life(wire, b"running", 1)
+    present.say(0, b"here")
+    places, listed = member.seals.places, {1: 101}
+    places.listed = listed.get
+    empty = wire.member(1, place=201)
+    knock(wire, empty, 0, seconds=10)
+    assert member.endpoints[1] == 101, "the present process says nothing by itself, but answers"
+    del wire.processes[101]
+    knock(wire, empty, 0, seconds=10)
+    assert member.endpoints[1] == 101
+    assert (places.surplus(wire.now_ns), places.unlisted()) == ([(1, 201)], [])
+    if way_in == "restart":
+        empty = wire.member(1, place=201)
+    else:
+        listed[1] = 201
+    knock(wire, empty, 0, seconds=5)
+    assert member.endpoints[1] == 201
+    assert (places.surplus(wire.now_ns), places.unlisted()) == ([], [(1, 201)] if way_in == "restart" else [])
 
 
 def test_a_restart_at_the_same_place_is_heard_at_once(wire):

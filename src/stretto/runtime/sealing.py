@@ -20,7 +20,7 @@ from stretto.security.frames import OVERHEAD_BYTES
 from stretto.security.keys import SECRET_BYTES, Keys, Ring, apart, read_keys
 from stretto.security.layout import WAYS, start_of
 from stretto.security.once import seal_once
-from stretto.security.places import Places
+from stretto.security.places import Places, Verdict
 
 if TYPE_CHECKING:
     from stretto.runtime.host import NodeHost
@@ -152,6 +152,15 @@ class Sealing:
         """Switch to a new epoch with this number of `members`. They will introduce themselves."""
         self._members = members
         self.seals.follow(members, epoch)
+
+    def warnings(self) -> list[str]:
+        """What is wrong with the key file, and which processes should not run."""
+        surplus, reason = self.seals.places.surplus(monotonic_ns()), Verdict.SURPLUS.value
+        return self.problems + [f"the node at {text_of(place)} is not heard as member {member}: {reason}" for member, place in surplus]
+
+    def unlisted(self) -> dict[str, str]:
+        """By index, the address of each member that was last heard elsewhere than the configuration says."""
+        return {str(member): text_of(place) for member, place in self.seals.places.unlisted()}
 
     # What the seals ask for
 

@@ -270,11 +270,16 @@ class Upkeep:
         self._host.failures.warn(kind, text)
 
     def metrics(self) -> dict[str, Any]:
-        """`warnings`: what is wrong with the network now, in words."""
-        keys = [] if self._host.sealing is None else self._host.sealing.problems
+        """`warnings`: what is wrong with the network now, in words. `unlisted`: see `Sealing.unlisted`."""
+        sealing = self._host.sealing
+        keys, unlisted = ([], {}) if sealing is None else (sealing.warnings(), sealing.unlisted())
         warnings = self._unknown_members() + self._narrow_paths() + self.exposures() + keys + self.other_problems
-        silence_s = self.probing.group.silence_s  # see `GroupProbing`
-        return {"multicast_silence_s": silence_s, "largest_datagram_bytes": self._host.largest_datagram, "warnings": warnings}
+        return {
+            "multicast_silence_s": self.probing.group.silence_s,  # see `GroupProbing`
+            "largest_datagram_bytes": self._host.largest_datagram,
+            "unlisted": unlisted,
+            "warnings": warnings,
+        }
 
     def exposures(self) -> list[str]:
         """Warnings that other machines can reach this node without keys."""

@@ -257,6 +257,13 @@ def replica_down(seen: Seen) -> Iterator[str]:
             yield f"{seen.name(address)} has died; its log is {member['log']}"
         elif member["state"] == "silent":
             yield f"{seen.name(address)} runs, and does not answer; its log is {member['log']}"
+        if not seen.answers.get(address, {}).get("in_service"):
+            heard_at = {metrics.get("unlisted", {}).get(str(address)) for metrics in seen.replicas.values()}
+            for place in sorted(heard_at - {None, member.get("address")}):
+                yield (
+                    f"{seen.name(address)} was last heard at {place}, which the members' files do not list. That process counts as the"
+                    " member: correct the files, or replace it as you would any member"
+                )
 
 
 @_kind("warning", "5m", "a replica has not come into service; stretto status says what it waits for.")

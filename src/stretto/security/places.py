@@ -11,6 +11,9 @@ its place moves only within one life. A process that wants to be heard as a memb
 A process that names another life from another place is never heard. A claim weaker than the present process's counts only when that process
 has stopped answering. A node without a life of its own adopts the life that most members at listed places name.
 
+A replacement starts after the process that it replaces has ended. So a replica never hears a process with the third claim that has run
+beside one with the first. It may be a former machine with an outdated file, which would otherwise take over at the member's next pause.
+
 A change of members renumbers them. So a process of an earlier epoch is heard only from its listed place: its index may be another's now.
 """
 
@@ -32,6 +35,9 @@ _QUESTIONS = 3
 _SILENCE_NS = 3_000_000_000
 """The shortest silence after which a process counts as ended, in nanoseconds."""
 
+_OVERLAP_NS = 1_000_000_000
+"""The longest time for which a member's process may still be heard after its replacement, in nanoseconds."""
+
 
 class _Claim(IntEnum):
     NONE = 0
@@ -48,6 +54,7 @@ class Verdict(Enum):
     UNKNOWN_LIFE = "this configuration lists another place, and no member at a listed place vouches for it; write the file anew"
     EARLIER_EPOCH = "it has not followed the last change of members"
     TAKEN = "the member's former process may still run; if it has ended, this one is heard in some seconds"
+    SURPLUS = "it has no state, and has run beside that member. End it; if it is to replace the member, start it after that has ended"
 
 
 @dataclass
@@ -63,6 +70,17 @@ class Holder:
     epoch: int | None = None
     unanswered: int = 0
     asked_ns: int = -_QUESTION_NS
+
+
+@dataclass
+class _Rival:
+    """A process without a life that wants to be `member` at an unlisted place, and when it first and last said so."""
+
+    member: Address
+    process: bytes
+    since_ns: int
+    heard_ns: int
+    is_surplus: bool = False
 
 
 class Places:
@@ -82,6 +100,7 @@ class Places:
         self.own_life = b""
         self.holders: dict[Address, Holder] = {}
         self._named: dict[Address, bytes] = {}  # by member, the last life that was named at its listed place
+        self._rivals: dict[int, _Rival] = {}  # by place
         self._former_life = b""  # the life before the last change of members
 
     @property
@@ -96,6 +115,7 @@ class Places:
         """Forget all holders after a change of members, which renumbers them. The life stays."""
         self.epoch, self._former_life = epoch, self.life
         self._named.clear()
+        self._rivals.clear()
         self.holders.clear()
 
     def judge(self, member: Address, new: Holder) -> Verdict:
@@ -108,6 +128,8 @@ class Places:
             return Verdict.OTHER_LIFE if self.life else Verdict.UNKNOWN_LIFE
         if new.epoch is not None and new.epoch < self.epoch and new.place != self.listed(member):
             return Verdict.EARLIER_EPOCH
+        if claim is _Claim.NO_LIFE and self.own_life and not is_there and self._is_surplus(member, new):
+            return Verdict.SURPLUS
         if holder is not None and not is_there and (holder.unanswered < _QUESTIONS or new.heard_ns - holder.heard_ns < _SILENCE_NS):
             held = self._claim(member, holder)
             if claim < held or claim == held == _Claim.NO_LIFE:
@@ -115,6 +137,24 @@ class Places:
         new.asked_ns = new.asked_ns if holder is None else holder.asked_ns
         self.holders[member] = new
         return Verdict.HEARD
+
+    def _is_surplus(self, member: Address, new: Holder) -> bool:
+        """Remember this process as a rival of the member. Returns whether the two have ever run at the same time."""
+        rival, holder = self._rivals.get(new.place), self.holders.get(member)
+        if rival is None or rival.process != new.process:
+            rival = self._rivals[new.place] = _Rival(member, new.process, new.heard_ns, new.heard_ns)
+        rival.heard_ns = new.heard_ns
+        rival.is_surplus |= holder is not None and holder.life == self.own_life and holder.heard_ns - rival.since_ns > _OVERLAP_NS
+        return rival.is_surplus
+
+    def surplus(self, now_ns: int) -> list[tuple[Address, int]]:
+        """The member and the place of each process that still asks, and is refused as SURPLUS. Any thread may call this."""
+        rivals = self._rivals.copy().items()
+        return [(rival.member, place) for place, rival in rivals if rival.is_surplus and now_ns - rival.heard_ns < _SILENCE_NS]
+
+    def unlisted(self) -> list[tuple[Address, int]]:
+        """Each member that was last heard at another place than its listed one, with that place. Any thread may call this."""
+        return [(member, holder.place) for member, holder in self.holders.copy().items() if holder.place != self.listed(member)]
 
     def _claim(self, member: Address, holder: Holder) -> _Claim:
         if holder.life and holder.life == self.life:
