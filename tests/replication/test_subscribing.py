@@ -64,7 +64,7 @@ class Subscription:
 def test_it_has_begun_with_the_first_answer_that_has_what_it_wants() -> None:
     subscription = Subscription(3)
     begun = list[int]()
-    for last in (None, 5, 5):
+    for last in (None, 6, 6):
         subscription.answer(last)
         begun.append(subscription.begun)
         subscription.wait()
@@ -179,3 +179,20 @@ def test_an_interrupted_delivery_ends_the_subscription():
     with pytest.raises(KeyboardInterrupt):
         subscriber.answer(7, 7)
     assert subscriber.ends == [EventsMissed]
+
+
+@pytest.mark.parametrize(("last", "ends"), [(5, [EventsMissed]), (9, [])])
+def test_it_leaves_a_cut_off_replica_when_the_others_have_dropped_what_follows(last, ends):
+    """Replica 0 believes that it leads, and has committed up to `last`. The others keep only the events after position 8."""
+    subscription = Subscription(3)
+    port, node = subscription.port, subscription.node
+    node.on_message(subscription.source, Published(subscription.number, b"life", 0, 5, ()))
+    for _ in range(20):
+        while asked := port.take_sent():
+            for replica, question in asked:
+                told = last if replica == 0 else None if question.after < 8 else 9
+                node.on_message(replica, Published(question.number, b"life", 0, told, ()))
+        if "ask" in port.timers:
+            port.advance(port.timers.pop("ask") - port.now_ns)
+            node.on_timer("ask")
+    assert subscription.ends == ends

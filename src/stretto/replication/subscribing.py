@@ -54,6 +54,8 @@ class Subscriber:
         self._number = port.boot_ns  # above the numbers of all former subscribers at this address, whose answers may still come
         self._answered = True
         self._missing: set[Address] = set()
+        self._asked_after = 0  # the position in the last question
+        self._committed = 0  # a position that some replica has committed; one that answers with a lower one lags
         self._waits = False
         self._ask()
 
@@ -61,6 +63,7 @@ class Subscriber:
         self._number += 1
         self._answered = False
         question = Subscribe(self._number, None if self._doubts else self._after, self._topics)
+        self._asked_after = question.after or 0
         if also_another:
             self._port.send((self._source + 1 + self._number % (self._n - 1)) % self._n, question)
         self._port.send(self._source, question)
@@ -108,6 +111,8 @@ class Subscriber:
             return None
         if message.events and message.life == self.life and source < self._n:
             self._source = source
+        if message.last is None and message.life == self.life:  # its history begins after the position that was asked for
+            self._committed = self._asked_after + 1
         if source != self._source:
             return None
         self._answered = True
@@ -116,7 +121,7 @@ class Subscriber:
         self.life = message.life
         if message.last is None:
             return self._ask_another(source)
-        if self._doubts and message.last < (self._after or 0):  # this replica may only lag, so the timer asks the others
+        if message.last < ((self._after or 0) if self._doubts else self._committed):  # it may only lag, so the timer asks the others
             self._answered = False
             return self._missing.add(source)
         self._heard_ns = self._port.now_ns
@@ -170,7 +175,7 @@ class Subscriber:
     def snapshot(self) -> Any:
         """See `stretto.core.node.Node`."""
         flags = self._doubts, self._on_begun is None, self._answered, self._waits
-        return [self.life, self._source, self._after, sorted(self._missing), *flags]
+        return [self.life, self._source, self._after, self._asked_after, self._committed, sorted(self._missing), *flags]
 
     def check_invariants(self) -> None:
         """See `stretto.core.node.Node`."""
