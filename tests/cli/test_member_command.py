@@ -510,14 +510,26 @@ def test_nobody_follows_the_members_that_an_earlier_release_names_while_it_may_b
     assert members_to_follow(config, [metrics, {}, {}]) == (later if follows else None)
 
 
-@pytest.mark.parametrize(("life", "serves", "follows"), [(b"former", True, False), (b"present", True, True), (b"former", False, True)])
-def test_an_empty_member_follows_no_stranger_against_the_life_of_its_majority(monkeypatch, life, serves, follows):
+@pytest.mark.parametrize(
+    ("life", "peers", "follows"),
+    [
+        (b"former", "serves serves", False),
+        (b"former", "serves silent", False),
+        (b"former", "silent silent", False),
+        (b"former", "empty silent", False),
+        (b"present", "serves serves", True),
+        (b"present", "serves silent", True),
+        (b"present", "empty empty", True),
+    ],
+)
+def test_an_empty_member_follows_no_stranger_while_a_peer_may_have_another_life(monkeypatch, life, peers, follows):
     """The stranger is a member from before a restore, whose machine was down then."""
     config, followed, stranger = parse(tomllib.loads(TABLES)), [], 1 << 16
     later = Membership(1, config.cluster_digest(), life, (("a", 1), ("b", 2), ("d", 4)), (1, 2, 3), 0, 0, b"")
-    peer = {"in_service": True, "status": "normal", "life": b"present".hex()} if serves else {}
+    told = {"serves": {"in_service": True, "status": "normal", "life": b"present".hex()}, "empty": {"status": "lost state"}, "silent": {}}
+    first, third = map(told.get, peers.split())
     monkeypatch.setattr("stretto.runtime.inquiry.ask", lambda *_: {"epoch": 1, "membership": msgspec.to_builtins(later)})
-    monkeypatch.setattr("stretto.runtime.inquiry._answers", lambda _: [peer, {}, peer])
+    monkeypatch.setattr("stretto.runtime.inquiry._answers", lambda _: [first, {}, third])
     inquiry = Inquiry(SimpleNamespace(call_soon_threadsafe=lambda news: news()), config, followed.append, print, ("b", 2))
     inquiry._ask([stranger], [stranger])
     assert followed == [later] * follows

@@ -28,6 +28,10 @@ from stretto.runtime.sealing import keys_of
 from stretto.runtime.threads import side_by_side
 
 _PATIENCE_S = 0.5
+_UNCONFIRMED = (
+    "a machine says that the members are {}, and no member of this replica's file confirms that. If those are the members, start this"
+    " replica with their file. If the machine is from before a restore, end its replica"
+)
 
 
 def _nobody(membership: Membership) -> None:
@@ -39,7 +43,8 @@ class Inquiry:
 
     `place`: the address of the replica that asks; None for any other node. Such a node gets a call of `go_back(life)` if the addresses of
     its members serve an earlier epoch, as they do after a restore: a new cluster counts its epochs from the start. It also gets a
-    call of `hold(reason)` after each question, with the reason why it must call nobody, or with an empty one.
+    call of `hold(reason)` after each question, with the reason why it must call nobody, or with an empty one. A replica gets a
+    call of `warn(reason)` if it does not believe a stranger.
     """
 
     def __init__(
@@ -50,7 +55,9 @@ class Inquiry:
         go_back: Callable[[bytes], None],
         place: Place | None,
         hold: Callable[[str], None] = lambda reason: None,
+        warn: Callable[[str], None] = lambda reason: None,
     ) -> None:
+        self._warn = warn
         self._hold = hold
         self._place = place
         self._loop = loop
@@ -63,7 +70,7 @@ class Inquiry:
         """Ask the members at these endpoints, unless an earlier question still runs. Does not wait.
 
         `strangers`: the endpoints at which no member is known. They may belong to another cluster of the same name, so their answer counts
-        only if it names our place.
+        only if it names our place, and `_believes_stranger`.
         """
         if self._thread is None or not self._thread.is_alive():
             self._thread = threading.Thread(
@@ -81,6 +88,9 @@ class Inquiry:
                     continue
                 if membership.epoch > epoch and (endpoint not in strangers or self._place in membership.replicas):
                     answers = _answers(self._config)
+                    if endpoint in strangers and not self._believes_stranger(answers, membership):
+                        self._tell(partial(self._warn, _UNCONFIRMED.format(_listed(membership.replicas))))
+                        continue
                     is_refuted = _is_of_clone if self._judges_lives(answers, endpoint in strangers) else _is_refuted
                     if not is_refuted(self._config, answers, membership):
                         return self._tell(partial(self._succeed, membership))
@@ -92,6 +102,16 @@ class Inquiry:
         if epoch and not objection and not is_confirmed and (life := life_in_earlier_epoch(self._config)):
             self._tell(partial(self._go_back, life))
         return None
+
+    def _believes_stranger(self, answers: Sequence[dict[str, Any]], members: Membership) -> bool:
+        """Whether a listed member has the life of these members, or all other listed members have shown that they have none to lose.
+
+        A silent member may have the life of a restore, and the stranger may be a machine that was given up for lost before it.
+        """
+        if any(metrics.get("life") == members.life.hex() for metrics in answers):
+            return True
+        others = [metrics for place, metrics in zip(self._config.places, answers, strict=True) if place != self._place]
+        return all(metrics and (not metrics.get("life") or metrics.get("is_unattended")) for metrics in others)
 
     def _judges_lives(self, answers: Sequence[dict[str, Any]], is_stranger: bool) -> bool:
         """Whether the node itself decides about members of another life, as a replica does; see `why_not_to_follow`.

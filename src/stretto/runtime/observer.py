@@ -118,7 +118,8 @@ class Observer:
         answering.disk_metrics = host.disk_metrics
         answering.awaits_membership = self.place in config.places or answering.sockets.endpoint in host.sockets.names.known().values()
         # Members that the file does not name may count this place as theirs. Their probes arrive there.
-        answering.upkeep.inquiry = Inquiry(loop, config, host.succeed, lambda life: None, self.place)
+        warn = partial(answering.upkeep.warn, "unconfirmed members")
+        answering.upkeep.inquiry = Inquiry(loop, config, host.succeed, lambda life: None, self.place, warn=warn)
         client = opened.enter_context(closing(ClientHost(definition, config, loop, failed=failed)))
         self.failures.take_from(loop)
         node, answers = observer.observe(

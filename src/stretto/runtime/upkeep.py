@@ -75,7 +75,8 @@ class Upkeep:
         self._repeated = 0  # a client's retransmissions at the last round of probes
         self._looked_up_ns = monotonic_ns()
         place = config.places[host.address] if host.address < config.n else None
-        self.inquiry = Inquiry(host.loop, config, host.succeed, partial(host.go_back, config), place, partial(host.hold, config))
+        go_back, hold = partial(host.go_back, config), partial(host.hold, config)
+        self.inquiry = Inquiry(host.loop, config, host.succeed, go_back, place, hold, partial(self.warn, "unconfirmed members"))
         """What asks for the present members."""
         self._to_ask: dict[int, None] = {}
         self._inquired_ns = 0
