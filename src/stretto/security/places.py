@@ -11,8 +11,9 @@ its place moves only within one life. A process that wants to be heard as a memb
 A process that names another life from another place is never heard. A claim weaker than the present process's counts only when that process
 has stopped answering. A node without a life of its own adopts the life that most members at listed places name.
 
-A replacement starts after the process that it replaces has ended. So a replica never hears a process with the third claim that has run
+A replacement starts after the process that it replaces has ended. So a replica refuses a process with the third claim that has run
 beside one with the first. It may be a former machine with an outdated file, which would otherwise take over at the member's next pause.
+The refusal is kept only in memory, so a restart of either process ends it.
 
 A change of members renumbers them. So a process of an earlier epoch is heard only from its listed place: its index may be another's now.
 """
