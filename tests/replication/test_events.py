@@ -170,7 +170,7 @@ class Teller(Log):
         config = ClusterConfig((Member("127.0.0.1", 1),))
         self.port = RecordingPort(0)
         self.shared = Shared(self.port, config, Group(self.port, config, 0, None, self.state), self.state, PendingRequests(0, ignore_event))
-        self.events = Events(self.shared, lambda: None)
+        self.events = Events(self.shared, lambda: None, lambda: 0)
         self.state.commit_up_to(1)
 
     def order(self, *what: str) -> None:
@@ -243,7 +243,7 @@ def test_who_asks_in_the_next_epoch_misses_nothing_of_the_last() -> None:
     log.order("tea")
     log.commit(2)
     former = log.events
-    log.events = Events(log.shared, lambda: None)
+    log.events = Events(log.shared, lambda: None, lambda: 0)
     log.events.take_over(former)
     log.order("milk")
     log.commit(3)
@@ -468,3 +468,14 @@ def test_a_late_copy_of_the_first_question_makes_no_subscriber_skip_events() -> 
         subscriber.on_message(0, Published(first.number, LIFE, 0, committed, ()))
     subscriber.on_timer("ask")
     assert port.take_sent()[-1][1].after == 5
+
+
+@pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
+@pytest.mark.parametrize("replica", [0, 2])
+def test_a_replica_that_is_cut_off_stops_saying_that_there_is_no_news(name, replica):
+    stage = Stage(protocol(name), 3, lambda: ServiceMachine(Shop))
+    for cut_off in (None, replica, None):
+        stage.run(7_000_000_000, lambda flight, lone=cut_off: lone not in (flight.source, flight.destination))
+        for index, node in enumerate(stage.replicas):
+            node.on_message(FIRST_CLIENT, Subscribe(1, None, ()))
+            assert stage.lose(Published) == (index != cut_off)

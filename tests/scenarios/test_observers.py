@@ -495,6 +495,17 @@ def test_an_observer_that_still_fetches_the_state_does_not_take_its_position_for
     assert [value for _, answer in observed.own.take_sent() for _, made in answer.events for _, _, value in made] == [b"\x04"]
 
 
+def test_an_observer_that_is_cut_off_stops_saying_that_there_is_no_news():
+    observed = Observed()
+    observed.add(1)
+    for cut_off in (None, FOLLOWER, None):
+        observed.stage.run(
+            observed.stage.config.timeouts.ns("request_timeout") + 3_000 * MS, lambda flight, to=cut_off: flight.destination != to
+        )
+        observed.observer.reads.on_message(PROGRAM, Subscribe(1, None, ()))
+        assert bool(observed.own.take_sent()) == (cut_off is None)
+
+
 def test_an_observer_goes_on_when_its_source_dies() -> None:
     observed = Observed()
     observed.add(5)

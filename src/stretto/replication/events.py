@@ -5,6 +5,8 @@
 
 Committed entries never change, so one replica is enough. Each replica keeps the events of the entries that it has executed lately, outside
 the replicated state. A subscriber that asks for older ones is told so, and asks another replica.
+
+A replica that is cut off cannot know whether there is news. After `request_timeout_ms` it stops saying that there is none.
 """
 
 from __future__ import annotations
@@ -38,10 +40,10 @@ class Events(Part):
     - `subscribers`: the waiting clients, each with its subscription.
 
     Parameters: `hasten` asks the leader's protocol to commit the log soon. It is called after a short interval if there are subscribers and
-    uncommitted events.
+    uncommitted events. `cut_off_ns` returns for how long this node has been out of touch with the cluster.
     """
 
-    def __init__(self, shared: Shared, hasten: Callable[[], None]) -> None:
+    def __init__(self, shared: Shared, hasten: Callable[[], None], cut_off_ns: Callable[[], int]) -> None:
         super().__init__(shared)
         self.start = self.state.committed  # a new member brings the state that it had as an observer, but no events
         self.history: list[tuple[int, MadeEvents]] = []
@@ -49,6 +51,8 @@ class Events(Part):
         self._bytes = 0
         self._hasten = hasten
         self._hastens = False
+        self._cut_off_ns = cut_off_ns
+        self._timeout_ns = shared.config.timeouts.ns("request_timeout")
         self._interval_ns = shared.config.timeouts.ns("conflict_interval")
         self.handlers = {Subscribe: self.on_subscribe}
         self.timers = {"events": self.on_timer}
@@ -119,7 +123,8 @@ class Events(Part):
         if not self._tell(source, wanted):
             last = max(after, self.state.committed)  # the subscriber has missed nothing up to here
             self.subscribers[source] = Subscribe(message.number, last, message.topics)
-            self.port.send(source, Published(message.number, self.group.life, self.group.leader, last, ()))
+            if self._cut_off_ns() < self._timeout_ns:
+                self.port.send(source, Published(message.number, self.group.life, self.group.leader, last, ()))
         return None
 
     def _tell(self, subscriber: Address, wanted: Subscribe) -> bool:

@@ -207,15 +207,19 @@ class FailureDetector(Part):
 
     # Watching
 
-    def metrics(self) -> dict[str, Any]:
-        """See `Part`. `cut_off_s`: for how long a follower has not heard its leader, or a leader no majority."""
+    def cut_off_ns(self) -> int:
+        """For how long a follower has not heard its leader, or a leader no majority."""
         group, heard_ns = self.group, self._leader_heard_ns
         if group.rests or not group.in_service or not group.peers:
             heard_ns = self.port.now_ns
         elif group.led_last_view:
             latest_first = sorted((self._heard_ns.get(peer, self._began_ns) for peer in group.peers), reverse=True)
             heard_ns = latest_first[group.quorums.majority - 2]
-        return {"unresponsive": sorted(self.unresponsive), "cut_off_s": max(0, self.port.now_ns - heard_ns) / 1e9}
+        return max(0, self.port.now_ns - heard_ns)
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`."""
+        return {"unresponsive": sorted(self.unresponsive), "cut_off_s": self.cut_off_ns() / 1e9}
 
     def snapshot(self) -> Any:
         """See `Part`."""

@@ -122,6 +122,7 @@ class Observer:
         self._source = port.random.randrange(config.n)
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
         self._early = EarlyChunks()
+        self._fetched_ns = self.pauses.now_ns()  # when entries or a piece last came
         self._silent = 0  # how many intervals the source has not answered
         self._client = client
         client.on_sent = self._on_mark_sent
@@ -259,8 +260,12 @@ class Observer:
         return self._go_on(source)
 
     def _go_on(self, source: Address) -> None:
-        self._source = source
+        self._source, self._fetched_ns = source, self.pauses.now_ns()
         self._ask()
+
+    def cut_off_ns(self) -> int:
+        """For how long news from the members is overdue. Even an idle cluster commits this observer's marks."""
+        return max(0, self.pauses.now_ns() - self._fetched_ns - 2 * _MARK_INTERVAL_NS)
 
     def follow(self, membership: Membership) -> None:
         """See `stretto.core.node.Follower`. This process is a member now, or others have become members."""
@@ -342,7 +347,7 @@ class Reads:
         self._query = machine.query if isinstance(machine, QueryableMachine) else lambda operation: None
         self._group = Group(port, config, 0)
         shared = Shared(port, config, self._group, state, PendingRequests(0, ignore_event))
-        self._events = Events(shared, ignore_event)
+        self._events = Events(shared, ignore_event, observer.cut_off_ns)
         self._transfer = StateTransfer(shared, Forgetting(shared), ignore_event)
         self._timers = self._events.timers | self._transfer.timers
         self._handlers: dict[type[Message], Handler] = {LateQuery: self.on_late_query, Subscribe: self.on_subscribe}

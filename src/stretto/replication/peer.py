@@ -107,6 +107,10 @@ class PeerReplica(Replica):
         """See `Replica`."""
         self.outcomes.tell_checkpoint(checkpoint, digest)
 
+    def cut_off_ns(self) -> int:
+        """See `Replica`."""
+        return self.detector.cut_off_ns()
+
     def grant(self, wish: Wish) -> None:
         """See `Replica`."""
         self.view_change.grant(wish)

@@ -97,7 +97,7 @@ class Replica(ABC):
         self.stamps = self.clock.stamps
         self.queries = self.add(Queries(shared))
         self.results = self.add(LargeResults(shared))
-        self.events = self.add(Events(shared, self.hasten))
+        self.events = self.add(Events(shared, self.hasten, self.cut_off_ns))
         self.reader = self.add(CheckpointReader(shared, self.on_checkpoint_read, self._compact))
         self.versions = self.add(Versions(shared, self.clock))
         self.skipping = self.add(Skipping(shared, self._accept_again))
@@ -163,6 +163,10 @@ class Replica(ABC):
 
     def hasten(self) -> None:  # noqa: B027, a hook that not every protocol needs
         """If we lead, commit the log soon. For a protocol that commits at intervals."""
+
+    def cut_off_ns(self) -> int:
+        """For how long this replica has been out of touch with a majority. One without peers never is."""
+        return 0
 
     def on_checkpoint_read(self, checkpoint: Checkpoint, digest: int) -> None:  # noqa: B027, likewise
         """A checkpoint has been read; this is the checksum of its pieces."""

@@ -87,7 +87,7 @@ class Subscriber:
     def on_timer(self, name: str) -> None:
         """Ask again; another replica, if this one has not answered.
 
-        A replica that is cut off from the others answers, but never has news. So each of the others is asked in turn as well.
+        A replica that is cut off from the others answers for a while, but has no news. So each of the others is asked in turn as well.
         """
         if self._waits:
             return
@@ -97,7 +97,7 @@ class Subscriber:
             self._end_as_missed()
             return
         if silent_ns >= self._timeout_ns:
-            self._end(ClusterUnavailable("no replica has answered; subscribe again after the last event"))
+            self._end(ClusterUnavailable("no replica that hears a majority has answered; subscribe again after the last event"))
             return
         if not self._answered:
             self._source = (self._source + 1) % self._n
