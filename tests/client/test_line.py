@@ -117,6 +117,14 @@ def test_a_call_for_another_life_is_not_sent(client):
     assert client.call(KeyValueStore.get, b"once") == b"1"
 
 
+def test_a_new_client_calls_in_the_life_that_another_has_seen(client):
+    client.call(KeyValueStore.put, b"key", b"1")
+    with stretto.connect(client._host.config, request_timeout_ms=60_000) as new, pytest.raises(stretto.ClusterReset, match="not sent"):
+        new.in_life(client.life + 1).call(KeyValueStore.increment, b"key")
+    with stretto.connect(client._host.config, request_timeout_ms=60_000) as new:
+        assert new.in_life(client.life).call(KeyValueStore.increment, b"key") == 2
+
+
 def test_a_session_comes_back_after_a_while(client, monkeypatch):
     monkeypatch.setattr(line, "_LOAN_S", 0.01)
     sessions = set()
