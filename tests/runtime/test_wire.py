@@ -88,6 +88,15 @@ def frame_of(config, sender, *notes):
     return Framing(config.digest(), sender, (Note,), 60_000).pack(notes)[0][0]
 
 
+def test_a_turn_ends_though_datagrams_without_messages_keep_coming():
+    def scenario(rig, rng):
+        batches = iter([[(CLIENT, b"no frame")] * rig.wire.datagrams_a_call] * 500)
+        rig.wire.take_turn((lambda: next(batches, []),))
+        assert list(batches)
+
+    both(scenario, local_config(3))
+
+
 def test_bad_datagrams_are_heard_and_refused_alike():
     config = local_config(3)
 

@@ -223,7 +223,7 @@ take_datagram(Wire *self, const Parts *parts, PyObject *datagram)
 static int
 receive(Wire *self, PyObject *receiver)
 {
-    long long enough = self->messages_received + MESSAGES_A_BURST;
+    long long enough = self->messages_received + MESSAGES_A_BURST, last = self->datagrams_received + MESSAGES_A_BURST;
 
     for (;;) {
         PyObject *datagrams = PyObject_CallNoArgs(receiver);
@@ -239,7 +239,7 @@ receive(Wire *self, PyObject *receiver)
         }
         release_parts(&parts);
         Py_XDECREF(datagrams);
-        if (status < 0 || count == 0 || count < self->datagrams_a_call || self->messages_received >= enough)
+        if (status < 0 || !count || count < self->datagrams_a_call || self->messages_received >= enough || self->datagrams_received >= last)
             return status;
     }
 }

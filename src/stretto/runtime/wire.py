@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from stretto.runtime.sealing import Sealing
 
 _MESSAGES_A_BURST = 1_024
-"""The most messages that a burst takes from one socket, and the number from all sockets after which the turn ends."""
+"""The most messages, or datagrams, that a burst takes from one socket. The turn ends after as many messages from all sockets."""
 _BURSTS_A_TURN = 8
 
 Receive = Callable[[], list[Datagram]]
@@ -174,12 +174,13 @@ class PlainWire:
 
     def _receive(self, receive: Receive) -> None:
         enough = self.messages_received + _MESSAGES_A_BURST
+        last = self.datagrams_received + _MESSAGES_A_BURST  # probes, handshakes and refused frames count as no messages
         while True:
             datagrams = receive()
             self.datagrams_received += len(datagrams)
             for source, data in datagrams:
                 self.owner.on_datagram(source, data)
-            if len(datagrams) < self.datagrams_a_call or self.messages_received >= enough:
+            if len(datagrams) < self.datagrams_a_call or self.messages_received >= enough or self.datagrams_received >= last:
                 return
 
     def deliver(self, sender: Address, messages: Sequence[Message]) -> None:
