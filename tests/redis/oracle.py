@@ -123,6 +123,7 @@ class Connection:
 
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), 30)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # or later commands of other connections could overtake
         self._stream = self._socket.makefile("rb")
 
     def call(self, command: Command) -> Reply:
