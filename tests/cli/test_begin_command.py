@@ -126,17 +126,22 @@ def test_one_start_line_from_the_beginning_to_a_rescue(machines):
 
 
 @pytest.mark.thorough
-def test_an_observer_with_the_only_copy_is_shown_and_spared(machines):
-    machines.configure(1)
-    machines.start(0)
+@pytest.mark.parametrize("first_members", [1, 3])
+def test_an_observer_with_the_only_copy_is_shown_and_spared(machines, first_members):
+    machines.configure(first_members)
+    machines.start(*range(first_members))
     place = "{}:{}".format(*loopback_config(1, "adaptive", machines.config.service).places[0])
     machines.begin_process("--at", place)
     assert machines.run("begin")[0] == 0
+    if first_members > 1:
+        assert machines.run("member", "remove", machines.place(1), machines.place(2))[0] == 0
     machines.call(KeyValueStore.put, b"key", b"value")
     written = metrics_or_none(machines.config, 0)["last_position"]
     observed = machines.config.observed_at(host_and_port(place, "observer"))
     wait_for(lambda: (metrics_or_none(observed, 0) or {}).get("committed", 0) >= written, "the observer has the value")
 
+    machines.config = replace(machines.config, replicas=machines.config.replicas[:1])
+    machines.file.write_text(machines.config.to_toml())
     machines.start(0)
     wait_for(lambda: place in machines.run("status")[1], "status shows the observer")
     status, said = machines.run("begin")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from stretto.core.config import ClusterConfig
 from stretto.core.membership import Membership, Place
@@ -59,6 +59,7 @@ class Start:
 BOOTSTRAP = Start(bootstrap=True)
 
 
+@runtime_checkable
 class ObservingNode(Node, Protocol):
     """The node that follows a cluster for an observer."""
 

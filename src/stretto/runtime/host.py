@@ -22,6 +22,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.framing import Refused
 from stretto.core.membership import Membership, short_life
 from stretto.core.node import COMPACT_NOW, Address, Follower, Message, Node, SkippingReplica
+from stretto.core.protocol import ObservingNode
 from stretto.runtime.batching import Send, send_many
 from stretto.runtime.bursts import Bursts
 from stretto.runtime.disk import Disk
@@ -246,10 +247,12 @@ class NodeHost:
         The number of members stays, so the node learns of the new cluster as one that has never followed a change does.
 
         If the client knows their `life` from a later epoch, they are no new cluster: they have old copies, and lack answered calls.
+
+        If they have no `life` yet, only an observer switches: it may have the last copy of the state, so `stretto begin` must hear of it.
         """
-        if self._closed or asked is not self._config:
+        if self._closed or asked is not self._config or not (life or isinstance(self.node, ObservingNode)):
             return
-        if life == self._life or getattr(self.node, "life", None) in (life, short_life(life)):
+        if life and (life == self._life or getattr(self.node, "life", None) in (life, short_life(life))):
             self.upkeep.warn("old copies", "the members run with data from before they last changed; this client does not call them")
         else:
             self._switch(msgspec.structs.replace(asked, epoch=None))

@@ -99,7 +99,7 @@ class Inquiry:
         if self._place is not None:
             return None
         self._tell(partial(self._hold, objection))
-        if epoch and not objection and not is_confirmed and (life := life_in_earlier_epoch(self._config)):
+        if epoch and not objection and not is_confirmed and (life := life_in_earlier_epoch(self._config)) is not None:
             self._tell(partial(self._go_back, life))
         return None
 
@@ -202,17 +202,21 @@ def _listed(places: Iterable[Place]) -> str:
     return ", ".join(f"{host}:{port}" for host, port in places)
 
 
-def life_in_earlier_epoch(config: ClusterConfig) -> bytes:
-    """The life in which a majority of these members serves an earlier epoch than that of `config`; empty if there is none.
+def life_in_earlier_epoch(config: ClusterConfig) -> bytes | None:
+    """The life in which a majority of these members serves an earlier epoch than that of `config`; None if there is none.
+
+    It is empty if all of them wait for a new cluster to begin.
 
     At most a minority has not seen the end of an epoch. So these are a new cluster, or have started from old copies of their data.
     """
     assert config.epoch is not None
     first, epoch = msgspec.structs.replace(config, epoch=None), config.epoch.number
     answers = side_by_side(lambda index: metrics_or_none(first, index, _PATIENCE_S), range(config.n))
+    if all(metrics and metrics.get("status") == "lost state" and not metrics.get("epoch") for metrics in answers):
+        return b""
     earlier = [metrics for metrics in answers if metrics is not None and is_normal(metrics) and metrics.get("epoch", 0) < epoch]
     lives = [metrics["life"] for metrics in earlier]
-    return next((bytes.fromhex(life) for life in lives if lives.count(life) > config.n // 2), b"")
+    return next((bytes.fromhex(life) for life in lives if lives.count(life) > config.n // 2), None)
 
 
 def why_not_to_follow(metrics: dict[str, Any], place: Place, membership: Membership) -> str:
