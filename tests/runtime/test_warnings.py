@@ -20,7 +20,7 @@ from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
 from stretto.cli.member import _lacking
-from stretto.core.config import OBSERVER, ClusterConfig, Limits, Member, Multicast
+from stretto.core.config import OBSERVER, ClusterConfig, Limits, Member, Multicast, load_config
 from stretto.core.http import Http
 from stretto.core.membership import Membership
 from stretto.dashboard.history import History
@@ -282,7 +282,7 @@ def test_an_observer_at_the_place_of_a_member_is_not_blamed_on_a_restore(monkeyp
 
 
 @pytest.mark.thorough
-def test_status_names_a_process_that_the_files_do_not_list(tmp_path, clusters, start_stretto):
+def test_status_names_a_process_that_the_files_do_not_list(tmp_path, clusters, start_stretto, capsys):
     write_keys(tmp_path / "ring", new_ring())
     config = msgspec.structs.replace(loopback_config(3, "adaptive", KV), keys=str(tmp_path / "ring"))
     cluster = LocalCluster.create(tmp_path / "cluster", config)
@@ -302,4 +302,13 @@ def test_status_names_a_process_that_the_files_do_not_list(tmp_path, clusters, s
     beside.wait()
     cluster.kill(2)
     start_stretto(*line)
-    await_warning(f"replica 2 was last heard at {place}")
+    await_warning(f"replica 2 is heard at {place}")
+
+    (tmp_path / "listed.toml").write_text(config.to_toml())
+    others = ["{}:{}".format(*other) for other in config.places[:2]]
+    assert run(["member", "remove", *others, "--timeout", "5", "--config", str(tmp_path / "listed.toml")]) == 1
+    assert f"runs at {place}, so the change would drop it" in " ".join(capsys.readouterr().err.split())
+
+    wait_for(lambda: ask_members(load_config(outdated))[2]["metrics"]["in_service"], "it has recovered")
+    cluster.kill(1)
+    wait_for(lambda: completes_calls(warned(config, ask_members(config))), "it counts for the majority")

@@ -534,14 +534,16 @@ def test_an_empty_process_that_has_run_beside_a_member_does_not_take_over_at_its
     del wire.processes[101]
     knock(wire, empty, 0, seconds=10)
     assert member.endpoints[1] == 101
-    assert (places.surplus(wire.now_ns), places.unlisted()) == ([(1, 201)], [])
+    assert (places.surplus(wire.now_ns), places.unlisted(wire.now_ns)) == ([(1, 201)], [])
     if way_in == "restart":
         empty = wire.member(1, place=201)
     else:
         listed[1] = 201
     knock(wire, empty, 0, seconds=5)
     assert member.endpoints[1] == 201
-    assert (places.surplus(wire.now_ns), places.unlisted()) == ([], [(1, 201)] if way_in == "restart" else [])
+    places.hear(1, wire.now_ns)  # it answers a probe
+    assert (places.surplus(wire.now_ns), places.unlisted(wire.now_ns)) == ([], [(1, 201)] if way_in == "restart" else [])
+    assert not places.unlisted(wire.now_ns + 5 * SECOND_NS)
 
 
 def test_a_restart_at_the_same_place_is_heard_at_once(wire):

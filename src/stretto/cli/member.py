@@ -248,7 +248,9 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
     reason = "a member that stays did not confirm it in time: see stretto status, or raise view_change_timeout_ms for slow disks or links"
     shows_at = time.monotonic()
     new = [place for place in places if place not in config.places]
-    said = [member["metrics"] or {} for member in ask_members(config)]
+    members = ask_members(config)
+    said = [member["metrics"] or {} for member in members]
+    _refuse_moved_members(config, members, places)
     _refuse_edited_addresses(config, said)
     lives = {metrics.get("life", "") for metrics in said} - {""} if new else set()
     failure = StrettoError
@@ -269,6 +271,18 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
             shows_at = time.monotonic() + _SHOWN_SECONDS
         time.sleep(_FETCHING_PAUSE_SECONDS)
     raise failure(f"the change has made no progress for {patience.timeout_s:g} seconds; {reason}")
+
+
+def _refuse_moved_members(config: ClusterConfig, members: Sequence[dict[str, Any]], wanted: Sequence[Place]) -> None:
+    """Raise StrettoError if a member that is to stay runs at an unlisted address. It would believe that it was removed."""
+    from stretto.runtime.status import heard_elsewhere
+
+    for index, place in heard_elsewhere(members).items():
+        if config.places[index] in wanted:
+            raise StrettoError(
+                f"the member {_text(config.places[index])} runs at {place}, so the change would drop it: first write that address into all"
+                f" files and restart the other replicas, {IN_TURN}"
+            )
 
 
 def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[dict[str, Any]]) -> None:

@@ -159,8 +159,8 @@ class Sealing:
         return self.problems + [f"the node at {text_of(place)} is not heard as member {member}: {reason}" for member, place in surplus]
 
     def unlisted(self) -> dict[str, str]:
-        """By index, the address of each member that was last heard elsewhere than the configuration says."""
-        return {str(member): text_of(place) for member, place in self.seals.places.unlisted()}
+        """By index, the address of each member that is heard elsewhere than the configuration says."""
+        return {str(member): text_of(place) for member, place in self.seals.places.unlisted(monotonic_ns())}
 
     # What the seals ask for
 

@@ -70,6 +70,17 @@ def ask_present_members(config: ClusterConfig, timeout_s: float = 1.0) -> tuple[
         config = config.with_members(later)
 
 
+def heard_elsewhere(members: Sequence[dict[str, Any]]) -> dict[int, str]:
+    """By index, where the others hear each of these members that does not serve at its own address. Only members with keys can move so."""
+    said = [member["metrics"] or {} for member in members]
+    return {
+        index: place
+        for index, member in enumerate(members)
+        for metrics in said
+        if not said[index].get("in_service") and (place := metrics.get("unlisted", {}).get(str(index))) and place != member.get("address")
+    }
+
+
 def former_leaders(config: ClusterConfig) -> list[int]:
     """The replicas that believe that they lead, though another one leads a later view. Those that do not answer at once are left out."""
     replicas = described(config, ask_members(config, _PROMPT_S))[: config.n]

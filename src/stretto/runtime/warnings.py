@@ -19,7 +19,7 @@ from stretto.core.leases import STEERING
 from stretto.runtime.inquiry import members_in, other_life
 from stretto.runtime.inspection import WAITING_FOR_DISK, WAITING_FOR_ROOM
 from stretto.runtime.metrics import is_normal, spoken_name
-from stretto.runtime.status import DOING, clocks_ms, role_of
+from stretto.runtime.status import DOING, clocks_ms, heard_elsewhere, role_of
 
 _NOTICED_SECONDS = 1.0
 """The shortest time, in seconds, for which a replica is busy before a warning says so."""
@@ -165,7 +165,10 @@ def alerts() -> str:
 
 @_kind("critical", "15s", "no call completes, because no majority of the replicas serves.")
 def no_majority(seen: Seen) -> Iterator[str]:
-    serving = sum(is_normal(metrics) and address not in seen.behind for address, metrics in seen.replicas.items())
+    normal = [metrics for address, metrics in seen.replicas.items() if is_normal(metrics) and address not in seen.behind]
+    serving = len(normal)
+    if any(metrics.get("cut_off_s", 0.0) < _STANDSTILL_SECONDS for metrics in normal):
+        serving += len(heard_elsewhere(seen.members[: seen.config.n]))
     if serving < seen.replicas_needed:
         yield f"no call completes: {serving} of {seen.config.n} replicas serve, and {seen.replicas_needed} must"
 
@@ -257,13 +260,12 @@ def replica_down(seen: Seen) -> Iterator[str]:
             yield f"{seen.name(address)} has died; its log is {member['log']}"
         elif member["state"] == "silent":
             yield f"{seen.name(address)} runs, and does not answer; its log is {member['log']}"
-        if not seen.answers.get(address, {}).get("in_service"):
-            heard_at = {metrics.get("unlisted", {}).get(str(address)) for metrics in seen.replicas.values()}
-            for place in sorted(heard_at - {None, member.get("address")}):
-                yield (
-                    f"{seen.name(address)} was last heard at {place}, which the members' files do not list. That process counts as the"
-                    " member: correct the files, or replace it as you would any member"
-                )
+    for address, place in heard_elsewhere(seen.members).items():
+        yield (
+            f"{seen.name(address)} is heard at {place}, which the members' files do not list. That process counts as the member. If you"
+            " have moved it there, correct the files. If it is a former machine, use stretto member replace, or end it at once if"
+            " it has started with old data"
+        )
 
 
 @_kind("warning", "5m", "a replica has not come into service; stretto status says what it waits for.")

@@ -153,9 +153,10 @@ class Places:
         rivals = self._rivals.copy().items()
         return [(rival.member, place) for place, rival in rivals if rival.is_surplus and now_ns - rival.heard_ns < _SILENCE_NS]
 
-    def unlisted(self) -> list[tuple[Address, int]]:
-        """Each member that was last heard at another place than its listed one, with that place. Any thread may call this."""
-        return [(member, holder.place) for member, holder in self.holders.copy().items() if holder.place != self.listed(member)]
+    def unlisted(self, now_ns: int) -> list[tuple[Address, int]]:
+        """Each member that is heard at another place than its listed one, with that place. Any thread may call this."""
+        heard = [(member, holder.place) for member, holder in self.holders.copy().items() if now_ns - holder.heard_ns < _SILENCE_NS]
+        return [(member, place) for member, place in heard if place != self.listed(member)]
 
     def _claim(self, member: Address, holder: Holder) -> _Claim:
         if holder.life and holder.life == self.life:
