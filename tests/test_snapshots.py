@@ -72,6 +72,7 @@ NOT_IN_SNAPSHOT = {
     "Resting._began_ns": PATIENCE,
     "Resting.postponed": "an ordered set: the snapshot has its keys, and its values mean nothing",
     "FailureDetector._began_ns": "counts only for a leader whose disk is full, and disks of a search never are",
+    **dict.fromkeys(("FailureDetector._behind_at", "FailureDetector._behind_ns"), "counts only for subscribers, and a search has none"),
     "fastpaxos.FastPath.collisions": STATISTIC,
     "Group.ignored": STATISTIC,
     "StateTransfer.repairs": STATISTIC,

@@ -479,3 +479,21 @@ def test_a_replica_that_is_cut_off_stops_saying_that_there_is_no_news(name, repl
         for index, node in enumerate(stage.replicas):
             node.on_message(FIRST_CLIENT, Subscribe(1, None, ()))
             assert stage.lose(Published) == (index != cut_off)
+
+
+@pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
+def test_a_follower_that_hears_the_leader_but_cannot_catch_up_stops_saying_that_there_is_no_news(name):
+    stage = Stage(protocol(name), 3, lambda: ServiceMachine(Shop))
+    client = stage.client()
+
+    def answers_after(calls, keep):
+        for _ in range(calls):
+            stage.call(client, CODEC.encode("order", ("tea",)))
+            stage.run(500_000_000, keep)
+        stage.replicas[2].on_message(FIRST_CLIENT, Subscribe(1, None, ()))
+        return stage.lose(Published)
+
+    assert answers_after(2, lambda flight: True)
+    assert answers_after(1, lambda flight: 2 not in (flight.source, flight.destination))
+    assert not answers_after(14, lambda flight: flight.source != 2)
+    assert answers_after(4, lambda flight: True)

@@ -50,6 +50,7 @@ class FailureDetector(Part):
         self._busy_ns: dict[int, int] = {}  # when each member last said that it is busy
         self._has_little_room: dict[int, bool] = {}  # what it said of its disk then
         self._leader_heard_ns = self._began_ns = self.port.now_ns
+        self._behind_at, self._behind_ns = -1, 0  # our last committed position that the leader's was beyond, and since when
         self.handlers = {Suspect: self.on_suspect, Busy: self.on_busy, Ended: self.on_notice}
         self.timers = {"leader": self.on_leader_timer}
 
@@ -81,9 +82,14 @@ class FailureDetector(Part):
         if peer not in self.group.ended:
             self.unresponsive.discard(peer)
 
-    def hear_leader(self) -> None:
-        """The leader's sign of life has come. Its other messages are no signs of life: a leader that suspects itself still sends them."""
+    def hear_leader(self, committed: int = 0) -> None:
+        """The leader's sign of life has come, perhaps with the position that it has `committed`.
+
+        Its other messages are no signs of life: a leader that suspects itself still sends them.
+        """
         self._leader_heard_ns = self.port.now_ns
+        if committed > self.state.committed != self._behind_at:
+            self._behind_at, self._behind_ns = self.state.committed, self._leader_heard_ns
         if self.group.leader not in self.group.ended:
             self.suspects = {}
         self._on_look()
@@ -216,6 +222,10 @@ class FailureDetector(Part):
             latest_first = sorted((self._heard_ns.get(peer, self._began_ns) for peer in group.peers), reverse=True)
             heard_ns = latest_first[group.quorums.majority - 2]
         return max(0, self.port.now_ns - heard_ns)
+
+    def stalled_ns(self) -> int:
+        """For how long this replica has committed nothing, though it knows that a leader has committed more."""
+        return self.port.now_ns - self._behind_ns if self.state.committed == self._behind_at else 0
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`."""

@@ -330,7 +330,7 @@ class LeaderLog(Part):
 
     def on_heartbeat(self, source: Address, message: Heartbeat) -> None:
         """Take the leader's sign of life: acknowledge our matched entries, and notice missing ones."""
-        self.detector.hear_leader()
+        self.detector.hear_leader(message.committed)
         if message.prepared < self.state.committed_in_view:
             self.view_change.forgetting.tell()  # the message may just be late: the leader checks its present log
         if not self.group.accepting:

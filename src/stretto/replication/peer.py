@@ -109,7 +109,7 @@ class PeerReplica(Replica):
 
     def cut_off_ns(self) -> int:
         """See `Replica`."""
-        return self.detector.cut_off_ns()
+        return max(self.detector.cut_off_ns(), self.detector.stalled_ns())
 
     def grant(self, wish: Wish) -> None:
         """See `Replica`."""

@@ -165,7 +165,7 @@ class Replica(ABC):
         """If we lead, commit the log soon. For a protocol that commits at intervals."""
 
     def cut_off_ns(self) -> int:
-        """For how long this replica has been out of touch with a majority. One without peers never is."""
+        """For how long this replica has not heard a majority, or has failed to get its commits. 0 for one without peers."""
         return 0
 
     def on_checkpoint_read(self, checkpoint: Checkpoint, digest: int) -> None:  # noqa: B027, likewise

@@ -97,7 +97,7 @@ class Subscriber:
             self._end_as_missed()
             return
         if silent_ns >= self._timeout_ns:
-            self._end(ClusterUnavailable("no replica that hears a majority has answered; subscribe again after the last event"))
+            self._end(ClusterUnavailable("no replica that is up to date has answered; subscribe again after the last event"))
             return
         if not self._answered:
             self._source = (self._source + 1) % self._n

@@ -111,7 +111,7 @@ class Synchronisation(Part):
     def on_sync(self, source: Address, message: Sync) -> None:
         """Compare the logs, ask for entries that differ or are missing, and answer with the position up to which they are equal."""
         group, log, ordering = self.group, self.state.log, self.ordering
-        self.detector.hear_leader()
+        self.detector.hear_leader(message.committed)
         self.session.learn(message.sequencer, message.sequencer_incarnation)
         if message.position > ordering.matched:
             if log.matches(message.position, message.hash):

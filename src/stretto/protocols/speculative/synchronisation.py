@@ -248,7 +248,7 @@ class Synchronisation(Part):
     def on_sync(self, source: Address, message: Sync) -> None:
         """Answer with our hash at that position, now or when the log reaches it; learn what is committed."""
         group, log = self.group, self.state.log
-        self.detector.hear_leader()
+        self.detector.hear_leader(message.committed)
         self._learn_commit(message.committed, message.committed_hash, message.outcome)
         if message.position < log.start:
             return group.ignore("about a position that was compacted")
