@@ -112,8 +112,10 @@ def test_the_line_stamps_nothing_after_a_step_of_the_wall_clock(client, on_line,
 def test_a_call_for_another_life_is_not_sent(client):
     call_until_lent(client)
     assert client.in_life(client.life).call(KeyValueStore.increment, b"once") == 1
+    completed, resets = client.metrics()["completed"], client.resets
     with pytest.raises(stretto.ClusterReset, match="not sent"):
         client.in_life(client.life + 1).call(KeyValueStore.increment, b"once")
+    assert (client.metrics()["completed"], client.resets) == (completed, resets + 1), "no hidden call may find a new life"
     assert client.call(KeyValueStore.get, b"once") == b"1"
 
 

@@ -45,7 +45,7 @@ class Calls:
 
     @property
     def resets(self) -> int:
-        """How many subscriptions have found that the cluster was started anew. One replica's word does not change `life`."""
+        """How often a subscription or `in_life` has raised ClusterReset. That alone does not change `life`."""
         return self._host.resets
 
     @cached_property
