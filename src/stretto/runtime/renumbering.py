@@ -12,13 +12,17 @@ from pathlib import Path
 
 import msgspec
 
-from stretto.core.config import ClusterConfig
+from stretto.core.config import ClusterConfig, is_ipv4
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership, Place
 from stretto.runtime.epochs import LastEpoch
 from stretto.runtime.inquiry import members_in, served_life
+from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.status import ask_members
+from stretto.runtime.threads import side_by_side
 
+_PATIENCE_S = 0.5
+"""The longest time for which a silent member delays the start of an empty one, in seconds."""
 _AGAIN_S = 1.0
 """The time between two questions whether the members know this process's address, in seconds."""
 
@@ -50,6 +54,27 @@ def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: 
         host, port = config.places[owner]
         raise ConfigurationError(f"has the data of replica {owner}, at {host}:{port}, and this is replica {index}", file=data)
     return config
+
+
+def refuse_former_address(config: ClusterConfig, place: Place, membership: Membership) -> None:
+    """Raise ConfigurationError if the log names a member at `place`, and another member's file has moved it elsewhere. Asks them.
+
+    With keys, a process that starts empty there would be heard as that member, and take its vote.
+    """
+    if not config.keys or place not in membership.replicas:
+        return
+    index, own = config.places.index(place), f"{place[0]}:{place[1]}"
+    others = [other for other in range(config.n) if other != index]
+    for metrics in side_by_side(lambda other: metrics_or_none(config, other, _PATIENCE_S), others):
+        if metrics is None or "places" not in metrics or members_in(metrics) != membership:
+            continue
+        # A name may resolve to a former address for a while, so it is compared with the name that the member was started with.
+        listed = metrics["listed_endpoints"].get(str(index), own) if is_ipv4(place[0]) else metrics["places"][index]
+        if listed != own:
+            raise ConfigurationError(
+                f"{own} is a former address of replica {index}, which another member's file has at {listed}; give all the present file",
+                key="--at",
+            )
 
 
 async def confirmed(config: ClusterConfig, place: Place, endpoint: str) -> Membership:

@@ -42,7 +42,7 @@ from stretto.runtime.lifetime import Show, ended_by_signals, fail, logger, repor
 from stretto.runtime.logs import JsonLine, logging_to
 from stretto.runtime.loop import DatagramLoop
 from stretto.runtime.observer import Observer
-from stretto.runtime.renumbering import ask_life, has_left_former_life, present_config
+from stretto.runtime.renumbering import ask_life, has_left_former_life, present_config, refuse_former_address
 from stretto.runtime.sealing import holding_keys
 from stretto.runtime.shortage import machine_for_disk
 from stretto.runtime.sockets import NodeSockets, await_network, check_is_ours, open_member_sockets
@@ -189,6 +189,8 @@ class _Member:
         """Run the replica for one epoch. Returns the configuration of the next one, and how the replica starts there; None if it ends."""
         index = config.places.index(self._place)
         if start.membership is not None:
+            if not start.records and start.former is None and start.incarnation not in start.membership.incarnations:
+                refuse_former_address(config, self._place, start.membership)
             self._keep(start.membership, start.incarnation, start.membership.replicas[index])
         if self._disk is not None:
             self._disk.end_observing()
