@@ -72,8 +72,9 @@ def test_the_records_of_a_member_stay_if_the_other_life_shows_only_when_it_is_jo
     [
         ("127.0.0.3", "127.0.0.3", "127.0.0.3", False),
         ("127.0.0.3", "127.0.0.3", "127.0.0.6", True),
-        ("north", "north", "127.0.0.6", False),
-        ("north", "south", "127.0.0.6", True),
+        ("localhost", "localhost", "127.0.0.6", False),
+        ("localhost", "south", "127.0.0.6", True),
+        ("localhost", "south", "127.0.0.1", False),
     ],
 )
 def test_an_empty_process_at_a_members_former_address_does_not_become_it(monkeypatch, host, started_with, resolved, is_refused):

@@ -15,6 +15,7 @@ import msgspec
 from stretto.core.config import ClusterConfig, is_ipv4
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership, Place
+from stretto.runtime.addresses import member_endpoint, text_of
 from stretto.runtime.epochs import LastEpoch
 from stretto.runtime.inquiry import members_in, served_life
 from stretto.runtime.metrics import metrics_or_none
@@ -68,9 +69,10 @@ def refuse_former_address(config: ClusterConfig, place: Place, membership: Membe
     for metrics in side_by_side(lambda other: metrics_or_none(config, other, _PATIENCE_S), others):
         if metrics is None or "places" not in metrics or members_in(metrics) != membership:
             continue
-        # A name may resolve to a former address for a while, so it is compared with the name that the member was started with.
-        listed = metrics["listed_endpoints"].get(str(index), own) if is_ipv4(place[0]) else metrics["places"][index]
-        if listed != own:
+        if not is_ipv4(place[0]) and metrics["places"][index] == own:  # a name may resolve to a former address for a while
+            continue
+        listed = metrics["listed_endpoints"].get(str(index))
+        if listed not in (None, text_of(member_endpoint(config, index))):
             raise ConfigurationError(
                 f"{own} is a former address of replica {index}, which another member's file has at {listed}; give all the present file",
                 key="--at",
