@@ -51,6 +51,7 @@ def log(capsys: pytest.CaptureFixture[str], *arguments: str, status: int = 0) ->
 def test_inspect(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     found = log(capsys, "inspect", str(data))
     assert (found["replica"], found["protocol"], found["cluster"]) == (2, "speculative", CONFIG.data_digest().hex())
+    assert found["covered"] == 100
     checkpoint, segment = found["files"]
     assert checkpoint == {
         "name": "checkpoint-0000000002",
@@ -101,6 +102,7 @@ def test_text_for_people(data: Path, capsys: pytest.CaptureFixture[str]) -> None
     assert lines[2:] == [
         f"log-0000000002.seg: {size} bytes, 2 frames, committed 103, last 104",
         "    1 Committed, 3 Request, 1 RolledBack",
+        "a start executes the log after position 100 again",
     ]
 
 

@@ -40,7 +40,7 @@ command.add_command(skip)
 def inspect(directory: Path, as_json: bool) -> None:
     """Show the current files, the oldest first: frames, records by type, and the log positions after each file.
 
-    The first line names the last view that the replica entered.
+    The first line names the last view that the replica entered. The last line names the position that its checkpoint covers.
     """
     from stretto.cli.old_data import codec_for
 
@@ -48,13 +48,15 @@ def inspect(directory: Path, as_json: bool) -> None:
     codec = codec_for(files, contents)
     owner = contents[-1].header.identity
     rows = _rows(files, contents, codec)
-    entered = last_entered(records_of(files, contents))
+    records = records_of(files, contents)
+    entered, covered = last_entered(records), Positions().after(records).covered
     if as_json:
         shown = {"directory": str(directory), "replica": owner.index, "protocol": owner.protocol, "cluster": owner.cluster.hex()}
-        print_json({**shown, **entered._asdict(), "files": [with_former_keys(row) for row in rows]})
+        print_json({**shown, **entered._asdict(), "covered": covered, "files": [with_former_keys(row) for row in rows]})
     else:
         click.echo(f"replica {owner.index}, protocol {owner.protocol}, {entered}")
         _print(rows)
+        click.echo(f"a start executes the log after position {covered:,} again")
 
 
 @command.command()
@@ -160,11 +162,12 @@ def last_entered(records: list[Any]) -> Entered:
 
 
 class Positions(NamedTuple):
-    """Where a log ends, and up to where it is known to be committed, and to be the leader's."""
+    """Where a log ends, and up to where it is known to be committed, to be the leader's, and `covered` by a checkpoint."""
 
     last: int = 0
     committed: int = 0
     matched: int = 0
+    covered: int = 0
 
     def after(self, records: list[Any]) -> Positions:
         """The positions once these records, of any format, have followed."""
@@ -172,15 +175,15 @@ class Positions(NamedTuple):
         from stretto.replication.messages import Request, StartView, StoredChunk
         from stretto.replication.records import Committed, EpochBegan, Matched, RolledBack
 
-        last, committed, matched = self
+        last, committed, matched, covered = self
         for record in records:
             match record:
                 case Request() | FirstRequest():
                     last += 1
                 case EpochBegan(has_state=False):
-                    last = committed = matched = 0
+                    last = committed = matched = covered = 0
                 case StoredChunk(following=None) | FirstCheckpoint():
-                    last = committed = record.position
+                    last = committed = covered = record.position
                 case RolledBack():
                     last = record.position
                 case Committed():
@@ -190,7 +193,7 @@ class Positions(NamedTuple):
                 case StartView():
                     matched = 0  # all survivors of that view have the log with which it began
             matched = min(matched, last)
-        return Positions(last, committed, matched)
+        return Positions(last, committed, matched, covered)
 
 
 def _rows(files: ReadableFiles, contents: list[File], codec: Codec) -> list[dict[str, Any]]:

@@ -191,7 +191,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     lives = [life_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]
     if epoch is None and not lives:
         raise ConfigurationError("is the directory of a replica that has never been in service; leave it out", file=directory)
-    position, committed, matched = Positions().after(records)
+    position, committed, matched, _ = Positions().after(records)
     entered = last_entered(records)
     if protocol_for(config).needs_leader and _has_led(entered, epoch, contents[0].header.identity.index, config.n):
         matched = position
