@@ -75,6 +75,10 @@ def test_an_observer_that_does_not_answer_is_no_replica() -> None:
         ),
         ([{}, {"code_versions": {"0": 2, "1": 2, "2": 1}}, {}], ["version 2 of the service waits for newer code at replica 2"]),
         (
+            [{"version": 2}, {"version": 2, "upgrade_written": 0}, {}],
+            ["replica 0 runs an earlier release, which may not have stored the upgrade, so keep the former version's code"],
+        ),
+        (
             [{"upgrade_written": written, "compacted": 8} for written in (None, 9, 7)],
             [f"replica {index} has not stored the upgrade yet, so its code must keep the former version" for index in (0, 1)],
         ),

@@ -436,6 +436,8 @@ def upgrade_waits(seen: Seen) -> Iterator[str]:
         written = member.get("upgrade_written", 0)
         if written is None or written > member.get("compacted", 0):
             yield f"{seen.name(address)} has not stored the upgrade yet, so its code must keep the former version"
+        elif "upgrade_written" not in member and is_normal(member) and member.get("version", 1) > 1:
+            yield f"{seen.name(address)} runs an earlier release, which may not have stored the upgrade, so keep the former version's code"
 
 
 @_kind("warning", "5m", "the members have changed since a configuration was written; let it have them: stretto member list --write")
