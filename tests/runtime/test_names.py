@@ -265,3 +265,9 @@ def test_a_neighbour_in_the_group_does_not_become_a_member_whose_name_is_gone(ho
             return 2 in host.endpoints
 
     assert asyncio.run(is_believed()) is (multicast is None)
+
+
+def test_members_that_stay_are_found_without_a_lookup_after_a_change(monkeypatch):
+    former = names_of(monkeypatch, lambda name: ["192.0.2.1"], "stays")
+    names = Names(ClusterConfig((Member("new", 1), Member("stays", 1))), former=former)
+    assert names.known() == {1: former.known()[0]}

@@ -267,7 +267,7 @@ class NodeHost:
 
     def _switch(self, config: ClusterConfig) -> None:
         self.hold(self._config, "")
-        names = Names(config)
+        names = Names(config, former=self.sockets.names)
         names.look_up()
         former, self._config = self._config, config
         self.bursts.follow(config)

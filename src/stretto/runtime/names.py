@@ -25,10 +25,10 @@ class Names:
     """The endpoints of all members of `config`. Those whose host is an IPv4 address are known at once.
 
     `file`: the configuration file. If it is given, hosts that are edited there are adopted, unless that would cut off the member `own`, in
-    whose process this runs.
+    whose process this runs. `former`: the names before a change of members. Its answers for members that stay still count.
     """
 
-    def __init__(self, config: ClusterConfig, file: Path | None = None, own: Address = 0) -> None:
+    def __init__(self, config: ClusterConfig, file: Path | None = None, own: Address = 0, former: Names | None = None) -> None:
         self.answers = 0
         """How many lookups have ended."""
         self.refusals: list[str] = []
@@ -36,7 +36,8 @@ class Names:
         self._file = file
         self._own = own
         self._digest = config.digest()
-        self._addresses: dict[str, str] = {}
+        found = {} if former is None else former._addresses
+        self._addresses: dict[str, str] = {member.host: found[member.host] for member in config.members if member.host in found}
         self._problems: dict[str, str] = {}
         self._running: set[str] = set()
         self._ended = threading.Condition()

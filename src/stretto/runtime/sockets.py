@@ -86,7 +86,7 @@ def open_member_sockets(config: ClusterConfig, address: int, file: Path | None =
     epoch before, which are used again.
     """
     if kept is not None:
-        return replace(kept, names=_looked_up(Names(config, file, address), (address,)))
+        return replace(kept, names=_looked_up(Names(config, file, address, kept.names), (address,)))
     check_address(config, address)
     return _open_member_sockets(config, address, _looked_up(Names(config, file, address), (address,)))
 
