@@ -88,7 +88,7 @@ class FailureDetector(Part):
         Its other messages are no signs of life: a leader that suspects itself still sends them.
         """
         self._leader_heard_ns = self.port.now_ns
-        if committed > self.state.committed != self._behind_at:
+        if committed > self.state.committed and self._behind_at != self.state.committed:
             self._behind_at, self._behind_ns = self.state.committed, self._leader_heard_ns
         if self.group.leader not in self.group.ended:
             self.suspects = {}
