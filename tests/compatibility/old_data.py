@@ -27,7 +27,7 @@ from stretto.apps.kv import KeyValueStore
 
 DATA = Path(__file__).with_name("data")
 PROTOCOLS = ("adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated")
-COMMITS = ("e079fa5", "a670420")
+COMMITS = ("e079fa5", "a670420", "4cfde485")
 CHECKPOINT_OPERATIONS = 64
 FIRST_PORT = 17_301
 
@@ -78,13 +78,13 @@ def run(*words):
     subprocess.run([sys.executable, "-m", "stretto", *map(str, words)], check=True, stdout=subprocess.DEVNULL)
 
 
-def new_cluster(folder, number, *options):
-    """Write the configuration of a cluster whose address has this number. Returns the file."""
+def new_cluster(commit, folder, number, *options):
+    """Write the configuration of a cluster whose address is unique for this commit and number. Returns the file."""
     run("cluster", "init", folder, "--durability", "disk", "--no-multicast", *options)
     file = Path(folder, "cluster.toml")
     ports = count(FIRST_PORT)
     text = re.sub(r"^port = \d+", lambda _: f"port = {next(ports)}", file.read_text(), flags=re.MULTILINE)
-    text = text.replace('"127.0.0.1"', f'"127.83.{number}.1"')
+    text = text.replace('"127.0.0.1"', f'"127.83.{number}.{COMMITS.index(commit) + 1}"')
     file.write_text(text.replace("[limits]\n", f"[limits]\ncheckpoint_operations = {CHECKPOINT_OPERATIONS}\n"))
     return file
 
@@ -99,22 +99,29 @@ def running(folder):
         run("cluster", "down", folder)
 
 
+def back_up(commit, folder):
+    """Write the file `backup` beside the configuration of a running cluster, if that commit has backups."""
+    if commit != "e079fa5":
+        run("backup", "make", Path(folder, "backup"), "--config", Path(folder, "cluster.toml"))
+
+
 def keep(folder, name):
-    """Put what clusters in a folder have on disk, except for their logs, into the archive of this name."""
+    """Put what clusters in a folder have on disk, except for their logs and ballast, into the archive of this name."""
     DATA.mkdir(exist_ok=True)
     with tarfile.open(DATA / f"{name}.tar.xz", "w:xz") as archive:
         for kept in sorted(Path(folder).rglob("*")):
-            if kept.is_file() and kept.suffix != ".log":
+            if kept.is_file() and kept.suffix != ".log" and kept.name != "ballast":
                 archive.add(kept, kept.relative_to(folder))
 
 
 def make(commit, protocol, folder, number=None):
     """A key-value store."""
     if number is None:
-        number = COMMITS.index(commit) * len(PROTOCOLS) + PROTOCOLS.index(protocol)
-    file = new_cluster(folder, number, "--protocol", protocol, "--replicas", 1 if protocol == "unreplicated" else 3)
+        number = PROTOCOLS.index(protocol)
+    file = new_cluster(commit, folder, number, "--protocol", protocol, "--replicas", 1 if protocol == "unreplicated" else 3)
     with running(folder):
         fill(file)
+        back_up(commit, folder)
 
 
 def make_behind(commit, folder):
@@ -131,7 +138,7 @@ def make_behind(commit, folder):
 
 def make_killed(commit, folder):
     """A key-value store whose replicas are killed at once while four clients write, and the keys that these had written."""
-    file, written = new_cluster(folder, 27), []
+    file, written = new_cluster(commit, folder, 27), []
 
     def write(client):
         with suppress(stretto.StrettoError), stretto.connect(file) as cluster:
@@ -154,42 +161,78 @@ def make_service(commit, folder):
     """A service with all containers, and what it answers."""
     from old_service import Everything
 
-    file = new_cluster(folder, 25 + COMMITS.index(commit), "--service", "old_service:Everything")
+    file = new_cluster(commit, folder, 25, "--service", "old_service:Everything")
     with running(folder), stretto.connect(file) as cluster:
         service = cluster.service(Everything)
         for number in range(CHECKPOINT_OPERATIONS + 10):
             service.note(number)
         Path(folder, "answers").write_bytes(msgspec.msgpack.encode(service.all()))
+        back_up(commit, folder)
+
+
+def make_batteries(commit, folder):
+    """All batteries, and what they answer."""
+    import old_batteries
+
+    file = new_cluster(commit, folder, 28, "--service", "old_batteries:Batteries")
+    with running(folder), stretto.connect(file) as cluster:
+        service = cluster.service(old_batteries.Batteries)
+        old_batteries.write(service)
+        Path(folder, "answers").write_bytes(msgspec.msgpack.encode(old_batteries.read(service)))
+        back_up(commit, folder)
+
+
+def make_replaced(commit, folder):
+    """A key-value store whose last member was replaced. `first.toml` is its configuration before that change."""
+    file = new_cluster(commit, folder, 29)
+    shutil.copy(file, Path(folder, "first.toml"))
+    host, port = stretto.load_config(file).places[-1]
+    removed, added = f"{host}:{port}", f"{host}:{port + 1}"
+    start = ["replica", "--config", file, "--at", added, "--data", Path(folder, "replica-3.data"), "--log", Path(folder, "replica-3.log")]
+    with running(folder), subprocess.Popen([sys.executable, "-m", "stretto", *start]) as new_member:
+        try:
+            fill(file)
+            run("member", "replace", removed, added, "--config", file)
+            with stretto.connect(file) as cluster:
+                cluster.service(KeyValueStore).put(b"after the change", b"value")
+            back_up(commit, folder)
+        finally:
+            new_member.terminate()
 
 
 def make_keys(commit, folder):
     """A key-value store with keys, and a backup of it."""
-    file = new_cluster(folder, 20, "--keys")
+    file = new_cluster(commit, folder, 20, "--keys")
     with running(folder):
         fill(file)
-        run("backup", "make", Path(folder, "backup"), "--config", file)
+        back_up(commit, folder)
 
 
 def make_redis(commit, folder):
     """A Redis, and what it answers."""
     from stretto.redis.store import RedisStore
 
-    file = new_cluster(folder, 21, "--redis")
+    file = new_cluster(commit, folder, 21, "--redis")
     with running(folder), stretto.connect(file) as cluster:
         store = cluster.service(RedisStore)
         store.run(commands(REDIS_WRITES))
+        for number in range(CHECKPOINT_OPERATIONS):  # so that a checkpoint holds the values above
+            store.run(commands(f"RPUSH list {number}"))
         Path(folder, "answers").write_bytes(store.run(commands(REDIS_READS))[0].reply)
+        back_up(commit, folder)
 
 
 def make_groups(commit, folder):
     """A store over two groups."""
     for number, name in enumerate(GROUPS):
-        new_cluster(Path(folder, name), 22 + number, "--service", "stretto.transactions:TransactionalStore")
+        new_cluster(commit, Path(folder, name), 22 + number, "--service", "stretto.transactions:TransactionalStore")
     with running(Path(folder, "north")), running(Path(folder, "south")), connected(folder) as store:
         for number in range(20):
             with store.transaction() as items:
                 items[f"item {number}"] = number
                 items["sum"] = items.get("sum", 0) + number
+        for name in GROUPS:
+            back_up(commit, Path(folder, name))
 
 
 @contextmanager
@@ -204,17 +247,19 @@ def connected(folder):
 
 GROUPS = ("north", "south")
 OTHERS = {
-    "behind": ("e079fa5", make_behind),
-    "killed": ("e079fa5", make_killed),
-    "service": ("e079fa5", make_service),
-    "keys": ("a670420", make_keys),
-    "redis": ("a670420", make_redis),
-    "groups": ("a670420", make_groups),
+    "behind": (["e079fa5"], make_behind),
+    "killed": (["e079fa5", "4cfde485"], make_killed),
+    "service": (["e079fa5", "4cfde485"], make_service),
+    "keys": (["a670420", "4cfde485"], make_keys),
+    "redis": (["a670420", "4cfde485"], make_redis),
+    "groups": (["a670420", "4cfde485"], make_groups),
+    "batteries": (["4cfde485"], make_batteries),
+    "replaced": (["4cfde485"], make_replaced),
 }
 
 if __name__ == "__main__":
     commit, *names = sys.argv[1:]
-    for name in names or [*PROTOCOLS, *(name for name, (of, _) in OTHERS.items() if of == commit)]:
+    for name in names or [*PROTOCOLS, *(name for name, (commits, _) in OTHERS.items() if commit in commits)]:
         with tempfile.TemporaryDirectory() as folder:
             OTHERS[name][1](commit, folder) if name in OTHERS else make(commit, name, folder)
             keep(folder, f"{commit}-{name}")

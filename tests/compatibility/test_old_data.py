@@ -2,10 +2,12 @@
 
 import shutil
 import tarfile
+from contextlib import ExitStack, contextmanager
 
 import msgspec
+import old_batteries
 import pytest
-from old_data import CHECKPOINT_OPERATIONS, COMMITS, DATA, GROUPS, PROTOCOLS, REDIS_READS, commands, connected, contents
+from old_data import CHECKPOINT_OPERATIONS, COMMITS, DATA, GROUPS, OTHERS, PROTOCOLS, REDIS_READS, commands, connected, contents
 from old_service import Everything
 
 import stretto
@@ -20,6 +22,31 @@ def unpacked(archive, folder):
         files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 has it
         files.extractall(folder)
     return folder
+
+
+def recordings(name):
+    """Run a test for each commit that has recorded this cluster."""
+    return pytest.mark.parametrize("archive", [f"{commit}-{name}.tar.xz" for commit in OTHERS[name][0]])
+
+
+def sources(folder):
+    """The values of `restore` for a recorded cluster. One test tries both, since they need the same ports."""
+    return [False, True] if (folder / "backup").exists() else [False]
+
+
+@contextmanager
+def started(folder, restore=False):
+    """A client of the cluster in a folder, which starts from its data directories or, with `restore`, from its backup alone."""
+    if restore:
+        for data in folder.glob("replica-*.data"):
+            shutil.rmtree(data)
+    cluster = LocalCluster(folder)
+    try:
+        cluster.start(restore=folder / "backup" if restore else None)
+        with stretto.connect(cluster.file) as client:
+            yield client
+    finally:
+        cluster.stop()
 
 
 @pytest.mark.thorough
@@ -47,88 +74,93 @@ def test_a_replica_that_was_behind_when_its_data_was_converted_copies_that_of_th
     ],
 )
 def test_a_cluster_of_an_earlier_commit_goes_on(commit, protocol, tmp_path):
-    cluster = LocalCluster(unpacked(f"{commit}-{protocol}.tar.xz", tmp_path))
+    folder = unpacked(f"{commit}-{protocol}.tar.xz", tmp_path)
     expected = contents()
     for start in range(2):
-        try:
-            cluster.start()
-            with stretto.connect(cluster.file) as client:
-                store = client.service(KeyValueStore)
-                assert dict(store.scan(b"", 1000)) == expected
-                for number in range(100):
-                    store.put(b"new-%d-%03d" % (start, number), b"value")
-                    expected[b"new-%d-%03d" % (start, number)] = b"value"
-                assert dict(store.scan(b"", 1000)) == expected
-        finally:
-            cluster.stop()
+        with started(folder) as client:
+            store = client.service(KeyValueStore)
+            assert dict(store.scan(b"", 1000)) == expected
+            for number in range(100):
+                store.put(b"new-%d-%03d" % (start, number), b"value")
+                expected[b"new-%d-%03d" % (start, number)] = b"value"
+            assert dict(store.scan(b"", 1000)) == expected
+    if (folder / "backup").exists():
+        with started(folder, restore=True) as client:
+            assert dict(client.service(KeyValueStore).scan(b"", 1000)) == contents()
 
 
 @pytest.mark.thorough
-def test_a_cluster_with_keys_goes_on_and_a_new_one_begins_with_its_backup(tmp_path):
-    folder = unpacked("a670420-keys.tar.xz", tmp_path)
-    for restore in (None, folder / "backup"):
-        cluster = LocalCluster(folder)
-        try:
-            cluster.start(restore=restore)
-            with stretto.connect(cluster.file) as client:
-                store = client.service(KeyValueStore)
-                assert dict(store.scan(b"", 1000)) == contents()
-                store.put(b"new", b"value")
-        finally:
-            cluster.stop()
-        for data in cluster.data:
-            shutil.rmtree(data)
+@recordings("keys")
+def test_a_cluster_with_keys_goes_on_and_a_new_one_begins_with_its_backup(archive, tmp_path):
+    for restore in sources(unpacked(archive, tmp_path)):
+        with started(tmp_path, restore) as client:
+            store = client.service(KeyValueStore)
+            assert dict(store.scan(b"", 1000)) == contents()
+            store.put(b"new", b"value")
 
 
 @pytest.mark.thorough
-def test_what_was_answered_before_a_power_failure_is_there(tmp_path):
+@recordings("replaced")
+def test_data_and_backup_open_after_a_membership_change(archive, tmp_path):
+    for restore in sources(unpacked(archive, tmp_path)):
+        if restore:
+            (tmp_path / "first.toml").replace(tmp_path / "cluster.toml")
+        with started(tmp_path, restore) as client:
+            store = client.service(KeyValueStore)
+            assert dict(store.scan(b"", 1000)) == contents() | {b"after the change": b"value"}
+            store.put(b"new", b"value")
+
+
+@pytest.mark.thorough
+@recordings("killed")
+def test_what_was_answered_before_a_power_failure_is_there(archive, tmp_path):
     """The replicas ended at different positions, and had not committed all of it."""
-    cluster = LocalCluster(unpacked("e079fa5-killed.tar.xz", tmp_path))
-    try:
-        cluster.start()
-        with stretto.connect(cluster.file) as client:
-            found = dict(client.service(KeyValueStore).scan(b"", 1000))
-            assert [key for key in (tmp_path / "written").read_text().split() if key.encode() not in found] == []
-    finally:
-        cluster.stop()
+    with started(unpacked(archive, tmp_path)) as client:
+        found = dict(client.service(KeyValueStore).scan(b"", 1000))
+        assert [key for key in (tmp_path / "written").read_text().split() if key.encode() not in found] == []
 
 
-def test_a_service_has_what_its_containers_held(tmp_path):
-    cluster = LocalCluster(unpacked("e079fa5-service.tar.xz", tmp_path))
-    try:
-        cluster.start()
-        with stretto.connect(cluster.file) as client:
+@recordings("service")
+def test_a_service_has_what_its_containers_held(archive, tmp_path):
+    for restore in sources(unpacked(archive, tmp_path)):
+        with started(tmp_path, restore) as client:
             service = client.service(Everything)
             assert msgspec.msgpack.encode(service.all()) == (tmp_path / "answers").read_bytes()
             assert service.note(1000) == sum(range(CHECKPOINT_OPERATIONS + 10)) + 1000
-    finally:
-        cluster.stop()
 
 
 @pytest.mark.thorough
-def test_a_redis_has_its_keys(tmp_path):
-    cluster = LocalCluster(unpacked("a670420-redis.tar.xz", tmp_path))
-    try:
-        cluster.start()
-        with stretto.connect(cluster.file) as client:
+@recordings("batteries")
+def test_batteries_keep_their_state(archive, tmp_path):
+    for restore in sources(unpacked(archive, tmp_path)):
+        with started(tmp_path, restore) as client:
+            service = client.service(old_batteries.Batteries)
+            assert msgspec.msgpack.encode(old_batteries.read(service)) == (tmp_path / "answers").read_bytes()
+            assert service.take_ids("orders") >= 10 * old_batteries.ROUNDS
+            assert service.acquire_lock("new", 1_000)[0] > old_batteries.ROUNDS  # fencing tokens keep rising
+
+
+@pytest.mark.thorough
+@recordings("redis")
+def test_a_redis_has_its_keys(archive, tmp_path):
+    for restore in sources(unpacked(archive, tmp_path)):
+        with started(tmp_path, restore) as client:
             store = client.service(RedisStore)
             assert store.run(commands(REDIS_READS))[0].reply == (tmp_path / "answers").read_bytes()
             assert store.run(commands("INCR number"))[0].reply == b":43\r\n"
-    finally:
-        cluster.stop()
 
 
 @pytest.mark.thorough
-def test_a_store_over_groups_has_its_items(tmp_path):
-    folder = unpacked("a670420-groups.tar.xz", tmp_path)
-    clusters = [LocalCluster(folder / name) for name in GROUPS]
-    try:
-        for cluster in clusters:
-            cluster.start()
-        with connected(folder) as store, store.transaction() as items:
-            assert [items[f"item {number}"] for number in range(20)] == list(range(20))
-            assert items["sum"] == sum(range(20))
-            items["sum"] = 0
-    finally:
-        for cluster in clusters:
-            cluster.stop()
+@recordings("groups")
+def test_a_store_over_groups_has_its_items(archive, tmp_path):
+    for restore in sources(unpacked(archive, tmp_path) / GROUPS[0]):
+        with ExitStack() as running:
+            for name in GROUPS:
+                running.enter_context(started(tmp_path / name, restore))
+            store = running.enter_context(connected(tmp_path))
+            if restore:
+                store.mend(lost=True)
+            with store.transaction() as items:
+                assert [items[f"item {number}"] for number in range(20)] == list(range(20))
+                assert items["sum"] == sum(range(20))
+                items["sum"] = 0
