@@ -13,7 +13,7 @@ WORKERS ?= $(shell expr 2 '*' $$(nproc))
 # The longest time of one test, in seconds: a test that hangs fails with the stacks of its threads.
 PYTEST := -m pytest -n $(WORKERS) --dist loadgroup --timeout 600
 
-.PHONY: demo test lint docs sizes coverage dist-check fuzz-bytes setup clean
+.PHONY: demo test lint docs coverage dist-check fuzz-bytes setup clean
 
 demo: setup
 	$(BIN)/stretto demo
@@ -38,10 +38,6 @@ fuzz-bytes: setup
 
 docs: setup
 	$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going -d docs/_build/doctrees docs docs/_build/html
-
-# Counts the words of the manual, and names source files that are too long.
-sizes:
-	$(PYTHON) .ci/check_sizes.py
 
 coverage: setup
 	$(BIN)/coverage erase
