@@ -16,10 +16,11 @@ from typing import Any
 import pytest
 
 from stretto.cli.main import run
+from stretto.lab.cli import sweep
 from stretto.lab.mutants import sweeping
 from stretto.lab.mutants.generated import changes, changes_in, codes
 from stretto.lab.mutants.probes import Probes, with_probes
-from stretto.lab.mutants.settled import settled
+from stretto.lab.mutants.settled import Settled, settled
 
 SOURCE = '''
 class Counter:
@@ -116,10 +117,20 @@ def test_a_probe_does_not_use_an_iterator_up():
     assert module["keep"](SimpleNamespace(last=0), iter([3, 5])) == 5
 
 
-def test_what_is_settled_still_fits() -> None:
-    made = {change.key for change in changes()}
+def test_a_sweep_reports_stale_settled_entries_without_failing(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    made = [*changes_in("stretto.replication.counter", SOURCE), *changes_in("stretto.protocols.counter", SOURCE)]
+    stale = ("stretto.replication.counter", "Counter.removed", "a < b", "a <= b", 0)
+    monkeypatch.setattr(sweep, "changes", lambda: made)
+    monkeypatch.setattr(sweep, "settled", lambda: [Settled(key, "Harmless.") for key in (made[0].key, made[-1].key, stale)])
+    monkeypatch.setattr(sweep, "_try_all", lambda *_: False)
+    assert run(["mutants", "--sweep", "--package", "replication", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["stale"] == [list(stale)]
+    assert run(["mutants", "--sweep"]) == 0
+    assert "Counter.removed: stale entry" in capsys.readouterr().out
+
+
+def test_settled_entries_are_unique_and_have_reasons() -> None:
     harmless = list(settled())
-    assert [one for one in harmless if one.key not in made] == []
     assert len({one.key for one in harmless}) == len(harmless)
     assert all(one.why.endswith(".") for one in harmless)
 

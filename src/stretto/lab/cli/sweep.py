@@ -57,6 +57,8 @@ class SweepReport(msgspec.Struct, frozen=True):
     settled: int
     left: int
     survivors: list[Verdict]
+    stale: list[Key]
+    """Entries of `stretto.lab.mutants.settled` that match no mutant of any package, because the code has changed."""
 
 
 class Record:
@@ -111,7 +113,8 @@ def run_sweep(packages: Sequence[str], seconds: float, seed: int, jobs: int, tes
     verdicts = [verdict for key, verdict in record.verdicts.items() if key in open_ones]
     survivors = sorted((verdict for verdict in verdicts if not verdict.killed), key=lambda verdict: (verdict.file, verdict.line))
     killed, left = len(verdicts) - len(survivors), len(open_ones) - len(verdicts)
-    report = SweepReport(seed, round(monotonic() - began, 1), len(made), killed, len(made) - len(open_ones), left, survivors)
+    stale = sorted(harmless - {change.key for change in everything})
+    report = SweepReport(seed, round(monotonic() - began, 1), len(made), killed, len(made) - len(open_ones), left, survivors, stale)
     if as_json:
         print_json(report)
     else:
@@ -169,9 +172,10 @@ def _read(file: Path | None) -> list[Noticed | Verdict]:
 def _print(report: SweepReport) -> None:
     for verdict in report.survivors:
         click.echo(f"{verdict.file}:{verdict.line} in {verdict.function}: {_why(verdict)}")
-        for sign, text in (("-", verdict.old), ("+", verdict.new)):
-            for line in text.splitlines():
-                click.echo(f"  {sign} {line.strip()}")
+        _print_change(verdict.old, verdict.new)
+    for module, function, old, new, _ in report.stale:
+        click.echo(f"{module} in {function}: stale entry in lab/mutants/settled; update or delete it")
+        _print_change(old, new)
     facts = [
         ("made", f"{report.made:,}"),
         ("killed", f"{report.killed:,}"),
@@ -180,6 +184,12 @@ def _print(report: SweepReport) -> None:
         ("not tried", f"{report.left:,}, after {report.seconds:.0f} s"),
     ]
     print_facts(facts)
+
+
+def _print_change(old: str, new: str) -> None:
+    for sign, text in (("-", old), ("+", new)):
+        for line in text.splitlines():
+            click.echo(f"  {sign} {line.strip()}")
 
 
 def _why(verdict: Verdict) -> str:
