@@ -96,7 +96,6 @@ NOT_IN_SNAPSHOT = {
     "Checkpoint.head": HASHED,
     "Checkpoint.is_read": HASHED,
     "Checkpoint.noted": FOLLOWED,
-    "Checkpoint.lacks_texts": "follows from its sessions",
     "Checkpoint._former_sessions": FOLLOWED,
     "Checkpoint._groups": FOLLOWED,
     "Checkpoint._last": FOLLOWED,

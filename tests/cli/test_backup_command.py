@@ -239,12 +239,11 @@ def test_a_restore_names_the_calls_that_the_code_cannot_execute(tmp_path, remove
     assert ("without its calls of removed, which this code cannot execute" in description) == removed
 
 
-@pytest.mark.parametrize("told", [{"rolled_back_from": 12}, {}], ids=["present release", "a670420"])
 @pytest.mark.parametrize("committed", [8, 5])
-def test_a_backup_waits_for_entries_that_a_busy_replica_has_just_rolled_back(monkeypatch, committed, told):
+def test_a_backup_waits_for_entries_that_a_busy_replica_has_just_rolled_back(monkeypatch, committed):
     """It has acknowledged them, and is installing a checkpoint that has them. The other two were cut off."""
     behind = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 8, "last_position": 8}
-    busy = behind | {"committed": committed, "last_position": committed, "busy": {"for_s": 0.1}} | told
+    busy = behind | {"committed": committed, "last_position": committed, "busy": {"for_s": 0.1}, "rolled_back_from": 12}
     done = behind | {"committed": 20, "last_position": 20, "rolled_back_from": 12}
     answers = iter([None, behind, busy, None, behind, done])
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: next(answers))
@@ -301,13 +300,12 @@ def test_a_restore_that_was_interrupted_goes_on_at_the_next_start(tmp_path, monk
     assert not (new.directory / "restoring").exists()
 
 
-@pytest.mark.parametrize("is_of_a670420", [False, True])
-def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoch(monkeypatch, is_of_a670420):
+def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoch(monkeypatch):
     """The cluster grows from one to three, and the first member is silent. The others were only close behind it."""
     config = loopback_config(3, "adaptive", SERVICE)
     began = msgspec.to_builtins(Membership(1, config.cluster_digest(), b"\xaa", config.places, (1, 2, 3), 0, 20, b""))
     late = {"status": "view change", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
-    late |= {"epoch": 1, "membership": None if is_of_a670420 else began}
+    late |= {"epoch": 1, "membership": began}
     answers = [None, late, late]
     monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", lambda config, index: answers[index])
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)

@@ -118,10 +118,11 @@ def test_a_backup_takes_only_what_follows() -> None:
     backup = Backup()
     wanted = backup.copy(0).state.snapshot()
     node = backup.stage.nodes[BACKUP]
-    node.on_message(0, Entries(1, []))
+    life = backup.stage.replicas[0].state.life
+    node.on_message(0, Entries(1, [], life))
     assert len(backup.stage.waiting(Fetch, source=BACKUP)) == 1
     entry = Request(1, 1, 1, 0, 0, (b"?",))
-    others: list[Message] = [GetTime(0), Entries(1, [entry]), CheckpointChunk(1_000, b"?", 0, b"later piece", None, 0, b"")]
+    others: list[Message] = [GetTime(0), Entries(1, [entry], life), CheckpointChunk(1_000, b"?", 0, b"later piece", None, 0, b"", life)]
 
     def keep(flight: InFlight) -> bool:
         if flight.destination == BACKUP and backup.records:
@@ -147,7 +148,7 @@ def test_a_backup_that_is_complete_takes_nothing_more():
     backup.put(25)
     piece = leader.state.read("late", leader.state.checkpoint, b"", 50)
     assert piece.following is not None
-    backup.stage.nodes[BACKUP].on_message(1, piece)
+    backup.stage.nodes[BACKUP].on_message(1, msgspec.structs.replace(piece, life=leader.state.life))
     backup.stage.lose()
     assert backup.begun == 1
     assert backup.finish() == wanted

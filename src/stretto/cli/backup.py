@@ -59,7 +59,6 @@ def make(file: Path, observer: Place | None, config_file: Path, as_json: bool) -
         except ClusterUnavailable:  # the answers of a new life are ignored, so it looks like silence
             _require_life(asked, source, life)
             raise
-        _require_life(asked, source, life)
         writer.finish()
     _tell(writer.size, target, file, as_json)
 
@@ -126,7 +125,7 @@ def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered 
 
 
 def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:
-    """Raise StrettoError if the cluster was started anew during a copy. Members of a670420 name no life in what they send."""
+    """Raise StrettoError if the cluster was started anew during a copy."""
     from stretto.runtime.metrics import metrics_or_none
 
     told = ((metrics_or_none(config, (source + step) % config.n) or {}).get("life") for step in range(config.n))

@@ -80,21 +80,17 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
 
 def _last_position(metrics: dict[str, Any]) -> int:
     """Where a replica's log ends, at most. One that is busy may have rolled back entries of answered calls, and be about to redo them."""
-    return int(max(metrics["last_position"], metrics.get("rolled_back_from", 0) if metrics.get("busy") else 0))
+    return int(max(metrics["last_position"], metrics["rolled_back_from"] if metrics.get("busy") else 0))
 
 
 def _in_service(config: ClusterConfig) -> _Answers:
-    """Ask the replicas. Returns those that are in service in the life of a majority.
-
-    A busy one of an earlier release is left out: it does not tell its `_last_position`.
-    """
+    """Ask the replicas. Returns those that are in service in the life of a majority."""
     from stretto.runtime.inquiry import majority_life
     from stretto.runtime.metrics import metrics_or_none
 
     known = {index: metrics for index in range(config.n) if (metrics := metrics_or_none(config, index)) and metrics["in_service"]}
     life = majority_life(config, known.values())
-    telling = {index: metrics for index, metrics in known.items() if "rolled_back_from" in metrics or not metrics.get("busy")}
-    return {index: metrics for index, metrics in telling.items() if metrics["life"] == life}
+    return {index: metrics for index, metrics in known.items() if metrics["life"] == life}
 
 
 def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:

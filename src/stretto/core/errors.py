@@ -69,9 +69,6 @@ rest belong to the packages that raise them.
     ├── Unreadable                       what is to be restored is no value of a Redis
     ├── GaveUp                           the search for a linearization used up its budget: nothing was decided
     └── Missing                          an experiment lacks the rows for a figure: it is reported as not measured
-
-    DecodeError
-    └── TornPiece                        chunks of a checkpoint from two replicas do not fit together: it is fetched again
 """
 
 from __future__ import annotations

@@ -17,7 +17,6 @@ from typing import Annotated
 import msgspec
 
 from stretto.core.membership import Membership
-from stretto.core.node import Address
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, Past, StateMachine, Undo, comparable, encode, refill_of
 from stretto.replication.messages import Configuration, StoredChunk
 from stretto.replication.sessions import SessionRecord, SessionTable, SessionUndo
@@ -71,29 +70,12 @@ class Cut(msgspec.Struct, frozen=True, array_like=True, gc=False):
     room: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
-class MarkedCut(Cut, frozen=True, array_like=True, gc=False):
-    """`lacks_texts`: whether the bytes so far are of a piece without the texts of its failures; None if an earlier release gave them."""
-
-    lacks_texts: bool | None = None
-
-
-_decode_cut = msgspec.msgpack.Decoder(MarkedCut).decode
-
-_TORN = b"torn"
-"""The place that follows if a piece cannot be continued. No release can decode it, so none uses the piece."""
+_decode_cut = msgspec.msgpack.Decoder(Cut).decode
 
 
 def as_record(chunk: StoredChunk) -> StoredChunk:
-    """The chunk for a disk or a backup, whose formats have no marks and no life."""
-    places = _unmarked(chunk.place), chunk.following and _unmarked(chunk.following)
-    return StoredChunk(chunk.position, chunk.hash, chunk.outcome, *places, chunk.checksum, chunk.data)
-
-
-def _unmarked(place: bytes) -> bytes:
-    try:
-        return _encode(msgspec.msgpack.decode(place, type=Cut))
-    except msgspec.DecodeError:  # the first place, or `_TORN`
-        return place
+    """The chunk for a disk or a backup, whose formats have no life."""
+    return StoredChunk(chunk.position, chunk.hash, chunk.outcome, chunk.place, chunk.following, chunk.checksum, chunk.data)
 
 
 class Checkpoint:
@@ -101,14 +83,10 @@ class Checkpoint:
 
     `sessions`: the table, at that moment and later; `machine`: the state machine at that moment.
 
-    `noted`: the last entry whose changes the checkpoint knows. `is_read`: whether all replicas read it as a whole. `lacks_texts`: whether
-    reading it has replaced the text of a failure.
+    `noted`: the last entry whose changes the checkpoint knows. `is_read`: whether all replicas read it as a whole.
     """
 
-    __slots__ = (
-        *("_former_sessions", "_groups", "_last", "_machine", "_sessions"),
-        *("hash", "head", "is_read", "lacks_texts", "noted", "outcome", "position"),
-    )
+    __slots__ = ("_former_sessions", "_groups", "_last", "_machine", "_sessions", "hash", "head", "is_read", "noted", "outcome", "position")
 
     def __init__(
         self, position: int, summary: bytes, outcome: int, head: Head, sessions: SessionTable, machine: Past, *, is_read: bool
@@ -118,12 +96,11 @@ class Checkpoint:
         self.outcome = outcome
         self.head = head
         self.is_read = is_read
-        self.lacks_texts = False
         self._machine = machine
         self._sessions = sessions
         self._former_sessions: dict[int, SessionRecord] = {}
         self._groups: list[list[tuple[int, SessionRecord]]] = []
-        self._last: tuple[Cut, bytes, bytes | None, bool] | None = None  # a piece that has been returned only in part
+        self._last: tuple[Cut, bytes, bytes | None] | None = None  # a piece that has been returned only in part
 
     def note(self, session: int, undo: SessionUndo, machine_undos: Sequence[Undo]) -> None:
         """Note the undo data of the next entry, which belongs to `session`."""
@@ -146,23 +123,21 @@ class Checkpoint:
 
         All entries after the checkpoint must be noted.
         """
-        cut = _decode_cut(place) if place else MarkedCut(b"")
+        cut = _decode_cut(place) if place else Cut(b"")
         key = Cut(cut.piece, 0, cut.room if cut.offset else room)
         if self._last is not None and self._last[0] == key:
-            _, piece, following, lacks_texts = self._last
+            _, piece, following = self._last
         else:
             content, following = self._read_piece(cut.piece, key.room)
             if content is None:
                 return b"", place
-            piece, lacks_texts = _encode(content), self.lacks_texts and any(_FAILED in record.results for _, record in content.sessions)
-        if cut.offset and lacks_texts != bool(cut.lacks_texts):
-            return _TORN, _TORN
+            piece = _encode(content)
         end = cut.offset + 2 * room
         if end < len(piece):
-            self._last = (key, piece, following, lacks_texts)
-            return piece[cut.offset : end], _encode(MarkedCut(cut.piece, end, key.room, lacks_texts))
+            self._last = (key, piece, following)
+            return piece[cut.offset : end], _encode(Cut(cut.piece, end, key.room))
         self._last = None
-        rest = piece[cut.offset :] or piece  # a reader that is beyond the end must notice that; see `TornPiece`
+        rest = piece[cut.offset :] or piece  # empty data would mean "not ready"; a reader beyond the end fails to decode this
         return rest, None if following is None else _encode(Cut(following))
 
     def _read_piece(self, place: bytes, room: int) -> tuple[Piece | None, bytes | None]:
@@ -186,7 +161,6 @@ class Checkpoint:
     def _without_texts(self, record: SessionRecord) -> SessionRecord:
         if all(comparable(result) is result for result in record.results):
             return record
-        self.lacks_texts = True
         results = tuple(result if comparable(result) is result else _FAILED for result in record.results)
         return msgspec.structs.replace(record, results=results)
 
@@ -207,37 +181,19 @@ class Checkpoint:
             self._groups[name % _GROUPS].append((name, record))
 
 
-class TornPiece(msgspec.DecodeError):
-    """The chunks of a piece do not fit together. They came from two releases, of which the earlier keeps the texts of failures."""
-
-
 class Assembly:
-    """Joins the chunks into which a large piece was cut.
-
-    An earlier release does not check whether its piece is the one that another replica has begun. It may still give the last chunk, since
-    a piece of another length fails to decode.
-    """
+    """Joins the chunks into which a large piece was cut."""
 
     def __init__(self) -> None:
         self._begun = bytearray()
-        self._source: Address | None = None
 
-    def add(self, data: bytes, following: bytes | None, source: Address | None = None) -> Piece | None:
+    def add(self, data: bytes, following: bytes | None) -> Piece | None:
         """Take the next bytes; `following`: the place after them. Returns the piece if it is whole. Raises msgspec.DecodeError."""
-        if following == _TORN:
-            raise TornPiece("another release has begun this piece")
-        was_cut = bool(self._begun)
         self._begun += data
-        if following is not None and (cut := _decode_cut(following)).offset:
-            if was_cut and source != self._source and cut.lacks_texts is None:
-                raise TornPiece("an earlier release continues the piece of another replica")
-            self._source = source
+        if following is not None and _decode_cut(following).offset:
             return None
         whole, self._begun = self._begun, bytearray()
-        try:
-            return _decode_piece(whole)
-        except msgspec.DecodeError as error:
-            raise TornPiece(error) if was_cut else error from None
+        return _decode_piece(whole)
 
 
 class Arrival:
@@ -250,10 +206,10 @@ class Arrival:
         self.size = 0
         self._assembly = Assembly()
 
-    def add(self, data: bytes, following: bytes | None, source: Address | None = None) -> None:
+    def add(self, data: bytes, following: bytes | None) -> None:
         """Take the next bytes; `following`: the place after them. Raises msgspec.DecodeError if they do not fit this service."""
         self.size += len(data)
-        piece = self._assembly.add(data, following, source)
+        piece = self._assembly.add(data, following)
         if piece is None:
             return
         self.head = piece.head or self.head

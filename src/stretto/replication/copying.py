@@ -69,7 +69,7 @@ class Copying:
 
     def on_message(self, source: Address, message: Any) -> None:
         """Take the next entries, or the next piece of a checkpoint. A late answer must not begin a complete copy anew."""
-        if self._position >= self._target or getattr(message, "life", b"") not in (b"", self._life):
+        if self._position >= self._target or getattr(message, "life", None) != self._life:
             return
         if type(message) is Entries and self._next is None and message.first == self._position + 1 and message.entries:
             for request in message.entries:
@@ -89,7 +89,7 @@ class Copying:
         self._add(as_record(chunk))
         following = chunk.following
         try:
-            self._assembly.add(chunk.data, following, self._source)
+            self._assembly.add(chunk.data, following)
         except msgspec.DecodeError:
             following = b""  # the place of the first chunk
         if following is None:

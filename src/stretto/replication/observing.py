@@ -33,7 +33,6 @@ from stretto.core.protocol import ObserverDefinition
 from stretto.core.results import too_large
 from stretto.core.roles import Role, role_of
 from stretto.core.state_machine import QueryableMachine, StateMachine
-from stretto.replication.checkpoint import TornPiece
 from stretto.replication.events import Events
 from stretto.replication.forgetting import Forgetting
 from stretto.replication.group import Group
@@ -247,12 +246,9 @@ class Observer:
 
     def _take(self, source: Address, chunk: CheckpointChunk) -> None:
         try:
-            self.state.receive(chunk, source)
+            self.state.receive(chunk)
             if chunk.following is None:
                 self.state.install(chunk)
-        except TornPiece:
-            self._next = self.state.arrival = None
-            return self._go_on(source)
         except msgspec.DecodeError as error:
             return self._stop(f"the state of replica {source} is not one of this service ({error}): run the same code as the members")
         going_on = chunk.following is not None

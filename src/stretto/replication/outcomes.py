@@ -267,12 +267,8 @@ class OutcomeComparison(Part):
     # Checkpoints
 
     def tell_checkpoint(self, checkpoint: Checkpoint, digest: int) -> None:
-        """A checkpoint has been read: tell the others its digest, and compare it with theirs.
-
-        Earlier releases keep the texts of failures, and so get another digest. They do not compare one that comes under another hash.
-        """
-        summary = checkpoint.hash[::-1] if checkpoint.lacks_texts else checkpoint.hash
-        message = StateDigest(self.group.incarnations, checkpoint.position, summary, digest, self.transfer.copied_from)
+        """A checkpoint has been read: tell the others its digest, and compare it with theirs."""
+        message = StateDigest(self.group.incarnations, checkpoint.position, checkpoint.hash, digest, self.transfer.copied_from)
         self.group.send_to_peers(message)
         self._keep(self.group.index, message)
 

@@ -463,11 +463,11 @@ class ReplicatedState:
         if end > log.start:
             self.effects.compact_to(end)
 
-    def receive(self, piece: StoredChunk, source: int | None = None) -> None:
+    def receive(self, piece: StoredChunk) -> None:
         """Take the next piece of another replica's checkpoint; a first piece starts anew. Raises msgspec.DecodeError if it is malformed."""
         if not piece.place or self.arrival is None:
             self.arrival = Arrival(self.machine)
-        self.arrival.add(piece.data, piece.following, source)
+        self.arrival.add(piece.data, piece.following)
         if self.persist is not None and piece.following is not None:
             self.persist(as_record(piece))
 

@@ -25,7 +25,6 @@ from zlib import crc32
 import msgspec
 
 from stretto.core.node import Address, Message
-from stretto.replication.checkpoint import TornPiece
 from stretto.replication.forgetting import Forgetting
 from stretto.replication.group import Status
 from stretto.replication.log import Log, chain
@@ -365,13 +364,10 @@ class StateTransfer(Part):
             self.state.commit_up_to(message.position, in_view=False)
             return self._go_on_after(message.position, source, transfer)
         try:
-            self.state.receive(message, source)
+            self.state.receive(message)
             if message.following is not None:
                 return self._ask_for_next(transfer, source)
             removed = self.state.install(message)
-        except TornPiece:
-            transfer.download = self.state.arrival = None
-            return self._ask_for_next(transfer, source)
         except msgspec.DecodeError as error:
             transfer.early.clear()
             self.port.stop(
