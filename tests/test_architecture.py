@@ -41,7 +41,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "checkup": {"core", "replication", "runtime", "security"},
     "lab.testbed": {"core", "multicast", "lab.packets", "runtime"},
     "lab.torture": {"core", "services", "apps", "runtime", "client", "batteries", "redis", "transactions", "lab.verify"},
-    "lab.demo": {"", "apps", "core", "runtime"},
+    "lab.demo": {"", "apps", "cli", "core", "runtime"},
     "dashboard": {"core", "runtime"},
     "redis": {"core", "services", "runtime", "client"},
     "testing": {"core", "services"},

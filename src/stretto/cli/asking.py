@@ -6,8 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-import click
-
+from stretto.cli.output import echo
 from stretto.core.errors import ClusterUnavailable, ConfigurationError
 
 if TYPE_CHECKING:
@@ -36,7 +35,7 @@ def load_present(config_file: Path, *, must_answer: bool = True) -> ClusterConfi
         problem = ask_members(config)[0].get("problem")
         raise ClusterUnavailable(f"{reason} ({problem})" if problem else "the members did not answer in time; try again") from None
     if present.epoch != config.epoch:
-        click.echo(f"the members have changed since {config_file} was written; let it have them: stretto member list --write", err=True)
+        echo(f"the members have changed since {config_file} was written; let it have them: stretto member list --write", err=True)
     elif must_answer:
         refuse_other_members(config_file, config)
     return present
@@ -64,7 +63,7 @@ def await_client_network(config: ClusterConfig, host: str) -> None:
         check_is_ours(host, "--listen")
         open_client_sockets(config).close()
 
-    await_network(attempt, lambda reason: click.echo(f"stretto: waits for the network: {reason}", err=True))
+    await_network(attempt, lambda reason: echo(f"stretto: waits for the network: {reason}", err=True))
 
 
 async def ask_leader(config: ClusterConfig, ask: Callable[[int], Question], reply: type[Reply], timeout_s: float) -> Reply:

@@ -17,7 +17,7 @@ from stretto.cli.copying import copy_state, header_for
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.log import Entered
 from stretto.cli.options import MemberPlace, config_option, json_option
-from stretto.cli.output import print_json, progress_line
+from stretto.cli.output import echo, print_json, progress_line
 from stretto.cli.rescuing import Rescued, rescue_best, rescue_directory, rescue_running
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
 
@@ -77,7 +77,7 @@ def verify(file: Path, as_json: bool) -> None:
         print_json(msgspec.to_builtins(header))
     else:
         written = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(header.written_s))
-        click.echo(f"ok: {header.service}, cluster {header.cluster!r}, position {header.position:,}, written {written}")
+        echo(f"ok: {header.service}, cluster {header.cluster!r}, position {header.position:,}, written {written}")
 
 
 @command.command()
@@ -107,7 +107,7 @@ def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bo
         rescued = rescue_best(load_config(config_file), sources, file, copy)
     _tell(rescued.size, rescued.position, file, as_json, rescued.entered)
     if len(sources) == 1 and not as_json:
-        click.echo("if other replicas or observers have survived, name them all in one rescue: a longer log may lack answered calls")
+        echo("if other replicas or observers have survived, name them all in one rescue: a longer log may lack answered calls")
 
 
 def _is_address(source: Path) -> bool:
@@ -121,7 +121,7 @@ def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered 
         print_json({"file": str(file), "position": position, "bytes": size, **({} if entered is None else entered._asdict())})
     else:
         view = "" if entered is None else f"; {entered}"
-        click.echo(f"{file} written: {size:,} bytes, the state at position {position:,}{view}")
+        echo(f"{file} written: {size:,} bytes, the state at position {position:,}{view}")
 
 
 def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from stretto.cli.options import config_option, json_option
-from stretto.cli.output import print_json, progress_line
+from stretto.cli.output import echo, print_json, progress_line
 from stretto.core.errors import ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
@@ -56,9 +56,9 @@ def command(config_file: Path, lost: bool, timeout: float, as_json: bool) -> Non
     if as_json:
         print_json({"began": backup is not None, "backup": backup or None})
     elif backup is None:
-        click.echo("the cluster runs already; nothing was changed")
+        echo("the cluster runs already; nothing was changed")
     else:
-        click.echo(f"a new cluster of {config.n} has begun with {backup}" if backup else f"a new, empty cluster of {config.n} has begun")
+        echo(f"a new cluster of {config.n} has begun with {backup}" if backup else f"a new, empty cluster of {config.n} has begun")
 
 
 def _runs(config: ClusterConfig) -> bool:

@@ -15,6 +15,7 @@ import msgspec
 from msgspec import inspect
 
 from stretto.cli.options import TakingDashes, config_option, json_option
+from stretto.cli.output import echo
 from stretto.core.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ def command(config_file: Path, method: str, arguments: tuple[str, ...], as_json:
     methods = service.__stretto_methods__
     if click.get_current_context().get_parameter_source("method") is click.core.ParameterSource.DEFAULT:
         signatures = [known.signature() for known in methods.values()]
-        click.echo(json.dumps({"methods": signatures}) if as_json else "\n".join(signatures))
+        echo(json.dumps({"methods": signatures}) if as_json else "\n".join(signatures))
         return
     if method not in methods:
         raise click.UsageError(f"{service.__name__} has no method {method!r}; it has {', '.join(sorted(methods))}")
@@ -56,9 +57,9 @@ def command(config_file: Path, method: str, arguments: tuple[str, ...], as_json:
     with connect(config) as cluster:
         result = cluster.call(getattr(service, method), *values)
     if as_json:
-        click.echo(_as_json(result))
+        echo(_as_json(result))
     elif result is not None:
-        click.echo(repr(result))
+        echo(repr(result))
 
 
 def _as_json(result: Any) -> str:

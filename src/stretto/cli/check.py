@@ -10,7 +10,7 @@ import click
 
 from stretto.cli.asking import load_present
 from stretto.cli.options import config_option, json_option
-from stretto.cli.output import print_json, print_table
+from stretto.cli.output import echo, print_json, print_table
 
 if TYPE_CHECKING:
     from stretto.checkup.findings import Finding, Link, Place
@@ -41,7 +41,7 @@ def command(config_file: Path, data: Path | None, serve: bool, as_json: bool) ->
         data = None  # no replica waits for a disk
     if serve:
         try:
-            asyncio.run(check.serve(config, data, lambda line: click.echo(line, err=True)))
+            asyncio.run(check.serve(config, data, lambda line: echo(line, err=True)))
         except KeyboardInterrupt:
             return 0
     places, findings = asyncio.run(check.check(config, data))
@@ -53,8 +53,8 @@ def command(config_file: Path, data: Path | None, serve: bool, as_json: bool) ->
         _print(config.durability, places, exchange_ms(places), findings)
         if protocol_for(config).has_deadlines:
             whether = "may pay" if pay is None else "pays" if pay else "does not pay"
-            click.echo(f"order by deadlines (docs/deadlines.md) {whether} here: {why}. {order_advice(config.order, pay)}")
-        click.echo(
+            echo(f"order by deadlines (docs/deadlines.md) {whether} here: {why}. {order_advice(config.order, pay)}")
+        echo(
             "nothing synchronises this machine's clock, and Stretto does without"
             if error_ms is None
             else f"this machine's clock is right within {error_ms:.3g} ms"
@@ -66,13 +66,13 @@ def _print(durability: str, places: dict[str, Place], exchange_ms: float, findin
     print_table([_row(place, name, link) for place, seen in places.items() for name, link in seen.links.items()])
     for name, place in places.items():
         if place.sync_ms is not None:
-            click.echo(f"disk {name}: a sync takes {place.sync_ms.p50:.3g} ms, p99 {place.sync_ms.p99:.3g} ms")
+            echo(f"disk {name}: a sync takes {place.sync_ms.p50:.3g} ms, p99 {place.sync_ms.p99:.3g} ms")
     if durability == "disk" and all(place.sync_ms is None for place in places.values()):
-        click.echo("no disk was measured: name the directory of a replica's data with --data")
-    click.echo(f"a question of one replica and the answer of another take up to {exchange_ms:.3g} ms, syncs included")
+        echo("no disk was measured: name the directory of a replica's data with --data")
+    echo(f"a question of one replica and the answer of another take up to {exchange_ms:.3g} ms, syncs included")
     for finding in findings:
-        click.echo(f"- {finding.text}")
-    click.echo("to be changed: the above" if findings else "the configuration fits")
+        echo(f"- {finding.text}")
+    echo("to be changed: the above" if findings else "the configuration fits")
 
 
 def _row(place: str, name: str, link: Link) -> dict[str, Any]:

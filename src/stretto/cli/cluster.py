@@ -11,6 +11,7 @@ import click
 
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.options import durability_option, json_option, multicast_option, protocol_option, service_option
+from stretto.cli.output import echo
 from stretto.cli.status import show, watch_option
 from stretto.core.config import FILE_NAME, Durability
 from stretto.core.errors import IN_TURN, ConfigurationError
@@ -66,7 +67,7 @@ def init(
     cluster = LocalCluster.create(directory, config)
     place = "" if directory == Path() else f" {directory}"
     what = f"{_count(replicas, sequencers)}, protocol {protocol}, durability {durability}"
-    click.echo(f"{cluster.file} written: {what}. Start it with: stretto cluster up{place}")
+    echo(f"{cluster.file} written: {what}. Start it with: stretto cluster up{place}")
 
 
 def _with_keys(directory: Path, config: ClusterConfig) -> ClusterConfig:
@@ -98,17 +99,17 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
     check(cluster.config)
     if restore is not None:
         backup_for(cluster.config, restore)  # all of its mistakes, before anything is started
-    tell = partial(click.echo, err=True)
+    tell = partial(echo, err=True)
     with ended_by_signals():
         started = cluster.start(tell, repair=repair, restore=restore)
         cluster.await_running(tell)
     which = _count(cluster.config.n, len(cluster.config.sequencers))
-    click.echo(f"{which} up{'' if started else ' already'}, durability {cluster.config.durability}; logs are in {directory}")
+    echo(f"{which} up{'' if started else ' already'}, durability {cluster.config.durability}; logs are in {directory}")
     if others := cluster.with_another_durability():
         advice = f"end them {IN_TURN}, and start each with this command"
         if cluster.config.n == 1:
             advice = "it has no others to recover from, so stop the programs that write, make a backup, and restore that"
-        click.echo(f"not yet with that durability: replica {', '.join(map(str, others))}; {advice}", err=True)
+        echo(f"not yet with that durability: replica {', '.join(map(str, others))}; {advice}", err=True)
 
 
 @command.command()
@@ -120,9 +121,9 @@ def down(directory: Path) -> None:
     cluster = LocalCluster(directory)
     ended = cluster.stop()
     others = [member["problem"] for member in cluster.status() if "problem" in member]
-    click.echo(f"{_count(ended)} ended" if ended else "no replica was ended" if others else "no replica was running")
+    echo(f"{_count(ended)} ended" if ended else "no replica was ended" if others else "no replica was running")
     for line in others:
-        click.echo(line, err=True)
+        echo(line, err=True)
 
 
 @command.command()

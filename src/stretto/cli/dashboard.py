@@ -14,6 +14,7 @@ import click
 
 from stretto.cli.asking import await_client_network, load_present
 from stretto.cli.options import config_option
+from stretto.cli.output import echo
 from stretto.core.errors import ConfigurationError
 from stretto.runtime.hangup import surviving_hangups
 
@@ -57,7 +58,7 @@ def command(config_file: Path, listen: str, insecure: bool, calls: bool) -> None
         serving_dashboard((host, port), watcher.history) as server,
         suppress(KeyboardInterrupt),
     ):
-        click.echo(f"http://{host}:{server.port} shows the cluster until Ctrl-C")
+        echo(f"http://{host}:{server.port} shows the cluster until Ctrl-C")
         while True:
             sleep(0.2)  # if another thread takes the signal, Python handles it only when this one wakes
 
@@ -72,7 +73,7 @@ def _calling(config: ClusterConfig, wanted: bool) -> Iterator[Callable[[], objec
     try:
         can = wanted and issubclass(service_class(config.service), Service)
     except ConfigurationError as error:
-        click.echo(f"latency is not measured: {error}", err=True)
+        echo(f"latency is not measured: {error}", err=True)
         can = False
     if not can:
         yield None

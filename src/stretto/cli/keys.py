@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 from stretto.core.errors import ConfigurationError
 
 RING_NAME = "cluster.keys"
@@ -51,7 +51,7 @@ def new(file: Path) -> None:
     from stretto.security.keys import new_ring, write_keys
 
     write_keys(file, new_ring(), new=True)
-    click.echo(f'{file} written. Copy it to all members, and write into their configurations: keys = "{file.name}"')
+    echo(f'{file} written. Copy it to all members, and write into their configurations: keys = "{file.name}"')
 
 
 @command.command()
@@ -72,7 +72,7 @@ def client(name: str, role: str, out: Path | None, ring: Path) -> None:
         members = read_ring(ring)
         write_keys(file, client_key(members, Role[role.upper()], name), new=True)
         write_keys(ring, with_name(members, name))
-    click.echo(f'{file} written, for the {role} {name!r}. Its configuration says: keys = "{file.name}"')
+    echo(f'{file} written, for the {role} {name!r}. Its configuration says: keys = "{file.name}"')
 
 
 @command.command()
@@ -89,7 +89,7 @@ def revoke(name: str, unknown: bool, ring: Path) -> None:
             known = f"there are {', '.join(members.made)}" if members.made else "there are none"
             raise ConfigurationError(f"no key was made for {name!r} with it; {known}. If another copy of it made one: --unknown", file=ring)
         write_keys(ring, revoked(members, name))
-    click.echo(f"{name!r} is revoked in {ring}; copy that to all members, sequencers and observers")
+    echo(f"{name!r} is revoked in {ring}; copy that to all members, sequencers and observers")
 
 
 @command.command()
@@ -106,7 +106,7 @@ def rotate(ring: Path) -> None:
         changed, done = rotated(read_ring(ring))
         write_keys(ring, changed)
     last = len(changed.secrets) == 1
-    click.echo(f"{done}. Copy {ring} to all members{'' if last else '; when all have read it, run this again'}")
+    echo(f"{done}. Copy {ring} to all members{'' if last else '; when all have read it, run this again'}")
 
 
 @command.command()
@@ -126,4 +126,4 @@ def show(file: Path, as_json: bool) -> None:
         print_json(shown)
     else:
         for key, value in shown.items():
-            click.echo(f"{key}: {', '.join(map(str, value)) or 'none' if isinstance(value, list) else value}")
+            echo(f"{key}: {', '.join(map(str, value)) or 'none' if isinstance(value, list) else value}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -10,7 +11,7 @@ from typing import Any, TypeVar
 import click
 
 from stretto.cli.options import TakingDashes, config_option, json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 from stretto.core.errors import ConfigurationError
 
 INTEGER = click.IntRange(-(1 << 63), (1 << 63) - 1)
@@ -72,14 +73,14 @@ class Store:
         if self._as_json:
             print_json({"result": result})
         elif line is not None:
-            click.echo(line, color=True)  # else click removes escape sequences from a value
+            echo(line)
         if self._has_escaped:
-            click.echo("stretto: bytes that are no text are shown as \\xNN; --hex shows them exactly", err=True)
+            echo("stretto: bytes that are no text are shown as \\xNN; --hex shows them exactly", err=True)
 
     def fail(self, result: Any, reason: str) -> int:
         """Print a result that is a failure. Returns the exit status."""
         self.show(result, None)
-        click.echo(f"stretto: {reason}", err=True)
+        echo(f"stretto: {reason}", err=True)
         return 1
 
 
@@ -171,6 +172,11 @@ def incr(store: Store, key: str, amount: int) -> None:
 def scan(store: Store, prefix: str, limit: int) -> None:
     """Print the keys that begin with PREFIX, in order, each with a tab and its value."""
     items = [(store.decode(key), store.decode(value)) for key, value in store.call("scan", store.encode(prefix), limit)]
-    store.show(items, "\n".join(f"{key}\t{value}" for key, value in items) or None)
+    store.show(items, "\n".join(f"{_field(key)}\t{_field(value)}" for key, value in items) or None)
     if len(items) == limit:
-        click.echo(f"stretto: there may be more keys than --limit {limit}", err=True)
+        echo(f"stretto: there may be more keys than --limit {limit}", err=True)
+
+
+def _field(text: str) -> str:
+    """Escape tabs and newlines on a terminal, where they would look like further keys or values."""
+    return text.replace("\t", r"\t").replace("\n", r"\n") if sys.stdout.isatty() else text

@@ -11,7 +11,7 @@ import click
 
 from stretto.cli.asking import ask_leader, load_present
 from stretto.cli.options import config_option, json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 from stretto.core.errors import StrettoError
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def move(index: int | None, config_file: Path, timeout: float, as_json: bool) ->
     if as_json:
         print_json({"leader": leader, "view": view, "moved": leader == successor})
     else:
-        click.echo(f"replica {leader} leads, in view {view}")
+        echo(f"replica {leader} leads, in view {view}")
     return 0 if leader == successor else 1
 
 

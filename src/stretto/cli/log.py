@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 from stretto.cli.skip import command as skip
 from stretto.core.errors import ConfigurationError
 from stretto.moved import with_former_keys
@@ -54,9 +54,9 @@ def inspect(directory: Path, as_json: bool) -> None:
         shown = {"directory": str(directory), "replica": owner.index, "protocol": owner.protocol, "cluster": owner.cluster.hex()}
         print_json({**shown, **entered._asdict(), "covered": covered, "files": [with_former_keys(row) for row in rows]})
     else:
-        click.echo(f"replica {owner.index}, protocol {owner.protocol}, {entered}")
+        echo(f"replica {owner.index}, protocol {owner.protocol}, {entered}")
         _print(rows)
-        click.echo(f"a start executes the log after position {covered:,} again")
+        echo(f"a start executes the log after position {covered:,} again")
 
 
 @command.command()
@@ -89,7 +89,7 @@ def verify(directory: Path, as_json: bool) -> int:
     if as_json:
         print_json({"directory": str(directory), **found})
     else:
-        click.echo(line)
+        echo(line)
     return 1 if found["verdict"] == "corrupt" else 0
 
 
@@ -224,8 +224,8 @@ def _print(rows: list[dict[str, Any]]) -> None:
     for row in rows:
         torn = f", the last {row['torn_bytes']:,} torn" if row["torn_bytes"] else ""
         positions = f"committed {row['committed']:,}, last {row['last']:,}"
-        click.echo(f"{row['name']}: {row['bytes']:,} bytes{torn}, {row['frames']:,} frames, {positions}")
-        click.echo(f"    {', '.join(f'{count:,} {name}' for name, count in row['records'].items()) or 'no records'}")
+        echo(f"{row['name']}: {row['bytes']:,} bytes{torn}, {row['frames']:,} frames, {positions}")
+        echo(f"    {', '.join(f'{count:,} {name}' for name, count in row['records'].items()) or 'no records'}")
 
 
 def _name_of(record: object) -> str:

@@ -13,7 +13,7 @@ import click
 
 from stretto.cli.extras import remedy
 from stretto.cli.lazy import LazyGroup
-from stretto.cli.output import INTERRUPTED
+from stretto.cli.output import INTERRUPTED, echo
 from stretto.cli.suggestions import suggestion, unknown_command
 from stretto.core.errors import ConfigurationError, StrettoError
 
@@ -114,5 +114,5 @@ def _reason(error: click.UsageError) -> str:
 
 
 def _fail(line: str, status: int) -> int:
-    click.echo(" ".join(line.split()), err=True)
+    echo(" ".join(line.split()), err=True)
     return status

@@ -15,7 +15,7 @@ import click
 
 from stretto.cli.asking import ask_leader, refuse_other_members
 from stretto.cli.options import MemberPlace, config_option, json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 from stretto.core.errors import IN_TURN, ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
@@ -71,10 +71,10 @@ def show(config_file: Path, write: bool, as_json: bool) -> None:
         return
     members = list(map(_text, config.places))
     for name, place in [*((f"replica {index}", place) for index, place in enumerate(members)), *(("joining", place) for place in joining)]:
-        click.echo(f"{name:9}  {place}  {lacking.get(place, '')}".rstrip())
+        echo(f"{name:9}  {place}  {lacking.get(place, '')}".rstrip())
     having = [place for place in members if place not in lacking]
     if 0 < len(having) <= config.n // 2:
-        click.echo(f"fewer than a majority are known to have the state: keep {', '.join(having)} running")
+        echo(f"fewer than a majority are known to have the state: keep {', '.join(having)} running")
 
 
 def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]:
@@ -213,7 +213,7 @@ def _change(
     if as_json:
         print_json({"epoch": config.epoch_number, "members": [list(place) for place in places], "seconds": time.monotonic() - began})
     else:
-        click.echo(f"the members are {members}; {config_file} has them")
+        echo(f"the members are {members}; {config_file} has them")
 
 
 class _Patience:
@@ -267,7 +267,7 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
             raise failure(_held_up(config, places) or reason)
         patience.note(answer.progress)
         if time.monotonic() >= shows_at:
-            click.echo(reason, err=True)
+            echo(reason, err=True)
             shows_at = time.monotonic() + _SHOWN_SECONDS
         time.sleep(_FETCHING_PAUSE_SECONDS)
     raise failure(f"the change has made no progress for {patience.timeout_s:g} seconds; {reason}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -10,15 +11,19 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from stretto.core.errors import ConfigurationError
+from stretto.core.text import escape_controls
 
 if TYPE_CHECKING:
-    from rich.console import Console
+    from rich.text import Text
+
+    from stretto.cli.console import Console
 
 
 Progress = Callable[[str, float | None], None]
 """Called with what is being done, and with the share that is done (0 to 1), or None if that is unknown."""
 
-_FILE_WIDTH = 180
+Fact = tuple[str, "str | Text"]
+"""A name and its value, for `print_facts`."""
 
 INTERRUPTED = 130
 """The exit status of a command that Ctrl-C ended."""
@@ -29,37 +34,42 @@ def exit_status(failed: bool, interrupted: bool) -> int:
     return 1 if failed else INTERRUPTED if interrupted else 0
 
 
+def echo(text: str, *, err: bool = False) -> None:
+    """Print a line on stdout, or with `err` on stderr. A terminal shows control characters as escapes; piped stdout gets the exact text."""
+    stream = sys.stderr if err else sys.stdout
+    stream = getattr(stream, "rich_proxied_file", stream)  # a progress bar replaces the stream while it is shown
+    if stream is not None and stream.isatty():
+        text = escape_controls(text)
+    click.echo(text, err=err, color=not err)  # noqa: TID251
+
+
+def confirm(question: str) -> None:
+    """Ask on stderr, and raise click.Abort unless the user agrees."""
+    click.confirm(escape_controls(question), abort=True, err=True)  # noqa: TID251
+
+
 def print_json(value: Any) -> None:
     """One JSON document on one line of stdout, written at once."""
     import msgspec
 
-    click.echo(msgspec.json.encode(value).decode())
-
-
-def console() -> Console:
-    """What prints tables on stdout. What is not a terminal has no width that a table must fit."""
-    from rich.console import Console
-
-    printer = Console(soft_wrap=True)
-    if not printer.is_terminal:
-        printer.width = _FILE_WIDTH
-    return printer
+    echo(msgspec.json.encode(value).decode())
 
 
 def print_table(lines: Sequence[dict[str, Any]]) -> None:
     """Rows of one kind as a table on stdout."""
     from rich.table import Table
-    from rich.text import Text
+
+    from stretto.cli.console import Console
 
     if not lines:
-        click.echo("nothing to show")
+        echo("nothing to show")
         return
     table = Table()
     for key in lines[0]:
         table.add_column(key.replace("_", " "), overflow="fold")
     for line in lines:
-        table.add_row(*(Text("-" if value is None else str(value)) for value in line.values()))  # a str would be read as markup
-    console().print(table)
+        table.add_row(*("-" if value is None else str(value) for value in line.values()))
+    Console().print(table)
 
 
 def print_rows(lines: Sequence[dict[str, Any]], as_json: bool) -> None:
@@ -71,25 +81,28 @@ def print_rows(lines: Sequence[dict[str, Any]], as_json: bool) -> None:
         print_json(line)
 
 
-def print_facts(facts: Iterable[tuple[str, str]], title: str | None = None) -> None:
-    """Names in bold and texts on stdout, one pair a line. The texts may have the markup of rich."""
+def print_facts(facts: Iterable[Fact], title: str | None = None) -> None:
+    """Names in bold and texts on stdout, one pair a line."""
     from rich.table import Table
+
+    from stretto.cli.console import Console
 
     table = Table(box=None, show_header=False, pad_edge=False, title=title, title_justify="left")
     table.add_column(style="bold")
     table.add_column(overflow="fold")
     for name, text in facts:
         table.add_row(name, text)
-    console().print(table)
+    Console().print(table)
 
 
 @contextmanager
 def progress_line(console: Console | None = None, start: str = "") -> Iterator[Progress]:
     """A line on stderr that says what is being done; redrawn rarely, since the machine may be being measured."""
-    from rich.console import Console
-    from rich.progress import BarColumn, Progress, TextColumn
+    from rich.progress import BarColumn, Progress
 
-    columns = (TextColumn("{task.description}"), BarColumn())
+    from stretto.cli.console import Console
+
+    columns = ("{task.description}", BarColumn())
     console = console or Console(stderr=True)
     with Progress(*columns, console=console, auto_refresh=False, transient=True, disable=not console.is_terminal) as bar:
         task = bar.add_task(start, total=None)

@@ -17,7 +17,7 @@ from click.core import ParameterSource
 
 from stretto.cli.asking import await_client_network
 from stretto.cli.options import CONFIG_HELP, config_option, nearest_config
-from stretto.cli.output import Progress, progress_line
+from stretto.cli.output import Progress, echo, progress_line
 from stretto.cli.redis_clusters import LISTEN, REDIS_STORE
 from stretto.core.config import ClusterConfig, load_config
 from stretto.core.errors import ConfigurationError, StrettoError
@@ -144,10 +144,10 @@ def _copy(url: str, config_file: Path, replace: bool, is_export: bool) -> int:
     config = _load(config_file)
     with progress_line(start="connecting") as progress, asyncio.Runner(loop_factory=DatagramLoop) as runner:
         copying = runner.run(_copied(config, url, replace, is_export, progress))
-    click.echo(f"{_count(copying.copied)} copied")
+    echo(f"{_count(copying.copied)} copied")
     for reason, keys in copying.left_out.items():
         names = ", ".join(key.decode("utf-8", "backslashreplace") for key in keys[:_SHOWN_KEYS])
-        click.echo(f"{reason}: {names}{f' and {len(keys) - _SHOWN_KEYS:,} more' if len(keys) > _SHOWN_KEYS else ''}", err=True)
+        echo(f"{reason}: {names}{f' and {len(keys) - _SHOWN_KEYS:,} more' if len(keys) > _SHOWN_KEYS else ''}", err=True)
     return 2 if copying.left_out else 0
 
 
@@ -179,12 +179,12 @@ async def _copied(config: ClusterConfig, url: str, replace: bool, is_export: boo
             for number in databases:
                 await copying.copy(number)
         except asyncio.CancelledError:
-            click.echo(f"ended after {_count(copying.copied)}; begin again with --replace", err=True)
+            echo(f"ended after {_count(copying.copied)}; begin again with --replace", err=True)
             raise
         in_source, in_target = await source.sizes(), await target.sizes()
         surplus = (size - in_source.get(number, 0) for number, size in in_target.items() if database in (None, number))
         if more := sum(max(each, 0) for each in surplus):
-            click.echo(f"the target has {_count(more)} more than the source: a copy deletes nothing", err=True)
+            echo(f"the target has {_count(more)} more than the source: a copy deletes nothing", err=True)
         return copying
 
 
@@ -249,5 +249,5 @@ async def gateway(
 
 async def _serve(config: ClusterConfig, host: str, port: int, users: Users, tls: SSLContext | None) -> None:
     async with gateway(config, host, port, users, tls) as made:
-        click.echo(f"Redis clients may connect to {'redis' if tls is None else 'rediss'}://{host}:{made.port}")
+        echo(f"Redis clients may connect to {'redis' if tls is None else 'rediss'}://{host}:{made.port}")
         await asyncio.Event().wait()

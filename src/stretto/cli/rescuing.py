@@ -7,11 +7,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, NamedTuple
 
-import click
-
 from stretto.cli.copying import copy_state, header_for
 from stretto.cli.log import Entered, Positions, check_epoch_file, last_entered, read_directory
-from stretto.cli.output import progress_line
+from stretto.cli.output import echo, progress_line
 from stretto.core.errors import ConfigurationError, StrettoError
 
 if TYPE_CHECKING:
@@ -52,7 +50,7 @@ def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, resc
         for number, source in enumerate(sources):
             rescued = rescue(source, copy := Path(folder, str(number)))
             life = bytes.fromhex(read_header(copy).life)
-            click.echo(f"{source}: life {life.hex()[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
+            echo(f"{source}: life {life.hex()[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
             view = () if rescued.entered.view is None else (rescued.entered.epoch or 0, rescued.entered.view)
             copies.append((source, copy, rescued))
             logs.append((life, Survivor(view, rescued.committed, rescued.matched, log_of(life, read_records(copy, types)))))
@@ -60,7 +58,7 @@ def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, resc
         trusted = [survivor for survivor, (_, _, rescued) in found.items() if rescued.is_trusted]
         source, copy, rescued = found[best(trusted or list(found))]
         write(file, read_header(copy), read_records(copy, types))
-    click.echo(f"the backup has the log of {source}", err=True)
+    echo(f"the backup has the log of {source}", err=True)
     return rescued
 
 
@@ -135,10 +133,10 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     if missing := before["last_position"] - position:
         reason = f"replica {index} is of an earlier release, which sends only committed entries"
         advice = 'if its durability is "disk", end it and rescue its directory instead'
-        click.echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
+        echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
     if before["status"] == "observer" and "fsyncs" not in before:
         reason = f"the observer at {place[0]}:{place[1]} has only what it has copied since it started"
-        click.echo(f"warning: {reason}. If it was a member, its data directory may have more: name a copy of that too", err=True)
+        echo(f"warning: {reason}. If it was a member, its data directory may have more: name a copy of that too", err=True)
     if before["status"] == "observer" or counts_as_lost or lacks_beginning(before, position):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before["committed"], 0)
     view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
@@ -185,7 +183,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     except Corrupt as mark:
         is_trusted = any(reason in mark.reason for reason in MERELY_OLD)
         if not is_trusted:
-            click.echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
+            echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
     records = records_of_today(files, contents, config)
     check_epoch_file(directory, records)
     lives = [life_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]

@@ -11,7 +11,7 @@ import click
 
 from stretto.cli.asking import load_present
 from stretto.cli.options import config_option, json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import confirm, echo, print_json
 from stretto.core.errors import StrettoError
 
 if TYPE_CHECKING:
@@ -68,9 +68,9 @@ def command(operation: str | None, config_file: Path, timeout: float, as_json: b
     if as_json:
         print_json({"operation": name, "method": stuck.method, "skipped": reason is None, "reason": reason})
     elif reason is None:
-        click.echo(f"{stuck} is skipped")
+        echo(f"{stuck} is skipped")
     if reason is not None:
-        click.echo(f"stretto: {stuck} is not skipped: {reason}", err=True)
+        echo(f"stretto: {stuck} is not skipped: {reason}", err=True)
     return 0 if reason is None else 1
 
 
@@ -102,7 +102,7 @@ def _choose(found: dict[str, Stuck], operation: str | None) -> tuple[str, Stuck]
 def _confirm(name: str, stuck: Stuck) -> None:
     if not sys.stdin.isatty():
         raise click.UsageError(f"{stuck.whole_story}: to skip it without a question, name it: stretto log skip {name}")
-    click.confirm(f"Skip {stuck.whole_story}?", abort=True, err=True)
+    confirm(f"Skip {stuck.whole_story}?")
 
 
 def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> str | None:

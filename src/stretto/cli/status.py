@@ -11,7 +11,7 @@ import click
 
 from stretto.cli.asking import load_present
 from stretto.cli.options import config_option, json_option
-from stretto.cli.output import console, print_json
+from stretto.cli.output import print_json
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -55,6 +55,7 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
     """Show the members that `ask` returns, once or until Ctrl-C. Returns the exit status. `where`: the key that says where a member is."""
     from rich.live import Live
 
+    from stretto.cli.console import Console
     from stretto.runtime.warnings import is_whole, warned
 
     config, members = ask()
@@ -64,12 +65,12 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
             time.sleep(_WATCH_SECONDS)
             print_json(_as_json(config_file, *ask()))
     elif watch:
-        with Live(_drawn(config, members, where), console=console(), auto_refresh=False) as live:
+        with Live(_drawn(config, members, where), console=Console(), auto_refresh=False) as live:
             while True:
                 time.sleep(_WATCH_SECONDS)
                 live.update(_drawn(*ask(), where), refresh=True)
     else:
-        console().print(_drawn(config, members, where))
+        Console().print(_drawn(config, members, where))
     return 0 if all(member["state"] == "running" for member in members) and is_whole(warned(config, members)) else 1
 
 

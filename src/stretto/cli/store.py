@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 
 
 @click.group()
@@ -42,8 +42,8 @@ def mend(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: boo
         print_json(mended)
         return
     for part in mended.ranges:
-        click.echo(str(part))
-    click.echo(f"the store is mended; prepared transactions that were given up: {mended.given_up}")
+        echo(str(part))
+    echo(f"the store is mended; prepared transactions that were given up: {mended.given_up}")
 
 
 def _files(groups: tuple[str, ...]) -> dict[str, Path]:

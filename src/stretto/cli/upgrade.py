@@ -11,7 +11,7 @@ import click
 
 from stretto.cli.asking import ask_leader, load_present
 from stretto.cli.options import config_option, json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
@@ -48,9 +48,9 @@ def command(config_file: Path, without: tuple[int, ...], timeout: float, as_json
     if as_json:
         print_json({"version": answer.version, "active": not reason, "reason": reason or None})
     elif not reason:
-        click.echo(f"version {answer.version} is active")
+        echo(f"version {answer.version} is active")
     if reason:
-        click.echo(f"stretto: {reason}", err=True)
+        echo(f"stretto: {reason}", err=True)
     return 1 if reason else 0
 
 

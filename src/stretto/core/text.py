@@ -1,8 +1,9 @@
-"""The one way to read a text file that people write or save: with whatever their editor, shell or spreadsheet made of it."""
+"""Text from users: reading their files, whichever editor saved them, and showing their text safely on a terminal."""
 
 from __future__ import annotations
 
 import codecs
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from io import TextIOWrapper
@@ -18,6 +19,20 @@ _MARKS = (
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 """The encodings of a file by the byte-order mark with which it begins. Without one, it is UTF-8."""
+_CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
+"""Control characters except tab and newline; and lone surrogates, which a stream may write as raw bytes."""
+
+
+def escape_controls(text: str) -> str:
+    r"""Replace the characters that a terminal would interpret by escapes, such as \x1b.
+
+    Valid JSON stays valid: the characters that it may contain unescaped become \uNNNN.
+    """
+    return _CONTROLS.sub(lambda match: _escape(ord(match[0])), text)
+
+
+def _escape(code: int) -> str:
+    return f"\\x{code:02x}" if code < 0x20 else f"\\u{code:04x}"
 
 
 def has_mark(file: str | Path) -> bool:

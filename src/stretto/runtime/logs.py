@@ -20,6 +20,7 @@ from queue import SimpleQueue
 import msgspec
 
 from stretto.core.errors import ConfigurationError
+from stretto.core.text import escape_controls
 from stretto.runtime.failures import Failures
 
 _MOST_LINES = 10_000
@@ -35,7 +36,7 @@ _STANDARD = (1, 2)
 class LogThread(logging.Handler):
     """Appends lines to `file`, or to standard error if that is None. Dropped lines are counted in `failures`, and in the log itself.
 
-    Raises ConfigurationError if the path is wrong.
+    Control characters are escaped, since logs are read on terminals. Raises ConfigurationError if the path is wrong.
     """
 
     def __init__(self, file: str | Path | None, failures: Failures) -> None:
@@ -98,7 +99,7 @@ class LogThread(logging.Handler):
         """Write to standard error what the file has refused, if that needs no wait: the line may say that the disk is full."""
         with suppress(OSError):
             if line and self._file is not None and sys.__stderr__ is not None and select.select([], [2], [], 0)[1]:
-                os.write(2, line.encode(errors="backslashreplace")[: select.PIPE_BUF - 1] + b"\n")
+                os.write(2, escape_controls(line).encode()[: select.PIPE_BUF - 1] + b"\n")
 
     def _tell_of_lost(self) -> None:
         lost = self._lost
@@ -125,7 +126,7 @@ class LogThread(logging.Handler):
         os.close(former)
 
     def _write(self, line: str) -> None:
-        left = memoryview(b"\n" * self._is_torn + f"{line}\n".encode(errors="backslashreplace"))
+        left = memoryview(b"\n" * self._is_torn + f"{escape_controls(line)}\n".encode())
         while left:
             try:
                 left = left[os.write(self._descriptor, left) :]

@@ -5,8 +5,9 @@ from __future__ import annotations
 from time import monotonic
 from typing import Any
 
-from rich.console import Console
 from rich.progress import Progress, ProgressColumn, TaskID
+
+from stretto.cli.console import Console
 
 _INTERVAL_S = 60.0
 
@@ -34,4 +35,4 @@ class Bars(Progress):
             return
         self._next_line_s = now_s + _INTERVAL_S
         task = self.tasks[task_id]
-        self.console.print(f"{task.percentage:.0f}% after {task.elapsed or 0:.0f} s: {task.description}", markup=False, highlight=False)
+        self.console.print(f"{task.percentage:.0f}% after {task.elapsed or 0:.0f} s: {task.description}")

@@ -70,13 +70,13 @@ def command(
 
 
 def _sample(loads: Sequence[Load], repeat: int, seconds: float) -> list[Sample]:
-    from rich.console import Console
-    from rich.progress import BarColumn, TextColumn, TimeRemainingColumn
+    from rich.progress import BarColumn, TimeRemainingColumn
     from rich.progress import Progress as Bars
 
+    from stretto.cli.console import Console
     from stretto.lab.calibration.loads import sample_all
 
-    columns = (TextColumn("{task.description}"), BarColumn(), TimeRemainingColumn())
+    columns = ("{task.description}", BarColumn(), TimeRemainingColumn())
     with Bars(*columns, console=Console(stderr=True), auto_refresh=False, transient=True) as bar:
         task = bar.add_task("", total=1.0)
         progress: Progress = lambda what, done: bar.update(task, description=what, completed=done or 0.0, refresh=True)  # noqa: E731
@@ -98,9 +98,9 @@ def _report_costs(samples: Sequence[Sample], machine: dict[str, Any], out: Path,
 
 
 def _print_costs(found: CostFile, out: Path) -> None:
-    from rich.console import Console
     from rich.table import Table
 
+    from stretto.cli.console import Console
     from stretto.lab.calibration.costs import ROLES
 
     table = Table(box=None)
@@ -115,9 +115,9 @@ def _print_costs(found: CostFile, out: Path) -> None:
     fits = [found.fit[role] for role in ROLES]
     table.add_row("error: root mean square", *(f"{fit.rms:.0%}" for fit in fits))
     table.add_row("error: greatest", *(f"{fit.worst:.0%} of {fit.samples}" for fit in fits))
-    console = Console(soft_wrap=True)
+    console = Console()
     console.print(table)
-    console.print(f"written to {out}", markup=False, highlight=False)
+    console.print(f"written to {out}")
 
 
 def _report_validation(loads: Sequence[Load], samples: Sequence[Sample], known: CostFile, machine: dict[str, Any], as_json: bool) -> None:
@@ -132,8 +132,9 @@ def _report_validation(loads: Sequence[Load], samples: Sequence[Sample], known: 
 
 
 def _print_validation(rows: Sequence[dict[str, Any]]) -> None:
-    from rich.console import Console
     from rich.table import Table
+
+    from stretto.cli.console import Console
 
     title = "For one operation: processor time measured, charged (costs times counts), simulated; counts as measured / simulated"
     table = Table(box=None, title=title, title_justify="left")

@@ -54,9 +54,9 @@ def _plot(plot: Path, results: list[Result], files: tuple[Path, ...]) -> None:
 
 
 def _print(comparison: dict[str, Any]) -> None:
-    from rich.console import Console
     from rich.table import Table
 
+    from stretto.cli.console import Console
     from stretto.lab.bench.comparison import FIGURES
 
     table = Table()
@@ -74,7 +74,7 @@ def _print(comparison: dict[str, Any]) -> None:
     console = Console()
     console.print(table)
     for line in _notes(comparison):
-        console.print(line, soft_wrap=True, highlight=False, markup=False)
+        console.print(line)
 
 
 def _texts(cell: dict[str, Any] | None, digits: int, is_first: bool) -> list[str]:

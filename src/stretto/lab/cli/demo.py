@@ -13,7 +13,7 @@ from click.core import ParameterSource
 from stretto.cli.extras import remedy
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.options import KEY_VALUE_STORE, json_option, multicast_option, protocol_option
-from stretto.cli.output import print_json, progress_line
+from stretto.cli.output import echo, print_json, progress_line
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli.options import NumberRange, plot_option
 
@@ -69,12 +69,12 @@ def command(
     config = loopback_config(replicas, protocol, KEY_VALUE_STORE, sequencers=sequencers, multicast=multicast)
     catalog.check(config)
     network = f"multicast to {config.multicast.group}" if config.multicast is not None else "no multicast"
-    click.echo(f"starting {replicas} replica processes of a key-value store: {protocol}, {network}, on loopback", err=True)
+    echo(f"starting {replicas} replica processes of a key-value store: {protocol}, {network}, on loopback", err=True)
     with ended_by_signals():
         outcome = crash.run(config, sessions, seconds, kill)
     if not as_json:
         print_phases(f"{protocol}, {replicas} replicas, {sessions} sessions", outcome.phases)
-        click.echo(outcome.conclusion())
+        echo(outcome.conclusion())
     rows = _measured(replicas, sessions, multicast) if comparison else []
     if as_json:
         print_json({"protocol": protocol, "replicas": replicas, "sessions": sessions, **outcome.report(), "comparison": rows})
@@ -95,7 +95,7 @@ def _can_compare(*, is_wanted: bool) -> bool:
     except ModuleNotFoundError as error:
         if is_wanted or context.get_parameter_source("comparison") is ParameterSource.COMMANDLINE or (line := remedy(error)) is None:
             raise
-        click.echo(f"without the comparison of all protocols: {line}", err=True)
+        echo(f"without the comparison of all protocols: {line}", err=True)
         return False
     return True
 
@@ -112,8 +112,8 @@ def _serve_redis(replicas: int, protocol: str, multicast: bool) -> None:
 
     async def serve() -> None:
         async with gateway(cluster.config, *LISTEN) as made:
-            click.echo(instructions(cluster, made.port))
-            await keep_up(cluster, click.echo)
+            echo(instructions(cluster, made.port))
+            await keep_up(cluster, echo)
 
     config = redis_config(replicas, protocol, multicast=multicast)
     with TemporaryDirectory(prefix="stretto-demo-") as directory:
@@ -134,11 +134,11 @@ def _measured(replicas: int, sessions: int, multicast: bool) -> list[dict[str, A
     from stretto.lab.bench.protocols import measure_protocols
 
     plan = Plan(sessions=sessions, seconds=_COMPARED_SECONDS, warm_up_s=_COMPARED_WARM_UP_S)
-    click.echo(f"measuring all protocols, {_COMPARED_SECONDS:g} s each", err=True)
+    echo(f"measuring all protocols, {_COMPARED_SECONDS:g} s each", err=True)
     with ended_by_signals(), progress_line() as progress:
         rows = []
         for row in measure_protocols(protocol_names(), plan, replicas, progress, multicast=multicast):
             rows.append(row)
             if not sys.stderr.isatty():  # a pipe gets no progress bar
-                click.echo(f"measured {row['protocol']}, {len(rows)} of {len(protocol_names())}", err=True)
+                echo(f"measured {row['protocol']}, {len(rows)} of {len(protocol_names())}", err=True)
         return rows

@@ -7,12 +7,13 @@ from time import monotonic
 
 import click
 import msgspec
-from rich.console import Console
-from rich.progress import BarColumn, TextColumn, TimeElapsedColumn
+from rich.progress import BarColumn, TimeElapsedColumn
+from rich.text import Text
 
 from stretto import catalog
+from stretto.cli.console import Console
 from stretto.cli.options import durability_option, json_option, protocol_option
-from stretto.cli.output import exit_status, print_facts, print_json, writing
+from stretto.cli.output import Fact, echo, exit_status, print_facts, print_json, writing
 from stretto.core.errors import ConfigurationError
 from stretto.core.protocol import ProtocolDefinition
 from stretto.core.text import read_text
@@ -72,7 +73,7 @@ def command(
     if catalog.protocol(protocol).sequencer is not None and not bounds.sequencers:
         bounds = msgspec.structs.replace(bounds, sequencers=1)
     definition = catalog.protocol_for(bounds.config(protocol))
-    console = Console(stderr=True, soft_wrap=True)
+    console = Console(stderr=True)
     began = monotonic()
     search: Search | GuidedSearch
     if guided:
@@ -107,7 +108,7 @@ def _guided(definition: ProtocolDefinition, bounds: Bounds, durable: bool, seed:
 def _drive(search: Search | GuidedSearch, seconds: float, console: Console) -> bool:
     """Search until it ends, or time is up; or until Ctrl-C: whether that came."""
     deadline = monotonic() + seconds
-    columns = (TextColumn("{task.description}"), BarColumn(), TimeElapsedColumn())
+    columns = ("{task.description}", BarColumn(), TimeElapsedColumn())
     with Bars(*columns, console=console) as progress:
         task = progress.add_task(search.in_short(), total=seconds)
         try:
@@ -123,7 +124,7 @@ def _drive(search: Search | GuidedSearch, seconds: float, console: Console) -> b
 
 
 def _print(result: ExhaustiveResult | GuidedResult) -> None:
-    facts = [("protocol", f"{result.protocol}, durability {result.durability}"), ("bounds", str(result.bounds))]
+    facts: list[Fact] = [("protocol", f"{result.protocol}, durability {result.durability}"), ("bounds", str(result.bounds))]
     if isinstance(result, ExhaustiveResult):
         facts += [
             ("states", f"{result.states:,}, composed of {result.node_states:,} states of single nodes; {result.transitions:,} transitions"),
@@ -132,7 +133,7 @@ def _print(result: ExhaustiveResult | GuidedResult) -> None:
         ]
     else:
         facts.append(("walks", f"{result.walks:,} of {result.steps:,} steps, seeds from {result.seed}"))
-    facts += [("seconds", f"{result.seconds:.1f}"), ("violation", "none" if result.violation is None else "[bold red]found")]
+    facts += [("seconds", f"{result.seconds:.1f}"), ("violation", "none" if result.violation is None else Text("found", "bold red"))]
     print_facts(facts)
     if result.violation is not None:
         _print_steps(result.violation.description)
@@ -140,7 +141,7 @@ def _print(result: ExhaustiveResult | GuidedResult) -> None:
 
 def _print_steps(lines: list[str]) -> None:
     for line in lines:
-        click.echo(line)
+        echo(line)
 
 
 def _replay(file: Path, as_json: bool) -> int:

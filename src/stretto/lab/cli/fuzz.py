@@ -8,13 +8,14 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, TextColumn, TimeElapsedColumn
+from rich.progress import BarColumn, TimeElapsedColumn
+from rich.text import Text
 
 from stretto import catalog
+from stretto.cli.console import Console
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.options import json_option, service_option
-from stretto.cli.output import exit_status, print_facts, print_json
+from stretto.cli.output import Fact, echo, exit_status, print_facts, print_json
 from stretto.core.config import DEFAULT_PROTOCOL
 from stretto.core.protocol import ProtocolDefinition
 from stretto.lab.cli.bars import Bars
@@ -130,7 +131,7 @@ def _check_faults(fixed: Fixed, protocols: Sequence[ProtocolDefinition]) -> None
         able = [protocol for protocol in protocols if name in faults_for("disk", protocol.usual_sequencers)]
         check_names([name], fixed.durability or "disk", (able or protocols)[0].usual_sequencers)
         if others := [protocol.name for protocol in protocols if protocol not in able]:
-            click.echo(f"without the fault {name}, which these protocols cannot have: {', '.join(others)}", err=True)
+            echo(f"without the fault {name}, which these protocols cannot have: {', '.join(others)}", err=True)
 
 
 class Limits(NamedTuple):
@@ -153,8 +154,8 @@ class Limits(NamedTuple):
 def _run_all(totals: Totals, keeper: corpus.Keeper, hunt: Hunt, limits: Limits, violations: int) -> bool:
     """Run until a limit is reached, or there are enough violations; or until Ctrl-C: whether that came."""
     interrupted = False
-    console = Console(stderr=True, soft_wrap=True)
-    columns = (TextColumn("{task.description}"), BarColumn(), TimeElapsedColumn())
+    console = Console(stderr=True)
+    columns = ("{task.description}", BarColumn(), TimeElapsedColumn())
     began = monotonic()
     with Bars(*columns, console=console) as progress:
         task = progress.add_task(totals.in_short(), total=1.0)
@@ -183,11 +184,11 @@ def print_finding(console: Console, finding: Finding) -> None:
     """Print what went wrong, and the commands that repeat the smallest run and the first."""
     print_violation(console, finding.violation)
     if finding.found_with != finding.violation.command:
-        console.print(f"shrunk in {finding.shrinking_runs} runs; found with: {finding.found_with}", markup=False, highlight=False)
+        console.print(f"shrunk in {finding.shrinking_runs} runs; found with: {finding.found_with}")
 
 
 def _print(totals: Totals) -> None:
-    facts = [
+    facts: list[Fact] = [
         ("protocols", f"{', '.join(totals.protocols)}; {totals.service}"),
         ("runs", f"{totals.runs:,} in {totals.seconds:.1f} s, seeds from {totals.seed}"),
         ("replicas", _counts(totals.runs_by_replicas, " replicas")),
@@ -199,10 +200,10 @@ def _print(totals: Totals) -> None:
         ("restarts", f"{totals.restarts:,}; {totals.recoveries:,} of them with lost state, and back in service"),
         ("undecided", f"{totals.undecided:,} histories"),
         ("reached", f"{totals.features:,} different rare things"),
-        ("violations", f"[bold {'red' if totals.failed else 'green'}]{totals.failed}"),
+        ("violations", Text(str(totals.failed), "bold red" if totals.failed else "bold green")),
     ]
     print_facts(facts)
-    console = Console(soft_wrap=True)
+    console = Console()
     for finding in totals.violations:
         print_finding(console, finding)
 

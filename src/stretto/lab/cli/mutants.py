@@ -7,13 +7,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, TextColumn, TimeElapsedColumn
+from rich.progress import BarColumn, TimeElapsedColumn
 from rich.table import Table
 
+from stretto.cli.console import Console
 from stretto.cli.options import json_option
-from stretto.cli.output import console as stdout_console
-from stretto.cli.output import exit_status, print_json
+from stretto.cli.output import echo, exit_status, print_json
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli.bars import Bars
 from stretto.lab.cli.options import NumberRange, seed_option
@@ -107,7 +106,7 @@ def _print_list(mutants: Sequence[Mutant], as_json: bool) -> None:
         table.add_column(title, overflow="fold")
     for mutant in mutants:
         table.add_row(mutant.name, mutant.rule, str(mutant.hunter), f"{mutant.hunter.seconds:g}")
-    stdout_console().print(table)
+    Console().print(table)
 
 
 def _hunt_all(mutants: Sequence[Mutant], budget: float | None, jobs: int) -> list[Finding]:
@@ -115,8 +114,8 @@ def _hunt_all(mutants: Sequence[Mutant], budget: float | None, jobs: int) -> lis
     for mutant in mutants:
         mutated(mutant)  # a mutant that does not fit is an error before the first hunt, not in the middle
     findings: dict[str, Finding] = {}
-    console = Console(stderr=True, soft_wrap=True)
-    columns = (TextColumn("{task.description}"), BarColumn(), TextColumn("{task.completed} of {task.total}"), TimeElapsedColumn())
+    console = Console(stderr=True)
+    columns = ("{task.description}", BarColumn(), "{task.completed} of {task.total}", TimeElapsedColumn())
     with Bars(*columns, console=console) as progress:
         task = progress.add_task("mutants", total=len(mutants))
         free = asyncio.Semaphore(jobs)
@@ -125,7 +124,7 @@ def _hunt_all(mutants: Sequence[Mutant], budget: float | None, jobs: int) -> lis
             async with free:
                 progress.update(task, description=mutant.name)
                 findings[mutant.name] = finding = await hunt(mutant, budget)
-                console.print(f"{mutant.name}: {_verdict(finding)}, {finding.seconds:.1f} s", highlight=False)
+                console.print(f"{mutant.name}: {_verdict(finding)}, {finding.seconds:.1f} s")
                 progress.advance(task)
 
         async def every() -> None:
@@ -163,4 +162,4 @@ def _print_table(findings: Sequence[Finding]) -> None:
 
 def _print_markdown(findings: Sequence[Finding]) -> None:
     for cells in (_HEADINGS, ("---",) * len(_HEADINGS), *map(_cells, findings)):
-        click.echo(f"| {' | '.join(cells)} |")
+        echo(f"| {' | '.join(cells)} |")

@@ -10,7 +10,7 @@ import click
 
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.options import durability_option, json_option, protocol_option
-from stretto.cli.output import print_json, print_table, progress_line
+from stretto.cli.output import echo, print_json, print_table, progress_line
 from stretto.core.config import Durability
 
 
@@ -60,9 +60,9 @@ def _print(report: dict[str, Any]) -> None:
     for table in ("speed", "program", "tasks", "memory"):
         if report[table]:
             print_table([_rounded(row) for row in report[table]])
-    click.echo(f"a SET without a gateway takes {report['direct_set_ms']:.2f} ms")
+    echo(f"a SET without a gateway takes {report['direct_set_ms']:.2f} ms")
     ours, theirs = report["info"]["bytes"], report["info"]["redis_bytes"]
-    click.echo(f"after the heavy requests, INFO tells of {ours / 1e6:,.0f} MB; Redis of {theirs / 1e6:,.0f} MB")
+    echo(f"after the heavy requests, INFO tells of {ours / 1e6:,.0f} MB; Redis of {theirs / 1e6:,.0f} MB")
 
 
 def _words(program: str) -> list[str]:

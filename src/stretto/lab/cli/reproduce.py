@@ -15,8 +15,7 @@ from stretto.cli.output import print_json, progress_line
 from stretto.lab.cli.options import CommaSeparated, dask_option, seed_option, workers_option
 
 if TYPE_CHECKING:
-    from rich.console import Console
-
+    from stretto.cli.console import Console
     from stretto.lab.reproduction.experiment import Experiment
     from stretto.lab.reproduction.report import Chapter
     from stretto.lab.reproduction.runner import Job, Plan
@@ -50,8 +49,7 @@ def command(
     Every row is kept as soon as it is there: after Ctrl-C the same command continues. Exit status 1 if a point failed; a claim that was
     not reproduced is a result, not a failure.
     """
-    from rich.console import Console
-
+    from stretto.cli.console import Console
     from stretto.cli.interrupts import ended_by_signals
     from stretto.lab.bench.machine import measured_on
     from stretto.lab.reproduction import experiments, runner, steps
@@ -98,8 +96,8 @@ def _announce(
 
     from stretto.lab.reproduction.runner import slowness
 
-    console.print(f"costs of simulated machines: {costs_from}", highlight=False)
-    console.print(f"protocols: {', '.join(scope.protocols)}; first seed {scope.seed}; {dask or f'{workers} workers'}", highlight=False)
+    console.print(f"costs of simulated machines: {costs_from}")
+    console.print(f"protocols: {', '.join(scope.protocols)}; first seed {scope.seed}; {dask or f'{workers} workers'}")
     table = Table(box=None, pad_edge=False)
     for column in ("experiment", "points", "to run"):
         table.add_column(column, justify="left" if column == "experiment" else "right")
@@ -109,7 +107,7 @@ def _announce(
     console.print(table)
     if plan.jobs:
         expected_s = plan.expected_s(slowness(scope), workers)
-        console.print(f"about {_duration(expected_s)}" + (", less on a cluster" if dask else ""), highlight=False)
+        console.print(f"about {_duration(expected_s)}" + (", less on a cluster" if dask else ""))
 
 
 def _duration(seconds: float) -> str:
@@ -118,11 +116,11 @@ def _duration(seconds: float) -> str:
 
 def _run(console: Console, plan: Plan, run: Callable[[Callable[[Job], None]], None]) -> None:
     """Run all jobs, with a progress bar for each experiment. It counts expected time, since the longest jobs come first."""
-    from rich.progress import BarColumn, TaskProgressColumn, TextColumn, TimeRemainingColumn
+    from rich.progress import BarColumn, TaskProgressColumn, TimeRemainingColumn
 
     from stretto.lab.cli.bars import Bars
 
-    columns = (TextColumn("{task.description}"), BarColumn(), TaskProgressColumn(), TimeRemainingColumn())
+    columns = ("{task.description}", BarColumn(), TaskProgressColumn(), TimeRemainingColumn())
     with Bars(*columns, console=console) as bars:
         tasks = {}
         for job in plan.jobs:
@@ -139,8 +137,9 @@ def _print(chapters: Sequence[Chapter], written: Sequence[Path], as_json: bool) 
     if as_json:
         print_json({"claims": claims, "files": [str(path) for path in written]})
         return
-    from rich.console import Console
     from rich.table import Table
+
+    from stretto.cli.console import Console
 
     table = Table(box=None, pad_edge=False)
     for column in ("claim", "paper", "here", "verdict"):
@@ -149,4 +148,4 @@ def _print(chapters: Sequence[Chapter], written: Sequence[Path], as_json: bool) 
         table.add_row(claim["subject"], f"{claim['claimed']} ({claim['paper']})", claim["here"], claim["verdict"])
     console = Console()
     console.print(table)
-    console.print(f"report: {written[-1]}", highlight=False, soft_wrap=True)
+    console.print(f"report: {written[-1]}")

@@ -10,9 +10,10 @@ from typing import IO, Any
 
 import click
 import msgspec
-from rich.console import Console
+from rich.text import Text
 
 from stretto import catalog
+from stretto.cli.console import Console
 from stretto.cli.options import durability_option, json_option, protocol_option, service_option
 from stretto.cli.output import print_facts, print_json, writing
 from stretto.core import trace as traces
@@ -156,14 +157,14 @@ def _print(result: SimulationResult, speed: int) -> None:
     ]
     print_facts(facts)
     if result.violation is not None:
-        print_violation(Console(soft_wrap=True), result.violation)
+        print_violation(Console(), result.violation)
 
 
 def print_violation(console: Console, violation: FoundViolation) -> None:
     """Print what went wrong, and the command that repeats it."""
-    console.print(f"[bold red]violation at {violation.time_ns / 1e9:.9f} s: {violation.kind}[/]")
-    console.print(violation.description, markup=False, highlight=False)
-    console.print(f"again with: {violation.command}", markup=False, highlight=False)
+    console.print(Text(f"violation at {violation.time_ns / 1e9:.9f} s: {violation.kind}", "bold red"))
+    console.print(violation.description)
+    console.print(f"again with: {violation.command}")
 
 
 def _or_none(milliseconds: float | None) -> str:

@@ -7,13 +7,12 @@ from pathlib import Path
 from random import Random
 from time import monotonic
 
-import click
 import msgspec
-from rich.console import Console
-from rich.progress import BarColumn, TextColumn, TimeElapsedColumn
+from rich.progress import BarColumn, TimeElapsedColumn
 
+from stretto.cli.console import Console
 from stretto.cli.interrupts import ended_by_signals
-from stretto.cli.output import exit_status, print_facts, print_json
+from stretto.cli.output import echo, exit_status, print_facts, print_json
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli.bars import Bars
 from stretto.lab.mutants.generated import PACKAGE, Change, Key, changes
@@ -129,8 +128,8 @@ def _try_all(everything: Sequence[Change], wanted: Sequence[Change], record: Rec
     except ModuleNotFoundError as error:
         raise ConfigurationError(f"needs {error.name}, one of the tools for working on Stretto: pip install 'stretto[dev]'") from None
 
-    console = Console(stderr=True, soft_wrap=True)
-    columns = (TextColumn("{task.description}"), BarColumn(), TextColumn("{task.completed} of {task.total}"), TimeElapsedColumn())
+    console = Console(stderr=True)
+    columns = ("{task.description}", BarColumn(), "{task.completed} of {task.total}", TimeElapsedColumn())
     with Bars(*columns, console=console) as progress, ended_by_signals():
         task = progress.add_task("the tests without a mutant", total=len(wanted))
 
@@ -141,7 +140,7 @@ def _try_all(everything: Sequence[Change], wanted: Sequence[Change], record: Rec
             if verdict.is_final:
                 progress.advance(task)
                 if not trial.killed:
-                    console.print(f"survives: {file}:{change.line} in {change.function}", markup=False, highlight=False)
+                    console.print(f"survives: {file}:{change.line} in {change.function}")
             alive = sum(not verdict.killed for verdict in record.verdicts.values())
             progress.update(task, description=f"{change.function}; {alive} are alive")
 
@@ -171,10 +170,10 @@ def _read(file: Path | None) -> list[Noticed | Verdict]:
 
 def _print(report: SweepReport) -> None:
     for verdict in report.survivors:
-        click.echo(f"{verdict.file}:{verdict.line} in {verdict.function}: {_why(verdict)}")
+        echo(f"{verdict.file}:{verdict.line} in {verdict.function}: {_why(verdict)}")
         _print_change(verdict.old, verdict.new)
     for module, function, old, new, _ in report.stale:
-        click.echo(f"{module} in {function}: stale entry in lab/mutants/settled; update or delete it")
+        echo(f"{module} in {function}: stale entry in lab/mutants/settled; update or delete it")
         _print_change(old, new)
     facts = [
         ("made", f"{report.made:,}"),
@@ -189,7 +188,7 @@ def _print(report: SweepReport) -> None:
 def _print_change(old: str, new: str) -> None:
     for sign, text in (("-", old), ("+", new)):
         for line in text.splitlines():
-            click.echo(f"  {sign} {line.strip()}")
+            echo(f"  {sign} {line.strip()}")
 
 
 def _why(verdict: Verdict) -> str:

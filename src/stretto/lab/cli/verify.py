@@ -7,11 +7,11 @@ from pathlib import Path
 from time import monotonic, perf_counter
 
 import click
-from rich.console import Console
-from rich.markup import escape
 from rich.table import Table
+from rich.text import Text
 
 from stretto import catalog
+from stretto.cli.console import Console
 from stretto.cli.options import json_option
 from stretto.cli.output import exit_status, print_json, writing
 from stretto.core.model import Model
@@ -65,7 +65,7 @@ def command(
         _write(plot_file, page([], model))  # a file that cannot be written is an error before the search, not after it
     failures: list[tuple[str, Failure]] = []
     rows: list[Report] = []
-    console = Console(stderr=True, soft_wrap=True)
+    console = Console(stderr=True)
     for file, verdict, took in _checked(histories, model, seconds, console):
         rows.append(report_of(str(file), verdict, took, model))
         if as_json:
@@ -77,7 +77,7 @@ def command(
     if not as_json:
         _print_table(rows)
     if plot_file is not None:
-        console.print(f"{len(failures)} of {len(rows)} histories drawn in {plot_file}", markup=False, highlight=False)
+        console.print(f"{len(failures)} of {len(rows)} histories drawn in {plot_file}")
     return exit_status(any(row.verdict != OK for row in rows), interrupted=len(rows) < len(histories))
 
 
@@ -88,18 +88,18 @@ def _checked(
     with console.status("") as status:
         for number, (file, steps) in enumerate(histories, 1):
             deadline = monotonic() + seconds
-            what = f"{escape(str(file))} ({number} of {len(histories)}): {len(steps):,} operations"
-            status.update(what)
+            what = f"{file} ({number} of {len(histories)}): {len(steps):,} operations"
+            status.update(Text(what))  # a spinner reads a string as markup
 
             def out_of_budget(searched: int, what: str = what, deadline: float = deadline) -> bool:
-                status.update(f"{what}, {searched:,} configurations")
+                status.update(Text(f"{what}, {searched:,} configurations"))
                 return searched > _MOST_CONFIGURATIONS or monotonic() > deadline
 
             began = perf_counter()
             try:
                 verdict = check_steps(steps, model, out_of_budget)
             except KeyboardInterrupt:
-                console.print(f"interrupted at {file}; these are the verdicts on the files before it", markup=False)
+                console.print(f"interrupted at {file}; these are the verdicts on the files before it")
                 return
             yield file, verdict, round(perf_counter() - began, 4)
 
@@ -110,12 +110,12 @@ def _print_table(rows: Sequence[Report]) -> None:
         table.add_column(name, justify="right" if name in ("operations", "seconds") else "left")
     for row in rows:
         colour = "green" if row.verdict == OK else "yellow" if row.verdict == UNDECIDED else "red"
-        table.add_row(escape(row.file), f"[{colour}]{row.verdict}", f"{row.operations:,}", f"{row.seconds:.3f}")
-    console = Console(soft_wrap=True)
+        table.add_row(row.file, Text(row.verdict, colour), f"{row.operations:,}", f"{row.seconds:.3f}")
+    console = Console()
     console.print(table)
     for row in rows:
         for line in _explained(row):
-            console.print(line, markup=False, highlight=False)
+            console.print(line)
 
 
 def _explained(row: Report) -> Iterator[str]:
@@ -142,7 +142,7 @@ def _benchmark(seed: int, as_json: bool) -> int:
                 print_json(timing)
             table.add_row(timing.case, f"{timing.keys:,}", timing.verdict, f"{timing.seconds:.2f}")
     if not as_json:
-        Console(soft_wrap=True).print(table)
+        Console().print(table)
     return 0
 
 

@@ -6,10 +6,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from time import perf_counter
 
-import click
 import msgspec
 
-from stretto.cli.output import exit_status, print_json, print_table, writing
+from stretto.cli.output import echo, exit_status, print_json, print_table, writing
 from stretto.core.errors import ConfigurationError
 from stretto.lab.verify.anomalies import MEANING, Anomaly, find_anomaly
 from stretto.lab.verify.anomaly_picture import page
@@ -52,8 +51,8 @@ def verify_transactions(files: Sequence[Path], history_format: str, plot_file: P
     if not as_json:
         print_table([{name: getattr(report, name) for name in ("file", "verdict", "transactions", "seconds")} for report in reports])
         for name, transactions, anomaly in found:
-            click.echo(f"\n{name}: {anomaly.kind}: {MEANING[anomaly.kind]}")
+            echo(f"\n{name}: {anomaly.kind}: {MEANING[anomaly.kind]}")
             for edge in anomaly.dependencies:
-                click.echo(f"  process {transactions[edge.before].process}: {transactions[edge.before]}")
-                click.echo(f"    {edge.kind} {edge.reason}".rstrip())
+                echo(f"  process {transactions[edge.before].process}: {transactions[edge.before]}")
+                echo(f"    {edge.kind} {edge.reason}".rstrip())
     return exit_status(bool(found), interrupted=False)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from rich.bar import Bar
-from rich.console import Console, Group
+from rich.console import Group
 from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from stretto.cli.console import Console
 from stretto.lab.demo.load import Load, Phase
 
 _BARS = " ▁▂▃▄▅▆▇█"
@@ -44,7 +45,7 @@ class Display:
         elif len(self._throughputs) % 4 == 0 or self._phases_shown < len(self._load.phases):
             self._phases_shown = len(self._load.phases)
             states = ", ".join(f"{replica['index']} {_in_words(replica)}" for replica in status)
-            self._console.print(f"{self._headline()}; replicas: {states}", soft_wrap=True, highlight=False)
+            self._console.print(f"{self._headline()}; replicas: {states}")
 
     def _headline(self) -> str:
         phase = self._load.phases[-1]
@@ -99,7 +100,7 @@ def print_comparison(title: str, rows: list[dict[str, Any]]) -> None:
     console.print(_bars(measured))
     for row in rows:
         if "error" in row:
-            console.print(f"{row['protocol']} could not be measured: {row['error']}", highlight=False, markup=False, soft_wrap=True)
+            console.print(f"{row['protocol']} could not be measured: {row['error']}")
 
 
 def _bars(rows: list[dict[str, Any]]) -> Table:

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import click
-from rich.console import Console
 
+from stretto.cli.console import Console
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json, print_rows, writing
+from stretto.cli.output import echo, print_json, print_rows, writing
 from stretto.core.errors import ConfigurationError
 from stretto.lab.bench import network as bench
 from stretto.lab.cli.bars import Bars
@@ -72,8 +72,8 @@ def command(
     for run in runs:
         run.validate()
     placed = groups.place(network, setting.senders, setting.receivers, setting.seed)
-    click.echo(_caption(setting, seeds), err=True)
-    click.echo(f"with seed {setting.seed}, {', '.join(placed.senders)} send to {', '.join(placed.members)}", err=True)
+    echo(_caption(setting, seeds), err=True)
+    echo(f"with seed {setting.seed}, {', '.join(placed.senders)} send to {', '.join(placed.members)}", err=True)
     lines: list[dict[str, Any]] = []
     try:
         with Bars(*Bars.get_default_columns(), console=Console(stderr=True)) as progress:

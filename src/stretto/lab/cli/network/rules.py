@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_rows
+from stretto.cli.output import echo, print_rows
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli.network.options import chosen_groups, design_option, failed_option, merge_option, placement_options
 from stretto.lab.cli.network.tables import flat_rule, print_cut
@@ -76,4 +76,4 @@ def _print_openflow(controller: Controller, switches: list[str]) -> None:
     for switch in switches:
         lines += [f"# {switch}", *bundle_of(controller, switch)]
     for line in lines:  # all of them or none, since a part of a network's rules is worse than none
-        click.echo(line)
+        echo(line)

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import click
 import msgspec
-from rich.console import Console
+from rich.text import Text
 from rich.tree import Tree
 
+from stretto.cli.console import Console
 from stretto.cli.options import json_option
 from stretto.cli.output import print_json, writing
 from stretto.lab.cli.network.options import chosen_groups, design_option, failed_option, merge_option, placement_options
@@ -64,7 +65,7 @@ def command(
         print_json({"topology": topology, **counts, "roots": network.roots})
     else:
         sizes = f"{len(network.switches)} switches, {len(network.hosts)} hosts, {len(network.links)} links"
-        Console().print(f"[bold]{topology}[/]: {sizes}")
+        Console().print(Text.assemble((str(topology), "bold"), f": {sizes}"))
     for each in compiled:
         _show_group(network, each, design, as_json)
 
@@ -83,10 +84,11 @@ def _show_group(network: Topology, compiled: GroupRules, design: str, as_json: b
         }
         print_json(with_former_keys(shown))
         return
-    tree = Tree(f"[bold]{address}[/] under {design}" + (f", roots {', '.join(compiled.roots)}" if compiled.roots else ""))
+    roots = f", roots {', '.join(compiled.roots)}" if compiled.roots else ""
+    tree = Tree(Text.assemble((address, "bold"), f" under {design}{roots}"))
     for sender, walked in walks.items():
         branch = tree.add(f"from {sender}")
         for host, path in sorted(walked.arrivals):
-            branch.add(f"{' > '.join(path)} > [green]{host}[/]")
+            branch.add(Text.assemble(f"{' > '.join(path)} > ", (host, "green")))
     Console().print(tree)
     print_cut(address, compiled.cut)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from itertools import groupby
 from typing import Any
 
-import click
+from stretto.cli.console import Console
 
 _NAMED = 4
 """How many senders a line names."""
@@ -25,4 +25,4 @@ def print_cut(address: str, cut: Mapping[str, tuple[str, ...]]) -> None:
     for members, senders in groupby(sorted(cut, key=lambda sender: cut[sender]), key=lambda sender: cut[sender]):
         names = list(senders)
         who = ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
-        click.secho(f"group {address}: no path from {who} to {', '.join(members)}", fg="red")
+        Console().print(f"group {address}: no path from {who} to {', '.join(members)}", style="red")

@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_rows
+from stretto.cli.output import echo, print_rows
 from stretto.lab.cli.network.options import chosen_groups, designs_option, failed_option, merge_option, placement_options
 from stretto.lab.cli.network.tables import print_cut
 from stretto.multicast import rules
@@ -75,5 +75,5 @@ def command(
     print_rows(lines if as_json else [line | {"violations": len(line["violations"])} for line in lines], as_json)
     if not as_json:
         for violation in wrong[:_SHOWN]:
-            click.echo(f"{violation.kind}: group {violation.group}, sender {violation.sender or 'any'}: {violation.detail}")
+            echo(f"{violation.kind}: group {violation.group}, sender {violation.sender or 'any'}: {violation.detail}")
     return 1 if wrong else 0

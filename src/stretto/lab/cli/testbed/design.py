@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli.network.options import merge_option, places_seed_option
 from stretto.lab.cli.testbed.options import controller_of
@@ -59,12 +59,12 @@ def command(
         return
     confirmed_ms = (change.confirmed_ns - change.noticed_ns) / 1e6
     groups_text = "one group" if len(state.groups) == 1 else f"{len(state.groups)} groups"
-    click.echo(f"{name} is installed for {groups_text}: {change.flows} changes of flows, confirmed after {confirmed_ms:.1f} ms")
+    echo(f"{name} is installed for {groups_text}: {change.flows} changes of flows, confirmed after {confirmed_ms:.1f} ms")
     for group in state.groups:
         over = f", over {', '.join(state.roots[group.address])}" if state.roots[group.address] else ""
-        click.echo(f"{group.address}: {', '.join(group.senders) or 'any host'} to {', '.join(group.members)}{over}")
+        echo(f"{group.address}: {', '.join(group.senders) or 'any host'} to {', '.join(group.members)}{over}")
         for sender, members in state.cut.get(group.address, {}).items():
-            click.echo(f"{group.address}: no path from {sender} to {', '.join(members)}", err=True)
+            echo(f"{group.address}: no path from {sender} to {', '.join(members)}", err=True)
 
 
 def _groups(topology: Topology, file: Path | None, senders: int | None, receivers: int | None, seed: int) -> tuple[Group, ...] | None:

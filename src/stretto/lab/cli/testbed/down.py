@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from stretto.cli.output import echo
 from stretto.lab.cli.testbed.options import name_option
 
 
@@ -13,4 +14,4 @@ def command(name: str) -> None:
     """Remove a testbed, or what a crash has left of it."""
     from stretto.lab.testbed import fabric
 
-    click.echo(f"testbed {name} is down" if fabric.down(name) else f"there was no testbed {name}")
+    echo(f"testbed {name} is down" if fabric.down(name) else f"there was no testbed {name}")

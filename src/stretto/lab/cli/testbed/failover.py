@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 from stretto.lab.cli.network.options import design_option, members_options, merge_option, places_seed_option
 from stretto.lab.cli.testbed.options import ready, testbed_options
 
@@ -42,15 +42,15 @@ def command(name: str, topology: str | None, scale: float | None, as_json: bool,
 
 
 def _print(event: Interruption) -> None:
-    click.echo(f"{event.element} {event.event} (the command took {event.command_ms:.0f} ms)")
+    echo(f"{event.element} {event.event} (the command took {event.command_ms:.0f} ms)")
     if event.noticed_ms is None or event.computed_ms is None or event.confirmed_ms is None:
-        click.echo("  the controller had nothing to do")
+        echo("  the controller had nothing to do")
     else:
-        click.echo(
+        echo(
             f"  the controller had noticed it after {event.noticed_ms:.1f} ms, and knew what to do after {event.computed_ms:.1f} ms; "
             f"all switches had confirmed after {event.confirmed_ms:.1f} ms"
             + (f", now over {', '.join(event.roots)}" if event.roots else "")
         )
     for receiver in event.receivers:
-        click.echo(f"  {receiver.host}: {receiver.gap_ms:.1f} ms without a message of one sender, {receiver.lost} messages lost")
-    click.echo(f"  out of order: {event.overtaken:.2%} until the switches had confirmed, {event.overtaken_after:.2%} after")
+        echo(f"  {receiver.host}: {receiver.gap_ms:.1f} ms without a message of one sender, {receiver.lost} messages lost")
+    echo(f"  out of order: {event.overtaken:.2%} until the switches had confirmed, {event.overtaken_after:.2%} after")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from stretto.cli.output import echo
 from stretto.lab.cli.testbed.options import element_argument, name_option
 
 
@@ -14,4 +15,4 @@ def command(element: str, name: str) -> None:
     """Take the power from a switch, such as root0, or cut a link, such as root0-p0a0."""
     from stretto.lab.testbed.fabric import Fabric
 
-    click.echo(f"{element} is killed" if Fabric.existing(name).kill(element) else f"{element} was killed already")
+    echo(f"{element} is killed" if Fabric.existing(name).kill(element) else f"{element} was killed already")

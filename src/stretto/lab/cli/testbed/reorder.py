@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json, print_table, writing
+from stretto.cli.output import echo, print_json, print_table, writing
 from stretto.core.errors import ConfigurationError
 from stretto.lab.cli.network.options import designs_option, members_options, merge_option, places_seed_option
 from stretto.lab.cli.options import CommaSeparated, plot_option
@@ -72,14 +72,14 @@ def command(
     try:
         with ready(name, topology, scale) as (fabric, controller, progress):
             caption = _caption(fabric, runs[0], seeds)
-            click.echo(caption, err=True)
+            echo(caption, err=True)
             _run(fabric, controller, runs, model, show, progress)
     finally:
         if lines and not as_json:
             print_table([_flat(line) for line in lines])
     for line in lines:
         if line.get("ignored"):
-            click.echo(f"receivers ignored, with {line['design']}: {line['ignored']}", err=True)
+            echo(f"receivers ignored, with {line['design']}: {line['ignored']}", err=True)
     if plot is not None:
         from stretto.lab.packets.drawing import draw_side_by_side
 
@@ -117,7 +117,7 @@ def _run(fabric: Fabric, controller: ControllerClient, runs: Sequence[Setting], 
         show(reordering.row(measured, plain))
     if not model:
         return
-    click.echo(f"the model has switches that need {delay_ns / 1000:.0f} us, as measured without load", err=True)
+    echo(f"the model has switches that need {delay_ns / 1000:.0f} us, as measured without load", err=True)
     for settings in reordering.by_row(runs):
         outcomes, seconds = zip(*(run_in_model(fabric, delay_ns, setting) for setting in settings), strict=True)
         plain = list(outcomes) if settings[0].design == "plain" else plain

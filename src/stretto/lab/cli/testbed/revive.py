@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from stretto.cli.output import echo
 from stretto.lab.cli.testbed.options import element_argument, name_option
 
 
@@ -14,4 +15,4 @@ def command(element: str, name: str) -> None:
     """Bring a killed switch or link back."""
     from stretto.lab.testbed.fabric import Fabric
 
-    click.echo(f"{element} is back" if Fabric.existing(name).revive(element) else f"{element} was not killed")
+    echo(f"{element} is back" if Fabric.existing(name).revive(element) else f"{element} was not killed")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 from stretto.lab.cli.testbed.options import name_option
 
 if TYPE_CHECKING:
@@ -30,11 +30,12 @@ def command(name: str, as_json: bool) -> int:
 
 
 def _print(state: Status) -> None:
-    from rich.console import Console
     from rich.table import Table
 
+    from stretto.cli.console import Console
+
     complete = "" if state.complete else ", incomplete: run up again, or down"
-    click.echo(f"testbed {state.name}: {len(state.switches)} switches, {len(state.hosts)} hosts, scale {state.scale:g}{complete}")
+    echo(f"testbed {state.name}: {len(state.switches)} switches, {len(state.hosts)} hosts, scale {state.scale:g}{complete}")
     table = Table(box=None, header_style="bold")
     for title in ("switch", "state", "pid", "links that are not up"):
         table.add_column(title)

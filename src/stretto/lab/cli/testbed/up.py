@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from stretto.cli.output import progress_line
+from stretto.cli.output import echo, progress_line
 from stretto.lab.cli.testbed.options import name_option
 
 _OUTCOMES = {"made": "is up", "mended": "is complete again", "unchanged": "was up already"}
@@ -30,6 +30,6 @@ def command(topology: str | None, name: str, scale: float | None) -> None:
     with progress_line() as show:
         outcome = fabric.up(lambda what: show(what, None))
     sizes = f"{len(fabric.plan.switches)} switches, {len(fabric.plan.topology.hosts)} hosts"
-    click.echo(f"testbed {name} {_OUTCOMES[outcome]}: {sizes}")
+    echo(f"testbed {name} {_OUTCOMES[outcome]}: {sizes}")
     if not probe.real_time():
-        click.echo("switches run at ordinary priority, so their worst delays are longer: chrt (util-linux) cannot raise it here", err=True)
+        echo("switches run at ordinary priority, so their worst delays are longer: chrt (util-linux) cannot raise it here", err=True)

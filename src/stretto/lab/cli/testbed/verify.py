@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from stretto.cli.options import json_option
-from stretto.cli.output import print_json
+from stretto.cli.output import echo, print_json
 from stretto.lab.cli.testbed.options import controller_of, name_option
 
 if TYPE_CHECKING:
@@ -32,11 +32,11 @@ def command(name: str, as_json: bool) -> int:
 
 def _print(verification: Verification) -> None:
     compared = f"{verification.switches} switches, {verification.flows} flows, {verification.groups} flow groups"
-    click.echo(f"{compared}: {len(verification.deviations)} deviate from what was compiled")
-    click.echo(f"packets of {verification.checked} senders followed: {len(verification.violations)} violations of what the design promises")
+    echo(f"{compared}: {len(verification.deviations)} deviate from what was compiled")
+    echo(f"packets of {verification.checked} senders followed: {len(verification.violations)} violations of what the design promises")
     for name in verification.unreachable:
-        click.echo(f"{name} has failed and was not asked")
+        echo(f"{name} has failed and was not asked")
     for found in verification.deviations:
-        click.echo(f"{found.switch}: {found.kind}: {found.detail}")
+        echo(f"{found.switch}: {found.kind}: {found.detail}")
     for violation in verification.violations:
-        click.echo(f"{violation.kind}: group {violation.group}, sender {violation.sender or 'any'}: {violation.detail}")
+        echo(f"{violation.kind}: group {violation.group}, sender {violation.sender or 'any'}: {violation.detail}")

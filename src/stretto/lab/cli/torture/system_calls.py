@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import msgspec
-from rich.markup import escape
+from rich.text import Text
 
+from stretto.cli.output import Fact
 from stretto.cli.redis_clusters import REDIS_STORE
 from stretto.lab.cli.torture.run import Load, Run
 
@@ -68,14 +69,14 @@ def _title(report: SystemCallsReport) -> str:
     return f"{report.protocol}, durability {report.durability}: {len(report.tried):,} kinds of errors"
 
 
-def _facts(report: SystemCallsReport) -> Iterator[tuple[str, str]]:
+def _facts(report: SystemCallsReport) -> Iterator[Fact]:
     yield "failed calls", f"{sum(tried.injected for tried in report.tried):,}"
     for tried in report.tried:
         if tried.bad:
-            yield tried.kind, f"[bold red]{escape(tried.bad)}[/]"
-    yield "verdict", "[bold green]ok[/]" if report.ok else "[bold red]not ok[/]"
+            yield tried.kind, Text(tried.bad, "bold red")
+    yield "verdict", Text("ok", "bold green") if report.ok else Text("not ok", "bold red")
     if report.kept is not None:
-        yield "kept", f"logs in {escape(report.kept)}"
+        yield "kept", f"logs in {report.kept}"
 
 
 SYSTEM_CALLS = Load(REDIS_STORE, _run, _title, _facts)
