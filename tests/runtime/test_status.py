@@ -75,10 +75,6 @@ def test_an_observer_that_does_not_answer_is_no_replica() -> None:
         ),
         ([{}, {"code_versions": {"0": 2, "1": 2, "2": 1}}, {}], ["version 2 of the service waits for newer code at replica 2"]),
         (
-            [{"version": 2}, {"version": 2, "upgrade_written": 0}, {}],
-            ["replica 0 runs an earlier release, which may not have stored the upgrade, so keep the former version's code"],
-        ),
-        (
             [{"upgrade_written": written, "compacted": 8} for written in (None, 9, 7)],
             [f"replica {index} has not stored the upgrade yet, so its code must keep the former version" for index in (0, 1)],
         ),
@@ -184,7 +180,7 @@ def test_an_observer_with_other_keys_is_named():
     ]
     [line] = observer_warnings(CONFIG, members({"ring": "a"}, {"ring": "a"}, None), observers)
     assert line.startswith("observer 1 has other keys than the members")
-    assert not list(observer_warnings(CONFIG, members({}, {}, None), observers))
+    assert not list(observer_warnings(CONFIG, members(None, None, None), observers))
 
 
 def test_a_replica_does_not_answer_for_another(monkeypatch):

@@ -124,7 +124,7 @@ def observer_warnings(config: ClusterConfig, members: Sequence[dict[str, Any]], 
     for observer in observers:
         name, own = f"observer {observer['index']}", config.observed_at(host_and_port(observer["address"], "observer"))
         yield from (text.replace(spoken_name(own, 0), name, 1) for text in warnings(own, [observer]))
-        if (ring := observer["metrics"].get("ring")) and ring not in rings and any(rings):  # an earlier release names no ring
+        if (ring := observer["metrics"].get("ring")) and rings and ring not in rings:
             yield f"{name} has other keys than the members, so revoked clients may still read there: copy the newest ring to all"
 
 
@@ -436,8 +436,6 @@ def upgrade_waits(seen: Seen) -> Iterator[str]:
         written = member.get("upgrade_written", 0)
         if written is None or written > member.get("compacted", 0):
             yield f"{seen.name(address)} has not stored the upgrade yet, so its code must keep the former version"
-        elif "upgrade_written" not in member and is_normal(member) and member.get("version", 1) > 1:
-            yield f"{seen.name(address)} runs an earlier release, which may not have stored the upgrade, so keep the former version's code"
 
 
 @_kind("warning", "5m", "the members have changed since a configuration was written; let it have them: stretto member list --write")
