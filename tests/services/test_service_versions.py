@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 import msgspec
 import pytest
 
@@ -270,3 +272,60 @@ def test_a_version_that_is_read_in_init_gets_a_warning():
 
         class Fees(Base):
             version = 2
+
+
+class Labelled(Service):
+    @operation
+    def label(self) -> str:
+        return repr(self.version)
+
+
+@pytest.mark.parametrize("constant", ["1.0", "2", b"2", 2.0, True, False, (1, 0), None])
+def test_a_version_that_is_no_integer_is_an_ordinary_constant(constant):
+    class Base(Labelled):
+        version = constant
+
+    class Derived(Base):
+        pass
+
+    for service in (Base, Derived):
+        assert local(service).label() == repr(constant)
+        machine = ServiceMachine(service)
+        machine.restore(machine.snapshot())
+        assert (machine.code_version, machine.version) == (1, 1)
+        assert machine.service.version is constant
+
+
+def test_init_may_assign_over_a_version_constant():
+    class Assigned(Labelled):
+        version = None
+
+        def __init__(self) -> None:
+            self.version = 7
+
+    assert local(Assigned).label() == "7"
+
+
+@pytest.mark.filterwarnings("ignore:Computed.version is cached")
+@pytest.mark.parametrize("decorator", [property, cached_property])
+def test_a_version_may_be_a_property(decorator):
+    class Computed(Labelled):
+        version = decorator(lambda self: 7)
+
+    assert local(Computed).label() == "7"
+    assert ServiceMachine(Computed).code_version == 1
+
+
+def test_a_version_constant_is_refused_where_other_code_needs_the_active_version():
+    class Constant(Labelled):
+        version = "1.0"
+
+    class Versioned(Labelled):
+        version = 2
+
+    with pytest.raises(TypeError, match=r"Constant calls something of its own 'version'.*rename it"):
+        combine(Constant, First)
+    with pytest.raises(TypeError, match=r"Both.version = '1.0' hides version 2 of Versioned; rename the constant"):
+
+        class Both(Constant, Versioned):
+            pass

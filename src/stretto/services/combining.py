@@ -9,7 +9,7 @@ from typing import Any
 
 from stretto.services.service import Service
 from stretto.services.signatures import restored_of
-from stretto.services.versions import code_version
+from stretto.services.versions import code_version, has_version_constant
 
 _OWN = {"errors", "version", "upgrade"}
 """The names that several combined services may all define, besides names with two underscores."""
@@ -56,6 +56,8 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
     _warn_of_overrides(services)
     for service in services:
         _refuse_own(service, service.__stretto_methods__.keys() & _OWN)
+        if has_version_constant(service):
+            _refuse_own(service, {"version"})
         if restoring:
             _refuse_own(service, _attributes_of(service).keys() & {"restored"})
         if (newest := code_version(service)) > version:

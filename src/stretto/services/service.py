@@ -41,7 +41,16 @@ from stretto.services.pitfalls import warn_of_definition, warn_of_instance
 from stretto.services.signatures import Mark, Method, checked, methods_of, restored_of
 from stretto.services.threads import on_own_stack, present_variables, with_reserve
 from stretto.services.values import type_name
-from stretto.services.versions import SINCE_MARK, check_versions, code_version, has, since_of, written
+from stretto.services.versions import (
+    SINCE_MARK,
+    check_inherited_version,
+    check_versions,
+    code_version,
+    has,
+    has_version_constant,
+    since_of,
+    written,
+)
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -113,7 +122,8 @@ class Service:
 
     `version` is the version of this code, counted from 1. Inside an operation, `self.version` is the active version, which is lower until
     all replicas have the new code. Every change of what an operation does needs a new version, and `if self.version >= N` around it. A
-    service without later versions may have a method or a container called `version` or `upgrade` instead.
+    service without later versions may have a method or a container called `version` or `upgrade` instead. A `version` that is no `int`,
+    such as "1.0", is an ordinary constant, and the service has version 1.
 
     A service may have a plain method `restored(self)`. It is called once when a cluster begins with a backup, on all replicas alike and
     before any operation, with the backup's version active. If it raises anything, the cluster does not begin.
@@ -134,6 +144,7 @@ class Service:
             raise TypeError(f"{cls.__name__}.errors: each must be a subclass of ApplicationError, and no two may have the same name")
         if shared := [name for name, value in vars(cls).items() if isinstance(value, Container)]:
             raise TypeError(f"{cls.__name__}.{shared[0]} is made in the class; make it in __init__: self.{shared[0]} = ...")
+        check_inherited_version(cls)
         newest = code_version(cls)
         if newest > 1 and "upgrade" in cls.__stretto_methods__:
             raise TypeError(f"{cls.__name__}.upgrade: this name belongs to the versions of a service; give the method another one")
@@ -150,7 +161,7 @@ class Service:
         where = f"{type(self).__name__}.{name}"
         if context.sealed:
             raise TypeError(f"{where} is assigned outside __init__, which cannot be undone; make it a Cell")
-        if name == "version" and type(value) is int:
+        if name == "version" and type(value) is int and not has_version_constant(type(self)):
             raise TypeError(f"{where} is assigned; it is the version of the code, written in the class")
         context.containers.pop(name, None)
         if isinstance(value, Container):
@@ -282,7 +293,7 @@ class ServiceMachine:
         """Give the service the methods of `version`, and the containers of `version` and of the `others`."""
         self.version = version
         attributes = vars(self.service)
-        if type(type(self.service).version) is int:  # else it is a method, as services could have before there were versions
+        if type(type(self.service).version) is int:  # else it is the service's own method or constant
             attributes["version"] = version
         for name, container in self._containers.items():
             if any(has(shown, container) for shown in (version, *others)):

@@ -30,13 +30,30 @@ def has(version: int, thing: Versioned) -> bool:
 
 
 def code_version(service: Any) -> int:
-    """The version of the code of this class: its `version`, or 1 if that is a method. Raises TypeError if it is neither."""
+    """The version of the code of this class: its `version` if that is an `int`, else 1. Raises TypeError if the number is below 1."""
     version = service.version
-    if callable(version) or isinstance(version, property):
+    if type(version) is not int:
         return 1
-    if type(version) is not int or version < 1:
-        raise TypeError(f"{service.__name__}.version: {version!r} is not a version; it is a number from 1 on")
+    if version < 1:
+        raise TypeError(f"{service.__name__}.version: {version!r} is not a version; count from 1, or rename the constant")
     return version
+
+
+def has_version_constant(service: Any) -> bool:
+    """Whether the `version` of this class is an ordinary constant, such as "1.0", rather than a service version or a method."""
+    version = service.version
+    return not (type(version) is int or callable(version) or isinstance(version, property))
+
+
+def check_inherited_version(service: Any) -> None:
+    """Raise TypeError if a constant hides the version of a base class, whose code depends on `self.version`."""
+    if not has_version_constant(service):
+        return
+    for base in service.__bases__:
+        if hasattr(base, "__stretto_methods__") and code_version(base) > 1:
+            raise TypeError(
+                f"{service.__name__}.version = {service.version!r} hides version {base.version} of {base.__name__}; rename the constant"
+            )
 
 
 def check_versions(where: str, newest: int, since: Any, until: Any) -> None:
