@@ -1,11 +1,11 @@
-"""docs/operations.md says which versions this code has. `compatibility/` holds the layouts against those of releases."""
+"""docs/upgrading.md says which versions this code has. `compatibility/` holds the layouts against those of releases."""
 
 from pathlib import Path
 
 from stretto.core import framing
 from stretto.storage import backup, format
 
-PAGE = (Path(__file__).parent.parent / "docs" / "operations.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parent.parent / "docs" / "upgrading.md").read_text(encoding="utf-8")
 
 
 def test_the_page_has_the_versions_of_this_code():

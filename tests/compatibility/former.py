@@ -26,4 +26,4 @@ def source_of(commit, directory):
 
 def running(source):
     """The environment in which `python -m stretto` and `import stretto` are those of this source tree."""
-    return {**os.environ, "PYTHONPATH": str(source / "src"), "PYTHONDONTWRITEBYTECODE": "1"}
+    return {**os.environ, "PYTHONPATH": str(source / "src")}

@@ -17,18 +17,7 @@ from stretto.core import framing
 RECORDED = [json.loads(file.read_text("utf-8")) for file in sorted(Path(__file__).parent.glob("messages-*.json"))]
 UNDERSTOOD = [release for release in RECORDED if release["version"] == framing.VERSION]
 
-NEW_TYPES = {
-    "Begin": "only `stretto begin` sends it, alone in its datagram; a former member drops that, and the command names it",
-    "BeginReply": "only `stretto begin` gets it",
-    "Ended": "a process that is leaving sends it in a datagram of its own, so a former member loses nothing else",
-    "JoinReply": "only an observer gets it whose Join has a ticket",
-    "Rest": "an offer has a datagram of its own, and shares one only once all members that are heard have answered",
-    "Wake": "only members that have sent a Rest get it",
-    **dict.fromkeys(
-        ("Fetch", "FetchCheckpoint", "Entries", "CheckpointChunk", "Upgrade", "UpgradeReply"),
-        "new only for `unreplicated`, where commands alone send and get them; a former server drops them, and the command fails",
-    ),
-}
+NEW_TYPES = {}
 """Types of messages that came later, each with the reason why it does no harm: a node of a former release refuses its whole datagram."""
 
 

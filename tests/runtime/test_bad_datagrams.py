@@ -19,7 +19,7 @@ from kinds import all_if_thorough
 from stretto import catalog
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import ClusterConfig
-from stretto.core.framing import Framing
+from stretto.core.framing import VERSION, Framing
 from stretto.replication.messages import Entries, Fetch, Request
 from stretto.runtime.addresses import endpoint_of, endpoint_to_int, member_endpoint
 from stretto.runtime.probes import Probe, frame_of
@@ -77,7 +77,8 @@ class Hostile:
         others: dict[str, str | int] = {"name": rng.randbytes(rng.randrange(900)).hex(), "replicas": self.number()}
         settings = rng.choice((self.config.common(), {}, others))
         claimed = rng.choice((self.own, self.own + 1, 0, 1, 2, 99, (1 << 48) - 1))
-        return frame_of(Probe(rng.random() < 0.5, claimed, rng.choice((512, 1_472, 65_507)), settings), rng.randrange(2_000))
+        probe = Probe(rng.random() < 0.5, claimed, rng.choice((512, 1_472, 65_507)), settings, 0, rng.choice((VERSION, VERSION + 1)))
+        return frame_of(probe, rng.randrange(2_000))
 
     def header(self) -> bytes:
         return self.framing[self.own].pack([Fetch(1, 1)])[0][0][:20]

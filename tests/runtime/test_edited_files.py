@@ -16,6 +16,7 @@ from hosting import patient
 from stretto.catalog import protocol_for
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
+from stretto.core.framing import VERSION
 from stretto.core.roles import Role
 from stretto.runtime import renewal
 from stretto.runtime.client_host import ClientHost
@@ -57,7 +58,11 @@ def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeyp
     host.place, host.bursts.is_deaf = host.endpoints.update, False
     host.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], answers=0)
     monkeypatch.setattr("stretto.runtime.upkeep.open_again", lambda *_: None)
-    upkeep, former, answer = Upkeep(host, config), known[1], frame_of(Probe(False, 1, 1_400, config.common()), 1_400)
+    upkeep, former, answer = (
+        Upkeep(host, config),
+        known[1],
+        frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400),
+    )
     known[1] += 1
     for _ in range(20):
         upkeep.probing.on_frame(former, answer)

@@ -37,6 +37,7 @@ from stretto.dashboard.watching import Watcher
 from stretto.runtime.exposition import METRICS, Exposition
 from stretto.runtime.histogram import Histogram
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.message_versions import VersionGuard
 from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.pages import Pages, _NodePages
 from stretto.runtime.ports import free_ports
@@ -366,7 +367,7 @@ def test_a_replica_that_recovers_is_not_ready_before_it_has_the_state(monkeypatc
     monkeypatch.setenv("NOTIFY_SOCKET", "@unused")
     monkeypatch.setattr("stretto.runtime.supervisor.ANSWERS_S", 600)
     monkeypatch.setattr("stretto.runtime.supervisor.tell_supervisor", lambda: told.append(list(statuses)))
-    asyncio.run(tell_once_recovered(statuses.pop))
+    asyncio.run(tell_once_recovered(statuses.pop, VersionGuard(lambda: False, print)))
     assert told == [[]]
 
 

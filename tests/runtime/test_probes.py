@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from hosting import Hosting, Note, Recorder, Scenario, local_config
 from stretto.core.config import ClusterConfig, Epoch, Limits
+from stretto.core.framing import VERSION
 from stretto.runtime.addresses import endpoint_of, endpoint_to_int, member_endpoint
 from stretto.runtime.probes import Path, Probe, frame_of, probe_in
 
@@ -141,7 +142,7 @@ def test_a_client_is_answered_where_its_probes_come_from(play: Play) -> None:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as elsewhere:
             elsewhere.bind(("127.0.0.9", 0))
             elsewhere.setblocking(False)
-            probe = Probe(False, client.port.address, 1_472, config.common())
+            probe = Probe(False, client.port.address, 1_472, config.common() | {"setting of a later release": 1}, message_version=VERSION)
             elsewhere.sendto(frame_of(probe, 0), endpoint_of(member_endpoint(config, 0)))
             await hosting.until(lambda: client.port.address in server.port.endpoints)
             assert server.port.endpoints[client.port.address] == endpoint_to_int(elsewhere.getsockname())

@@ -55,9 +55,7 @@ def _why_not_ready(config: ClusterConfig, node: Beginning, member: int) -> str:
         return str(error)
     if member in node.answers:
         return f"replica {member} has not answered for long enough; try again"
-    if "began_empty_s" not in metrics:
-        return f"replica {member} runs an earlier release, which begins only with --bootstrap"
-    return f"replica {member} answers over TCP, and not over UDP"
+    return "; ".join([f"replica {member} answers over TCP, and not over UDP", *metrics["warnings"]])
 
 
 @contextmanager

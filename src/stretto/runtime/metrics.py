@@ -10,11 +10,11 @@ import msgspec
 
 from stretto.core.config import OBSERVER, ClusterConfig
 from stretto.core.errors import ClusterUnavailable, NotPermitted, StrettoError
-from stretto.core.framing import Refused
-from stretto.core.membership import Membership
+from stretto.core.framing import UNSTATED_VERSION, VERSION, Refused
 from stretto.core.roles import Role
 from stretto.moved import with_former_keys
 from stretto.runtime.addresses import endpoint_of, member_endpoint
+from stretto.runtime.message_versions import version_mismatch
 from stretto.runtime.questions import questions_of
 from stretto.runtime.sealing import keys_of
 from stretto.runtime.streams import LENGTH_BYTES, with_length
@@ -37,8 +37,8 @@ def fetch_metrics(config: ClusterConfig, index: int, timeout_s: float = 1.0, ski
     `skipped`: the session and number of a request that an operator gives up. If the replica is busy with an operation, that is interrupted.
     The metric of the same name says later what has become of the request.
 
-    Raises ClusterUnavailable if it does not answer within `timeout_s` seconds, or runs with another configuration or other keys;
-    NotPermitted if a request is to be skipped, and our key is not an admin's.
+    Raises ClusterUnavailable if it does not answer within `timeout_s` seconds, or runs with another configuration, other keys or
+    another message version; NotPermitted if a request is to be skipped, and our key is not an admin's.
     """
     return ask(config, spoken_name(config, index), endpoint_of(member_endpoint(config, index)), timeout_s, skipped)
 
@@ -69,7 +69,10 @@ def ask(
         raise ClusterUnavailable(f"{who} does not answer: {reason}") from None
     try:
         metrics: dict[str, Any] = msgspec.json.decode(opened(answer[LENGTH_BYTES:]))
-        _check_cluster(config, metrics)
+        if (version := metrics.get("message_version", UNSTATED_VERSION)) != VERSION:
+            raise ClusterUnavailable(version_mismatch(who, version))
+        if metrics["cluster_digest"] != config.cluster_digest().hex():  # another cluster replies if it has the same keys
+            raise Refused("answer of another cluster")
     except (msgspec.DecodeError, Refused):
         what = "is no observer of this cluster" if config.protocol == OBSERVER else "runs with another configuration"
         reason = f"it {what}, or has other keys"
@@ -77,16 +80,6 @@ def ask(
             reason = f"{reason}; only if the cluster was restored or begins anew, remove [epoch] from all its files"
         raise ClusterUnavailable(f"{who} {REFUSED}: {reason}") from None
     return with_former_keys(metrics)
-
-
-def _check_cluster(config: ClusterConfig, metrics: dict[str, Any]) -> None:
-    """Raise Refused if these are the metrics of another cluster. It answers sealed questions if it has the same keys.
-
-    An earlier release names its cluster only along with changed members.
-    """
-    own, members = config.cluster_digest(), msgspec.convert(metrics.get("membership"), Membership | None)
-    if metrics.get("cluster_digest", own.hex()) != own.hex() or (members is not None and members.cluster != own):
-        raise Refused("answer of another cluster")
 
 
 def metrics_or_none(

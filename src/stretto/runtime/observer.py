@@ -28,7 +28,7 @@ from stretto.runtime.lifetime import Show, ended_by_signals, fail, report, resol
 from stretto.runtime.loop import DatagramLoop
 from stretto.runtime.renumbering import confirmed
 from stretto.runtime.sockets import await_network, open_client_sockets, open_member_sockets
-from stretto.runtime.supervisor import ANSWERS_S, tell_supervisor
+from stretto.runtime.supervisor import tell_once_recovered
 from stretto.runtime.tripwires import Tripwires
 from stretto.runtime.while_busy import answering_on_a_full_disk
 from stretto.security.keys import read_ring
@@ -83,8 +83,12 @@ class Observer:
         async def recover_if_moved(endpoint: str) -> None:
             resolve(ended, (await confirmed(config, self.place, endpoint), None))
 
+        def status() -> str:
+            """A process that its file names as a member has lost its state. Any other is an observer once a member has replied."""
+            return "observer" if self.place not in config.places and host.wire.messages_received else "lost state"
+
         with ExitStack() as opened, ended_by_signals(end) as signals:
-            node, answering = self._start_nodes(self._to_ask(config), disk, name, ended, opened)
+            node, host, answering = self._start_nodes(self._to_ask(config), disk, name, ended, opened)
             if self.place in config.places:
                 opened.callback(loop.create_task(recover_if_moved(text_of(answering.sockets.endpoint))).cancel)
             opened.enter_context(self.show(answering, answering.config))
@@ -92,7 +96,7 @@ class Observer:
                 opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
             opened.enter_context(collected_between_turns(loop))
             report("waits to become a member", {"place": f"{self.place[0]}:{self.place[1]}"})
-            opened.callback(loop.call_later(ANSWERS_S if self.place in config.places else 0, tell_supervisor).cancel)
+            opened.callback(loop.create_task(tell_once_recovered(status, host.version_guard)).cancel)
             joined = await ended
         return None if signals else joined, node
 
@@ -104,8 +108,11 @@ class Observer:
 
     def _start_nodes(
         self, config: ClusterConfig, disk: Disk | None, name: int | None, ended: asyncio.Future[_Joined], opened: ExitStack
-    ) -> tuple[ObservingNode, NodeHost]:
-        """Start the node that follows the members, its client, and the node that answers. Returns the first, and the host of the last."""
+    ) -> tuple[ObservingNode, NodeHost, NodeHost]:
+        """Start the node that follows the members, its client, and the node that answers.
+
+        Returns the first node, its host, and the host of the last.
+        """
         definition, observer = self.definition, self.definition.observer
         if observer is None:
             raise ConfigurationError(f"the members of a cluster with the protocol {config.protocol} cannot change", key="protocol")
@@ -128,7 +135,7 @@ class Observer:
         answering.start(answers)
         host.start(node)
         self.tripwires.follow(host)
-        return node, answering
+        return node, host, answering
 
 
 def _check_member(config: ClusterConfig, place: Place) -> None:

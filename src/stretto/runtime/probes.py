@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 from stretto.core.config import OBSERVER, ClusterConfig
-from stretto.core.framing import PROBE_MAGIC
+from stretto.core.framing import PROBE_MAGIC, UNSTATED_VERSION, VERSION
 from stretto.core.node import Address
 from stretto.runtime.addresses import FIRST_ENDPOINT, endpoint_to_int, text_of
 from stretto.runtime.batching import Datagram
@@ -51,6 +51,8 @@ class Probe(msgspec.Struct, frozen=True, array_like=True):
 
     `asks`: whether the receiver should answer, with as many bytes; `group`: whether the sender also sends probes to the multicast group,
     and whether this is one of them.
+
+    A later release may add fields at the end, and settings. Unknown ones are ignored.
     """
 
     asks: bool
@@ -58,6 +60,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True):
     largest: Annotated[int, msgspec.Meta(ge=_SMALLEST, lt=1 << 16)]
     settings: dict[str, str | int]
     group: Annotated[int, msgspec.Meta(ge=0, le=2)] = 0
+    message_version: int = UNSTATED_VERSION
 
 
 _UNUSED, _USED, _SENT_THERE = 0, 1, 2
@@ -209,12 +212,16 @@ class Probing:
             return False
         if probe.asks:
             self._send(probe.address, source, [frame_of(self._own_probe(asks=False), len(frame))])
+        if probe.message_version != VERSION:
+            if probe.group != _SENT_THERE:  # other clusters may share the multicast group
+                self._host.version_guard.on_mismatch(text_of(source), probe.message_version, is_replica=source in self._host.others)
+            return True
         if probe.address == self._host.address:
             self.group.echoes += 1
             return True
         if probe.group != _UNUSED:
             self.group.on_probe(probe)
-        if probe.settings != self._settings:
+        if any(probe.settings.get(key) != self._settings.get(key) for key in (*self._settings, "epoch")):
             self._tell_of_settings(source, probe.settings)
         elif probe.address >= FIRST_ENDPOINT:
             self._place_client(probe.address, source, probe.largest)
@@ -229,7 +236,7 @@ class Probing:
 
     def _own_probe(self, *, asks: bool, group: int | None = None) -> Probe:
         group = group or (_USED if self.group.is_used else _UNUSED)
-        return Probe(asks, self._host.address, self._host.largest_datagram, self._settings, group)
+        return Probe(asks, self._host.address, self._host.largest_datagram, self._settings, group, VERSION)
 
     def _send(self, node: Address, endpoint: int, frames: Sequence[bytes]) -> None:
         sealing = self._host.sealing

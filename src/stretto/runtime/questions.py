@@ -2,7 +2,7 @@
 
     offset  bytes  field                            a sealed question
     0       2      magic, "Sm"                      magic, "Ss"
-    2       1      version of frames                version of seals
+    2       1      version of this layout           version of seals
     3       1      0                                QUESTION
     4       8      the cluster                      4: the cluster of the key, 8: random
     12/16   -      the body                         2: length of what follows, 4: who asks; then the body, sealed
@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from stretto.core.framing import VERSION, Refused
+from stretto.core.framing import Refused
 from stretto.core.roles import Role
 from stretto.security.keys import Keys, derive
 from stretto.security.layout import QUESTION, START_BYTES, start_of
@@ -29,6 +29,8 @@ from stretto.security.once import open_once, seal_once
 
 _REQUEST = struct.Struct(">QQ")
 _OPEN_MAGIC = b"Sm"
+_LAYOUT_VERSION = 2
+"""Independent of the message version, which the reply states. So a command can report that a replica runs another release."""
 
 
 class Question(NamedTuple):
@@ -45,7 +47,7 @@ class Questions:
     """
 
     def __init__(self, cluster: bytes) -> None:
-        self.prefix = _OPEN_MAGIC + bytes((VERSION, 0)) + cluster
+        self.prefix = _OPEN_MAGIC + bytes((_LAYOUT_VERSION, 0)) + cluster
         self.most_bytes = len(self.prefix) + _REQUEST.size
 
     def ask(self, skipped: tuple[int, int] | None) -> tuple[bytes, Callable[[bytes], bytes]]:

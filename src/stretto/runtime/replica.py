@@ -361,7 +361,7 @@ async def _serve(
         with collected_between_turns(loop, partial(work_of, host)), ExitStack() as threads:
             if role.kind == "replica":
                 patiently(partial(threads.enter_context, Watchdog(host, config, report)))
-            opened.callback(loop.create_task(tell_once_recovered(lambda: host.metrics().get("status"))).cancel)
+            opened.callback(loop.create_task(tell_once_recovered(lambda: host.metrics().get("status"), host.version_guard)).cancel)
             reason = await ended
         if disk is not None:
             with suppress(NoRoom):  # nothing was promised that is not on the disk

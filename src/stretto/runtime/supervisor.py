@@ -9,21 +9,26 @@ from collections.abc import Callable
 from contextlib import suppress
 from time import monotonic
 
+from stretto.runtime.message_versions import VersionGuard
+
 ANSWERS_S = 3.0
-"""The time for which a replica without state waits for members to recover from, before it says that it is ready anyway, in seconds."""
+"""The time for which a starting replica waits for its peers, before it says that it is ready anyway, in seconds."""
 _PAUSE_S = 0.05
 """The time between two looks at a replica's status, in seconds."""
+_RECOVERING = ("recovering", "storing")
+_WAITING_FOR_PEERS = ("lost state", "bootstrapping", "resuming")
 
 
-async def tell_once_recovered(status: Callable[[], str | None]) -> None:
+async def tell_once_recovered(status: Callable[[], str | None], guard: VersionGuard) -> None:
     """Say that a replica is ready once it has recovered, so that a script which restarts the units in turn waits for each.
 
-    A replica that finds nobody to recover from is ready too: it waits for an operator, and must not hold up the boot.
+    A replica that finds nobody to recover from is ready too: it waits for an operator, and must not hold up the boot. One whose
+    peers use another message version is not, so that such a script stops.
     """
     if not os.environ.get("NOTIFY_SOCKET"):
         return
     deadline = monotonic() + ANSWERS_S
-    while (now := status()) in ("recovering", "storing") or (now == "lost state" and monotonic() < deadline):
+    while (now := status()) in _RECOVERING or (now in _WAITING_FOR_PEERS and (monotonic() < deadline or guard.problem)):
         await asyncio.sleep(_PAUSE_S)
     tell_supervisor()
 

@@ -275,6 +275,8 @@ class Upkeep:
         sealing = self._host.sealing
         keys, unlisted = ([], {}) if sealing is None else (sealing.warnings(), sealing.unlisted())
         warnings = self._unknown_members() + self._narrow_paths() + self.exposures() + keys + self.other_problems
+        if mismatch := self._host.version_guard.problem:
+            warnings.append(mismatch)
         return {
             "multicast_silence_s": self.probing.group.silence_s,  # see `GroupProbing`
             "largest_datagram_bytes": self._host.largest_datagram,
