@@ -165,6 +165,8 @@ NOT_IN_SNAPSHOT = {
     "Effects.machine_undos": HASHED,
     "Checkpoints.due_operations": HASHED,
     "Checkpoints.droppable": HASHED,
+    "Checkpoints._extra": "only decides `droppable`",
+    "Checkpoints._last_regular": "only decides `droppable`",
     "Checkpoints.has_work": "follows from the other fields",
     "Checkpoints.most_replaced": "follows from its `size`",
     "SessionTable._by_nonce": "the inverse of `records`",

@@ -201,14 +201,13 @@ def test_a_backup_that_cannot_be_made_says_why(tmp_path: Path, capsys: pytest.Ca
 def test_a_backup_on_a_full_disk_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """The state comes by a stream, where the event loop hides an OSError: once, the command waited for ever."""
     cluster = LocalCluster.create(tmp_path / "one", patient(loopback_config(1, "adaptive", SERVICE)))
-    begin = BackupWriter.begin
+    add = BackupWriter.add
 
-    def begin_on_full_disk(writer: BackupWriter) -> None:
-        begin(writer)
-        writer._stream.close()
-        writer._stream = open("/dev/full", "wb", buffering=0)  # noqa: SIM115 (the writer closes it)
+    def add_on_full_disk(writer: BackupWriter, record: StoredChunk) -> None:
+        with open("/dev/full", "wb", buffering=0) as writer._stream:
+            add(writer, record)
 
-    monkeypatch.setattr(BackupWriter, "begin", begin_on_full_disk)
+    monkeypatch.setattr(BackupWriter, "add", add_on_full_disk)
     try:
         cluster.start()
         with stretto.connect(cluster.config) as client:

@@ -11,7 +11,7 @@ from stretto.core.config import Limits
 from stretto.core.node import Message
 from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.replication.copying import Copying
-from stretto.replication.messages import CheckpointChunk, Entries, Fetch, GetTime, Request, StoredChunk
+from stretto.replication.messages import CheckpointChunk, Entries, FetchCheckpoint, GetTime, Request, StoredChunk
 from stretto.replication.replica import Replica
 from stretto.replication.state import ReplicatedState
 from stretto.services.service import ServiceCodec, ServiceMachine
@@ -79,7 +79,7 @@ def test_a_backup_is_the_state_at_its_position() -> None:
     backup.stage.crash(2)
     wanted = backup.copy(2).state.snapshot()
     assert backup.finish() == wanted
-    assert {type(record) for record in backup.records} >= {StoredChunk}
+    assert {type(record) for record in backup.records} == {StoredChunk}
 
 
 def test_a_backup_begins_again_if_its_checkpoint_is_gone() -> None:
@@ -120,7 +120,7 @@ def test_a_backup_takes_only_what_follows() -> None:
     node = backup.stage.nodes[BACKUP]
     life = backup.stage.replicas[0].state.life
     node.on_message(0, Entries(1, [], life))
-    assert len(backup.stage.waiting(Fetch, source=BACKUP)) == 1
+    assert len(backup.stage.waiting(FetchCheckpoint, source=BACKUP)) == 1
     entry = Request(1, 1, 1, 0, 0, (b"?",))
     others: list[Message] = [GetTime(0), Entries(1, [entry], life), CheckpointChunk(1_000, b"?", 0, b"later piece", None, 0, b"", life)]
 

@@ -60,7 +60,7 @@ def make(file: Path, observer: Place | None, config_file: Path, as_json: bool) -
             _require_life(asked, source, life)
             raise
         writer.finish()
-    _tell(writer.size, target, file, as_json)
+    _tell(writer.size, writer.header.position, file, as_json)
 
 
 @command.command()

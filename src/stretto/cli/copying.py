@@ -34,6 +34,8 @@ async def copy_state(
     progress: Any,
     rescues: bool = False,
 ) -> None:
+    from msgspec.structs import replace
+
     from stretto.replication.copying import Copying
     from stretto.runtime.host import NodeHost
     from stretto.runtime.sockets import open_client_sockets
@@ -50,6 +52,9 @@ async def copy_state(
     host = NodeHost(loop, config, message_types, open_client_sockets(config), member=None, report=_report, succeeded=succeeded)
 
     def add(record: Any) -> None:
+        if not rescues and record.position != writer.header.position:  # the first chunk of a checkpoint after the target
+            writer.header = replace(writer.header, position=record.position)
+            writer.begin()
         writer.add(record)
         progress(f"copying, {writer.size / 1e6:,.0f} MB", None)
 

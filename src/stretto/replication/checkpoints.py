@@ -4,6 +4,8 @@ A checkpoint is taken of the speculative state when the log reaches certain posi
 dropped if its position is rolled back before. The positions depend only on the log, so replicas take equal checkpoints. The entries up to
 the second newest committed checkpoint are dropped.
 
+One replica may also take an *extra* checkpoint, as for a backup. It neither moves the regular ones nor shortens the log.
+
 The state calls this module when it appends, rolls back and commits entries.
 """
 
@@ -65,7 +67,7 @@ class Checkpoints:
     __slots__ = (
         *("_bytes_per_operation", "_freed", "_operations", "clock", "droppable", "due_bytes", "due_operations"),
         *("effects", "has_work", "kept_after", "longest_pause_ns", "most_replaced", "newest", "readers", "replaced", "size"),
-        *("uncommitted", "upgrade_written", "without_undo"),
+        *("uncommitted", "upgrade_written", "without_undo", "_extra", "_last_regular"),
     )
 
     def __init__(self, effects: Effects, operations: int, bytes_per_operation: int) -> None:
@@ -87,13 +89,15 @@ class Checkpoints:
         self._operations = operations
         self._bytes_per_operation = bytes_per_operation
         self._freed: list[Checkpoint] = []  # checkpoints whose reading has ended; they are freed in steps
+        self._extra: Checkpoint | None = None  # until it is committed
+        self._last_regular = 0  # the position of the last committed checkpoint that was not extra
 
     def begin(self, effects: Effects, checkpoint: Checkpoint, size: int) -> None:
         """Start from a received checkpoint of `size` bytes, which has replaced the state. `effects`: those of the log after it."""
         self.release_all()
         self.effects = effects
         self.newest = checkpoint
-        self.droppable = checkpoint.position
+        self.droppable = self._last_regular = checkpoint.position
         self.measure(size)
         self.schedule(checkpoint.head.operations)
 
@@ -129,6 +133,13 @@ class Checkpoints:
         self.schedule(checkpoint.head.operations)
         self._measure_pause(began_ns)
 
+    def add_extra(self, checkpoint: Checkpoint, began_ns: int) -> None:
+        """Like `add`, for an extra checkpoint. No other may be uncommitted: this one could supersede it before it is read."""
+        assert not self.uncommitted
+        self.uncommitted.append(checkpoint)
+        self._extra = checkpoint
+        self._measure_pause(began_ns)
+
     def _measure_pause(self, began_ns: int) -> None:
         self.longest_pause_ns = max(self.longest_pause_ns, self.clock() - began_ns)
 
@@ -146,9 +157,11 @@ class Checkpoints:
         if not self.uncommitted or self.uncommitted[0].position > position:
             return False
         while self.uncommitted and self.uncommitted[0].position <= position:
-            if self.newest is not None:
-                self.droppable = max(self.droppable, min(self.newest.position, former))
             self.newest = self.uncommitted.pop(0)
+            if self.newest is not self._extra:
+                self.droppable = max(self.droppable, min(self._last_regular, former))
+                self._last_regular = self.newest.position
+        self._extra = None
         self.has_work = True
         return True
 

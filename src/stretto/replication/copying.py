@@ -21,10 +21,11 @@ _ROOM = 262_144
 
 
 class Copying:
-    """Fetches the records of the state at position `target`, which is committed.
+    """Fetches a checkpoint at the committed position `target` or later, so that a restore executes no call again.
 
     - `begin()`: discard the records so far; `add(record)`: take the next record; `done()`: all records have come.
-    - `rescues`: `source` alone has the state. No other replica is asked, and `target` need not be committed.
+    - `rescues`: `source` alone has the state. No other replica is asked, and `target` need not be committed. So a rescue copies
+      the checkpoint that the source has, and the entries after it.
     - `life`: the life of the cluster whose state is wanted.
     """
 
@@ -58,11 +59,12 @@ class Copying:
         self._ask()
 
     def _ask(self) -> None:
-        self._port.send(self._source, Fetch(self._position + 1, self._target, self._rescues) if self._next is None else self._next)
+        first = Fetch(self._position + 1, self._target, True) if self._rescues else FetchCheckpoint(self._target, b"", b"", _ROOM)
+        self._port.send(self._source, self._next or first)
         self._port.set_timer("ask", self._interval_ns)
 
     def on_timer(self, name: str) -> None:
-        """Ask the next replica after a timeout. Replicas have equal checkpoints."""
+        """Ask the next replica after a timeout. It continues our checkpoint if it has that, and otherwise sends a newer one."""
         if not self._rescues:
             self._source = (self._source + 1) % self._n
         self._ask()
@@ -71,7 +73,7 @@ class Copying:
         """Take the next entries, or the next piece of a checkpoint. A late answer must not begin a complete copy anew."""
         if self._position >= self._target or getattr(message, "life", None) != self._life:
             return
-        if type(message) is Entries and self._next is None and message.first == self._position + 1 and message.entries:
+        if type(message) is Entries and self._rescues and self._next is None and message.first == self._position + 1 and message.entries:
             for request in message.entries:
                 self._add(request)
             self._go_on_after(self._position + len(message.entries))

@@ -132,13 +132,17 @@ class CheckpointChunk(StoredChunk, frozen=True, array_like=True, tag=4, gc=False
 
 
 class FetchCheckpoint(Message, frozen=True, array_like=True, tag=5, gc=False):
-    """A replica that has a checkpoint up to `place`: please send the next piece, of about `room` bytes. If that checkpoint is gone, the
-    answer is the first piece of the newest."""
+    """Requests the chunk of a checkpoint at `place`, of about `room` bytes.
+
+    If the receiver lacks that checkpoint, it replies with the first chunk of one at `position` or later, which it takes if necessary.
+    `fallback`: the request to serve instead, if it has no such checkpoint now.
+    """
 
     position: Position
     hash: bytes
     place: bytes
     room: Position
+    fallback: Fetch | None = None
 
 
 class Bootstrap(Message, frozen=True, array_like=True, tag=6, gc=False):

@@ -370,7 +370,7 @@ class Reads:
         """Send events to the subscribers. After a checkpoint, stop keeping entries for fetchers that have gone silent."""
         self._events.tell(news)
         if news.checkpoint:
-            self._transfer.release()
+            self._transfer.on_checkpoint()
 
     def on_timer(self, name: str) -> None:
         """Give a timer to its part."""

@@ -100,7 +100,7 @@ class PeerReplica(Replica):
 
     def on_checkpoint(self) -> None:
         """See `Replica`."""
-        self.transfer.release()
+        self.transfer.on_checkpoint()
         self.reader.begin()
 
     def on_checkpoint_read(self, checkpoint: Checkpoint, digest: int) -> None:

@@ -447,12 +447,23 @@ class ReplicatedState:
 
     def take_checkpoint(self, *, is_read: bool = False) -> None:
         """Take a checkpoint at the end of the log. With `is_read`, it is read whole even if that is not due."""
-        began_ns, log, operations = self.checkpoints.clock(), self.log, self.operations
-        head = Head(self.time_ns, operations, log.size, self.configuration, self.attempted, self.membership)
-        is_read |= self.checkpoints.is_read_at(operations)
-        outcome, machine = self.outcome_at(log.last), past_of(self.machine)
-        self.checkpoints.add(Checkpoint(log.last, log.last_hash, outcome, head, self.sessions, machine, is_read=is_read), began_ns)
-        self._due = min(self._due, log.last)
+        began_ns = self.checkpoints.clock()
+        self.checkpoints.add(self._new_checkpoint(is_read=is_read or self.checkpoints.is_read_at(self.operations)), began_ns)
+        self._due = min(self._due, self.log.last)
+
+    def request_checkpoint(self, position: int) -> None:
+        """Take an extra checkpoint at the end of the log, unless one at this committed `position` or later exists or is about to."""
+        assert position <= self.committed
+        if self.is_sealed or max(self.checkpoint_positions(), default=0) >= position:  # a configuration takes one when it is committed
+            return
+        began_ns = self.checkpoints.clock()
+        self.checkpoints.add_extra(self._new_checkpoint(is_read=False), began_ns)
+        self._settle(self.committed)
+
+    def _new_checkpoint(self, *, is_read: bool) -> Checkpoint:
+        log = self.log
+        head = Head(self.time_ns, self.operations, log.size, self.configuration, self.attempted, self.membership)
+        return Checkpoint(log.last, log.last_hash, self.outcome_at(log.last), head, self.sessions, past_of(self.machine), is_read=is_read)
 
     def _relieve(self, former: int, replaced: int) -> None:
         """Drop some old entries and undo data: more than was committed since `former`, and more still if `replaced` is large."""

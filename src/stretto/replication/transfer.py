@@ -12,7 +12,7 @@ Neither side copies the state. The giver reads a checkpoint as it sends it, and 
 chunks ahead of the questions, so that both sides always have work, however long each waits for a processor. As in TCP's slow start, it is
 never ahead by more bytes than have arrived, so it does not flood a slow link. The receiver fills another state machine, which takes the
 place of its own in the end. Checkpoints of the same position are equal at all replicas, so the transfer continues from another replica that
-still has it. If none has, it begins again with a newer checkpoint.
+still has it. If none has, it begins again with whatever another replica has: a newer checkpoint, an older one, or entries.
 """
 
 from __future__ import annotations
@@ -108,7 +108,15 @@ class Transfer:
     @property
     def question(self) -> Fetch | FetchCheckpoint:
         """What to ask for next."""
-        return Fetch(self.first + len(self.entries), self.target) if self.download is None else self.download.question
+        entries = Fetch(self.first + len(self.entries), self.target)
+        if self.download is None:
+            return entries
+        return msgspec.structs.replace(self.download.question, fallback=entries if self.is_stalled else None)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether no replica continues the checkpoint. Its source may have been the only one that had it."""
+        return self.attempts >= _LOYALTY
 
     @property
     def is_new(self) -> bool:
@@ -128,8 +136,9 @@ class Transfer:
     def add(self, chunk: Entries) -> bool:
         """Take entries, if they are the next ones."""
         first, last = self.first + len(self.entries), self.target
-        if self.download is not None or chunk.first != first or not 0 < len(chunk.entries) <= last - first + 1:
+        if (self.download is not None and not self.is_stalled) or chunk.first != first or not 0 < len(chunk.entries) <= last - first + 1:
             return False
+        self.download = None
         self.entries += chunk.entries
         return True
 
@@ -140,7 +149,7 @@ class Transfer:
         """
         download = self.download
         if download is None or not download.is_of(chunk):
-            if download is not None and (chunk.position < download.position or (source != download.source and self.attempts < _LOYALTY)):
+            if download is not None and not self.is_stalled and (chunk.position < download.position or source != download.source):
                 return False
             download = Download(chunk, source)
         if chunk.place != download.place or chunk.position < self.first + len(self.entries) or crc32(chunk.data) != chunk.checksum:
@@ -237,6 +246,7 @@ class StateTransfer(Part):
         self.checkpoints_installed = 0
         self.asked_again = 0
         self.given: dict[Address, Giving] = {}
+        self._deferred: dict[Address, FetchCheckpoint] = {}  # requests that wait for the commit of a checkpoint
         self._asked_at_ns: dict[Address, int] = {}
         self._gave_at = 0  # how many operations there were when the last chunk was sent
         self._rests_until_ns = 0
@@ -322,6 +332,7 @@ class StateTransfer(Part):
         transfer = self.current
         if transfer is None or not transfer.add(message):
             return self.group.ignore("entries that were not asked for")
+        self.state.arrival = None
         if not transfer.complete:
             return self._ask_for_next(transfer, source)
         if not transfer.verified(self.state.log):
@@ -439,9 +450,18 @@ class StateTransfer(Part):
                 self._keep_for(source, message.first - 1)
 
     def on_fetch_checkpoint(self, source: Address, message: FetchCheckpoint) -> None:
-        """Go on with a checkpoint, or begin with a newer one."""
-        if self.state.checkpoint is None:
-            return self.group.ignore("asks for a checkpoint that is not here")
+        """Continue a checkpoint, or begin one at the requested position or later."""
+        state = self.state
+        self._deferred.pop(source, None)
+        if message.position <= state.committed:
+            state.request_checkpoint(message.position)
+        if state.checkpoint is None or state.checkpoint.position < message.position:
+            if message.fallback is not None:
+                return self.on_fetch(source, message.fallback)
+            if message.position > state.committed:
+                return self.group.ignore("asks for a checkpoint that is not here")
+            self._deferred[source] = message
+            return None
         giving = self.given.get(source)
         # After the longest wait, no chunk is in flight any more: it was lost, or other replicas have sent it since.
         if giving is None or self.port.now_ns - giving.sent_ns > _MAX_PATIENCE * self._retransmit_ns or not giving.follow(message):
@@ -490,7 +510,13 @@ class StateTransfer(Part):
         self.state.checkpoints.kept_after[destination] = position
         self._asked_at_ns[destination] = self.port.now_ns
 
-    def release(self) -> None:
+    def on_checkpoint(self) -> None:
+        """A checkpoint has been committed: serve the requests that wait for it."""
+        self._release()
+        for source, message in list(self._deferred.items()):
+            self.on_fetch_checkpoint(source, message)
+
+    def _release(self) -> None:
         """Stop keeping entries and checkpoints for replicas that have not asked for a long time, or need too much memory."""
         log, kept_after = self.state.log, self.state.checkpoints.kept_after
         most = max(_KEPT_BYTES, 2 * self.state.checkpoints.size)
@@ -518,7 +544,7 @@ class StateTransfer(Part):
             [replica, giving.question, giving.place, list(giving.ahead), min(giving.arrived, _AHEAD_BYTES)]
             for replica, giving in self.given.items()
         ]
-        return [self.copied_from, self.current and self.current.snapshot(), given]
+        return [self.copied_from, self.current and self.current.snapshot(), given, list(self._deferred.items())]
 
     def check_invariants(self) -> None:
         """See `Part`."""

@@ -83,8 +83,8 @@ MUTANTS = (
         "entries-compacted-early",
         "Entries that have been committed just now are kept, so that their clients can be answered",
         _CHECKPOINTS,
-        "self.droppable = max(self.droppable, min(self.newest.position, former))\n",
-        "self.droppable = self.newest.position\n",
+        "self.droppable = max(self.droppable, min(self._last_regular, former))\n",
+        "self.droppable = self._last_regular\n",
         network(3, *_SMALL),
     ),
     Mutant(

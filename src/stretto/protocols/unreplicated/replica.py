@@ -67,7 +67,7 @@ class Server(Replica):
 
     def on_checkpoint(self) -> None:
         """See `Replica`."""
-        self.transfer.release()
+        self.transfer.on_checkpoint()
         super().on_checkpoint()
 
     # Views
