@@ -7,6 +7,7 @@ x-replica: &replica
   image: stretto
   build: { context: .., dockerfile: deploy/Containerfile }
   restart: always
+  stop_grace_period: 10m # for the final checkpoint of a large state
   volumes: [./cluster.toml:/etc/stretto/cluster.toml:ro]
 
 services:

@@ -297,6 +297,14 @@ class SucceedingReplica(Replica, Protocol):
 
 
 @runtime_checkable
+class CheckpointingReplica(Replica, Protocol):
+    """A replica that can store its state at an orderly stop, so that its next start replays no committed call."""
+
+    def final_records(self) -> Sequence[Message]:
+        """Return records that replace all persisted ones. The replica must be in service, and must not be called afterwards."""
+
+
+@runtime_checkable
 class SkippingReplica(Replica, Protocol):
     """A replica on which an operator can skip a request whose operation does not end."""
 

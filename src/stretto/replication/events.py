@@ -16,10 +16,11 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any
 
-from stretto.core.node import Address
+from stretto.core.node import Address, Message
 from stretto.replication.messages import MadeEvents, Published, Subscribe
 from stretto.replication.news import News
 from stretto.replication.part import Part, Shared
+from stretto.replication.records import EventHistory, Outcome
 
 _KEPT_BYTES = 16_777_216
 """The bytes of events that a replica keeps."""
@@ -61,6 +62,15 @@ class Events(Part):
     def take_over(self, former: Events) -> None:
         """See `Part`. Subscribers go on where they were."""
         self.start, self.history, self._bytes = former.start, former.history, former._bytes
+
+    def replay(self, record: Message) -> None:
+        """Restore the events that were stored at an orderly stop."""
+        if isinstance(record, Outcome) and record.history is not None:
+            self.forget(record.history.start, record.history.events)
+
+    def stored_history(self) -> EventHistory:
+        """The kept events, for a final checkpoint."""
+        return EventHistory(self.start, tuple(self.history))
 
     def tell(self, news: News) -> None:
         """Keep and send newly committed events. If there are subscribers, hasten the commit of the other events."""

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from typing import ClassVar
 
+import msgspec
+
 from stretto.core.node import Message
-from stretto.replication.messages import Bootstrap, Request, StartView, StartViewChange, StoredChunk
+from stretto.replication.messages import Bootstrap, MadeEvents, Request, StartView, StartViewChange, StoredChunk
 
 
 class RolledBack(Message, frozen=True, array_like=True, tag=200, gc=False):
@@ -55,11 +57,20 @@ class EpochBegan(Message, frozen=True, array_like=True, tag=206, gc=False):
     has_state: bool
 
 
+class EventHistory(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """All committed events after position `start`, by position."""
+
+    start: int
+    events: tuple[tuple[int, MadeEvents], ...]
+
+
 class Outcome(Message, frozen=True, array_like=True, tag=207, gc=False):
     """The outcome digest at the committed position; see `stretto.replication.replay_check`. Data of version 1 and backups have none."""
 
     is_hint: ClassVar[bool] = True
     digest: int
+    history: EventHistory | None = None
+    """Only after a final checkpoint, which replaces the entries whose replay would rebuild the events."""
 
 
 RECORDS: tuple[type[Message], ...] = (

@@ -34,7 +34,7 @@ from stretto.replication.part import Handler, Part, Shared, Timer, Wish
 from stretto.replication.pending import PendingRequests
 from stretto.replication.queries import Queries
 from stretto.replication.reader import CheckpointReader
-from stretto.replication.records import Committed, EpochBegan, Outcome, RolledBack
+from stretto.replication.records import Committed, EpochBegan, EventHistory, Outcome, RolledBack
 from stretto.replication.replay_check import ReplayCheck
 from stretto.replication.results import LargeResults
 from stretto.replication.sessions import is_of_life
@@ -266,23 +266,26 @@ class Replica(ABC):
 
     def records(self) -> list[Message]:
         """The records that restore this replica's state when they are replayed."""
-        return self._records_with(self.state.records())
+        before, after = self._surrounding_records()
+        return [*before, *self.state.records(), *after]
 
-    def _records_with(self, state: Sequence[Message]) -> list[Message]:
-        others = (record for part in self.parts if part is not self.startup for record in part.records())
+    def final_records(self) -> list[Message]:
+        """See `stretto.core.node.CheckpointingReplica`."""
+        assert self.group.in_service
+        before, after = self._surrounding_records(self.events.stored_history())  # first, since the parts read the uncommitted log
+        return [*before, *self.state.final_records(), *after]
+
+    def _surrounding_records(self, history: EventHistory | None = None) -> tuple[list[Message], list[Message]]:
+        """The records before and after those of the state. The log's first hash needs the members' first incarnations."""
         began = [EpochBegan(self.group.epoch, False)] if self.group.epoch else []
-        return [
-            *began,
-            *self.startup.records(),
-            *state,
-            Outcome(self.state.outcome_at(self.state.committed)),
-            *self.records_of_view(),
-            *others,
-        ]  # the log's first hash needs the members' first incarnations, so those come before it
+        outcome = Outcome(self.state.outcome_at(self.state.committed), history)
+        others = (record for part in self.parts if part is not self.startup for record in part.records())
+        return [*began, *self.startup.records()], [outcome, *self.records_of_view(), *others]
 
     def _compact(self, pieces: Sequence[StoredChunk]) -> None:
         """Replace the persisted records by this checkpoint and the records after it."""
-        self.port.compact(self._records_with([*pieces, *self.state.records_after(pieces[-1].position)]))
+        before, after = self._surrounding_records()
+        self.port.compact([*before, *pieces, *self.state.records_after(pieces[-1].position), *after])
 
     def now_ns(self) -> int:
         """The time in nanoseconds."""

@@ -547,6 +547,18 @@ class ReplicatedState:
         """The records that give this state when they are replayed. They may replace everything that was persisted before."""
         return [*self.pieces(), *self.records_after(self.log.start if self.checkpoint is None else self.checkpoint.position)]
 
+    def final_records(self) -> list[Message]:
+        """Like `records`, with a checkpoint at the committed position. The state must not be used afterwards.
+
+        Uncommitted entries stay entries: they may have been answered, and may yet be rolled back.
+        """
+        uncommitted = self.records_after(self.committed)
+        self.persist = None  # the rollback only exposes the committed state, and must not reach the disk
+        self.checkpoints.release_all()
+        self.roll_back_to(self.committed)
+        self.request_checkpoint(self.committed)
+        return [*self.pieces(), *uncommitted]
+
     def records_after(self, position: int) -> list[Message]:
         """The records that follow a checkpoint at this position: the later entries, and the committed position."""
         return [*self.log.entries(position + 1), Committed(self.committed, self.committed_in_view)]

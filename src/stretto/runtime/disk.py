@@ -103,10 +103,24 @@ class Disk:
 
     def discard(self) -> None:
         """Remove all records, durably. No node may have used this disk yet. Raises StorageFailure."""
-        self._store.compact(())
-        compaction = self._store.sync()
-        assert compaction is not None
-        compaction.run()
+        self._store.replace(())
+
+    async def finish_compactions(self) -> None:
+        """Wait for the running compaction, and begin no other. The node must have stopped; the loop has no worker threads afterwards."""
+        self._cancel_timers()
+        await asyncio.get_running_loop().shutdown_default_executor()
+
+    def replace(self, records: Sequence[Message]) -> None:
+        """Replace all records, after `finish_compactions`. Raises StorageFailure; the old records are intact then."""
+        try:
+            self._store.replace(records)
+        finally:
+            self.ballast.hold(self.files.data_bytes())  # the next start needs space for a copy
+
+    @property
+    def is_short_of_space(self) -> bool:
+        """Whether the disk is so full that the replica limits requests, or has given up a write."""
+        return self.ballast.room_bytes is not None or self._is_given_up
 
     def keep(self, name: str, content: bytes) -> None:
         """Write a small file beside the data, and again if another program deletes it. Raises StorageFailure.
@@ -310,10 +324,13 @@ class Disk:
 
     def close(self) -> None:
         """Release the directory, so that another process can use it."""
+        self._cancel_timers()
+        self.files.close()
+
+    def _cancel_timers(self) -> None:
         for look in (self._look, self._files_look):
             if look is not None:
                 look.cancel()
-        self.files.close()
 
 
 def _is_of_first_members(content: bytes, config: ClusterConfig) -> bool:

@@ -27,7 +27,7 @@ class Leaving:
         self._end = end
 
     def begin(self, signal: str) -> None:
-        """Begin to leave, because of a signal. A second signal ends the process at once."""
+        """Begin to leave, because of a signal. A second signal ends the wait for a successor."""
         if self.signal is not None:
             return self._end(signal)
         self.signal = signal

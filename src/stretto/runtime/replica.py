@@ -32,6 +32,7 @@ from stretto.runtime.disk import Disk, is_damaged, open_disk
 from stretto.runtime.epochs import EPOCH, LastEpoch, check_same_cluster, read_epoch, write_epoch
 from stretto.runtime.failures import Failures
 from stretto.runtime.files import DirectoryFiles
+from stretto.runtime.final_checkpoint import write_final_checkpoint
 from stretto.runtime.garbage import collected_between_turns
 from stretto.runtime.hangup import surviving_hangups
 from stretto.runtime.host import NodeHost
@@ -368,8 +369,11 @@ async def _serve(
                 disk.sync(loop, with_hints=True)
         if isinstance(reason, Membership) and not signals:
             return node, reason, _patiently(failures, _PATIENCE_S, host.sockets.duplicate)
-        report(f"{role.kind} ends", {role.kind: role.number, "signal": leaving.signal})
-        return None
+        has_failed, host.wire.stopped = host.wire.stopped, True
+    if disk is not None and not has_failed:  # with closed ports, so that no peer or client waits for this replica
+        await write_final_checkpoint(node, disk)
+    report(f"{role.kind} ends", {role.kind: role.number, "signal": leaving.signal})
+    return None
 
 
 def _patiently(failures: Failures, patience_s: float, step: Callable[[], _T]) -> _T:

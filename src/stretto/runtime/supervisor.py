@@ -1,4 +1,4 @@
-"""The notice to systemd that a process is ready."""
+"""Notifications to systemd: that a process is ready, or needs more time to stop."""
 
 from __future__ import annotations
 
@@ -35,7 +35,16 @@ async def tell_once_recovered(status: Callable[[], str | None], guard: VersionGu
 
 def tell_supervisor() -> None:
     """Say that the process is ready, if a unit of systemd with `Type=notify` waits for that."""
+    _notify(b"READY=1")
+
+
+def extend_timeout(seconds: int) -> None:
+    """Ask systemd to wait this long from now on before it kills a process that is stopping."""
+    _notify(b"EXTEND_TIMEOUT_USEC=%d" % (seconds * 1_000_000))
+
+
+def _notify(message: bytes) -> None:
     place = os.environ.get("NOTIFY_SOCKET")
     if place:
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
-            supervisor.sendto(b"READY=1", place.replace("@", "\0", 1) if place.startswith("@") else place)
+            supervisor.sendto(message, place.replace("@", "\0", 1) if place.startswith("@") else place)

@@ -230,6 +230,14 @@ class Store:
         """
         self._compacted = (list(records), len(self._burst))
 
+    def replace(self, records: Sequence[Message]) -> None:
+        """Replace all records by these, durably. A crash leaves the old or the new ones. Raises StorageFailure."""
+        self.compact(records)
+        compaction = self.sync()
+        if compaction is None:
+            raise StorageFailure(f"{self._files.place}: an earlier checkpoint could not be completed")
+        compaction.run()
+
     def sync(self) -> Compaction | None:
         """Make everything that was appended durable, as one unit: after a crash either all of it exists or none.
 

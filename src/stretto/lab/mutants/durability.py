@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import disks, steady
+from stretto.lab.mutants.hunters import disks, scenario, steady
 from stretto.lab.mutants.mutant import Mutant
 
 _VIEWS = "stretto.replication.view_change"
@@ -61,6 +61,22 @@ MUTANTS = (
         "return [*self.log.entries(position + 1), Committed(self.committed, self.committed_in_view)]",
         "return [*self.log.entries(position + 1, self.committed), Committed(self.committed, self.committed_in_view)]",
         disks(),
+    ),
+    Mutant(
+        "stop-forgets-what-is-speculative",
+        "The records that replace the log at an orderly stop include the uncommitted entries",
+        _STATE,
+        "return [*self.pieces(), *uncommitted]",
+        "return [*self.pieces(), *self.records_after(self.committed)]",
+        steady("terminate", durability="disk"),
+    ),
+    Mutant(
+        "stop-persists-its-rollback",
+        "A kill during the final checkpoint leaves the uncommitted entries on disk",
+        _STATE,
+        "self.persist = None  # the rollback",
+        "pass  # the rollback",
+        scenario("test_final_checkpoints.py::test_an_answered_call_that_is_not_committed_survives_the_stop"),
     ),
     Mutant(
         "installed-checkpoint-not-persisted",

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from random import Random
 from typing import TypeAlias
 
-from stretto.core.node import Address, Message
+from stretto.core.node import Address, CheckpointingReplica, Message
 from stretto.lab.simulation.disk import Disk, DiskTimes
 from stretto.lab.simulation.lifecycle import in_service
 from stretto.lab.simulation.world import Costs, Machine, World
@@ -35,6 +36,7 @@ class DurableMachine(Machine):
         """Open the store. This takes no virtual time: it counts as a part of the time that the machine was down."""
         store = self._open_store(self.disk)
         self.disk.take_spent_ns()
+        self._compaction: Compaction | None = None  # the last one that has begun
         self._written = store.found  # a crash may still undo the opening
         return store
 
@@ -81,6 +83,17 @@ class DurableMachine(Machine):
         super().crash()
         self.disk.crash()
 
+    def terminate(self, *, is_killed: bool) -> None:
+        """Stop in order, with a final checkpoint. `is_killed`: the machine crashes at some point while it writes that."""
+        if isinstance(self.node, CheckpointingReplica) and self.node.standing is not None:
+            with suppress(StorageFailure):
+                if self._compaction is not None and not self._compaction.done:
+                    self._compaction.run()
+                self._store.replace(self.node.final_records())
+                if not is_killed:
+                    self.disk.settle()
+        self.crash()
+
     def persist(self, record: Message) -> None:
         """See `stretto.core.node.Port`."""
         self._store.append(record)
@@ -100,6 +113,7 @@ class DurableMachine(Machine):
         except StorageFailure as failure:
             self._fail(failure)
             return
+        self._compaction = compaction or self._compaction
         self._work_for(spent + self.disk.take_spent_ns(), self._synced, compaction)
 
     def _synced(self, incarnation: int, compaction: Compaction | None) -> None:

@@ -9,6 +9,7 @@
 - `sequencer_restart`: sequencers crash and restart with no state, possibly all of them at once;
 - `notice`: replicas get notices of crashes, some of them late, and false notices of members that run. Without it, all crashes are silent;
 - `kill`, `power_cut`: crashes of replicas with disks, which keep their state; a write in progress is torn;
+- `terminate`: orderly stops of replicas with disks, which write a final checkpoint;
 - `attacker`: records datagrams and sends them again, also changed and to others. The cluster has keys then;
 - `slow_disk`, `disk_full`, `failing_sync`, `bit_flip`: of disks. `bit_flip` counts as lost state;
 - `old_copy`: a disk is exchanged for an older copy of it; `damaged_state`: a state changes without an operation. The replica must notice
@@ -32,7 +33,7 @@ from stretto.core.trace import FaultBegun, FaultEnded
 from stretto.lab.simulation.faults.attacker import Attacker
 from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, Strength, Stricken, log_uniform
 from stretto.lab.simulation.faults.clocks import ClocksSet, PausedVirtualMachine, Sleep
-from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, LateBegin, PowerCut, Restart, SequencerRestart
+from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, LateBegin, PowerCut, Restart, SequencerRestart, Terminate
 from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
 from stretto.lab.simulation.faults.epochs import NoNews, OldFile
 from stretto.lab.simulation.faults.machines import ClockDrift, DamagedState, Member, Pause, RollOut, Skip, SlowNode, WrongClock
@@ -71,6 +72,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     "paused_vm": (PausedVirtualMachine,),
     "restart": (Restart,),
     "kill": (Kill,),
+    "terminate": (Terminate,),
     "power_cut": (PowerCut,),
     "slow_disk": (SlowDisk,),
     "disk_full": (DiskFull, ScarceRoom),

@@ -6,6 +6,7 @@ from typing import Any
 
 from stretto.core.beginning import Begin
 from stretto.core.node import Address
+from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.faults.base import MILLISECOND, SHORTEST_NS, Fault, MachineFault, log_uniform
 from stretto.lab.simulation.lifecycle import Lifecycle
 from stretto.lab.simulation.world import Machine
@@ -119,6 +120,20 @@ class Kill(MachineFault):
     def end(self) -> None:
         """Restart it."""
         self.lifecycle.restart(self.machine)
+
+
+class Terminate(Kill):
+    """A replica stops in order, and restarts from its final checkpoint. Sometimes it is killed while it writes that."""
+
+    def begin(self) -> dict[str, Any] | None:
+        """Stop one that keeps its state."""
+        candidates = [machine for machine in self.lifecycle.may_crash() if machine.served]
+        if not candidates:
+            return None
+        machine, is_killed = self.choose(candidates), self.random.random() < 0.25
+        assert isinstance(machine, DurableMachine)
+        machine.terminate(is_killed=is_killed)
+        return {"is_killed": is_killed}
 
 
 class PowerCut(Fault):
