@@ -5,5 +5,6 @@ clients, load, recording  the client processes, the load that each makes, and wh
 histogram, report         latencies in bounded memory, and all figures of a measurement
 comparison, plots         several results side by side, as tables and as pictures
 latency_floor, machine    a bare echo, and the machine that was measured on
+writes, writer, peers     writes of ordinary worker processes, beside Redis and etcd
 simulated, testbed        the same figures in simulation, and on the switches of a testbed
 """

@@ -101,11 +101,16 @@ def alternately(this: Measure, other: Measure) -> Callable[[int], Pair]:
 
 
 def _figure(values: Sequence[tuple[float, float]]) -> dict[str, float | None]:
-    ratios = sorted(mine / others for mine, others in values)
+    this, other = (median(side) for side in zip(*values, strict=True))
+    return {"this": this, "other": other, **median_ratio(values)}
+
+
+def median_ratio(pairs: Sequence[tuple[float, float]]) -> dict[str, float | None]:
+    """The median `ratio` within these pairs, and its 95% confidence interval `from`, `to`, which is None with fewer than six pairs."""
+    ratios = sorted(mine / others for mine, others in pairs)
     rank = _rank(len(ratios))
     low, high = (None, None) if rank is None else (ratios[rank], ratios[-1 - rank])
-    this, other = (median(side) for side in zip(*values, strict=True))
-    return {"this": this, "other": other, "ratio": median(ratios), "from": low, "to": high}
+    return {"ratio": median(ratios), "from": low, "to": high}
 
 
 def _rank(count: int) -> int | None:

@@ -6,14 +6,11 @@ import sys
 from collections.abc import Mapping
 from contextlib import ExitStack, nullcontext
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
-from shutil import which
 from statistics import median
 from typing import Any
 
-from stretto.core.errors import StrettoError
-from stretto.lab.bench import caller
+from stretto.lab.bench import caller, peers
 from stretto.lab.bench.against import Side
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress
@@ -42,13 +39,8 @@ def _echo(stack: ExitStack) -> Variant:
 
 
 def _redis(stack: ExitStack) -> Variant:
-    [port] = free_ports("127.0.0.1", 1)
-    server = stack.enter_context(running(["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--daemonize", "no"]))
-    assert server.stdout is not None
-    while "eady to accept" not in server.stdout.readline():
-        if server.poll() is not None:
-            raise StrettoError("redis-server does not start")
-    return calling(stack, "SET of one Redis", "set", str(port), [server.pid])
+    redis = peers.start_redis(stack)
+    return calling(stack, "SET of one Redis", "set", redis.address, redis.processes)
 
 
 def _store(stack: ExitStack, name: str, side: Side, *, awaits: bool) -> list[Variant]:
@@ -60,7 +52,7 @@ def _store(stack: ExitStack, name: str, side: Side, *, awaits: bool) -> list[Var
 
 def has_redis() -> bool:
     """Whether redis-server and redis-py are installed."""
-    return which("redis-server") is not None and find_spec("redis") is not None
+    return peers.missing("redis") is None
 
 
 def compare(sides: Mapping[str, Side], windows: int, progress: Progress, profile: Path | None = None) -> dict[str, Any]:

@@ -62,10 +62,7 @@ class Plan:
         if not self.client_processes <= self.sessions <= config.limits.max_sessions:
             reason = f"{self.sessions} sessions; at least one for each client process ({self.client_processes}), "
             raise ConfigurationError(reason + f"and at most max_sessions ({config.limits.max_sessions})", key="--sessions")
-        if not 0 < self.seconds <= 3_600:
-            raise ConfigurationError(f"{self.seconds} seconds cannot be measured; more than 0, at most 3600", key="--seconds")
-        if not 0 <= self.warm_up_s <= 3_600:
-            raise ConfigurationError(f"{self.warm_up_s} seconds is not a valid time to warm up; 0 to 3600", key="--warm-up")
+        self.check_durations()
         if self.rate_ops_s is not None and not 0 < self.rate_ops_s <= GREATEST_RATE:
             reason = f"{self.rate_ops_s:g} operations a second is not a valid rate; more than 0, at most {GREATEST_RATE:,.0f}"
             raise ConfigurationError(reason, key="--rate")
@@ -87,6 +84,13 @@ class Plan:
             reason = f"max_request_bytes is {config.limits.max_request_bytes}; the load has an operation of {longest}"
             raise ConfigurationError(reason, key="limits.max_request_bytes")
         return self
+
+    def check_durations(self) -> None:
+        """Raise ConfigurationError if `seconds` or `warm_up_s` is out of range."""
+        if not 0 < self.seconds <= 3_600:
+            raise ConfigurationError(f"{self.seconds} seconds cannot be measured; more than 0, at most 3600", key="--seconds")
+        if not 0 <= self.warm_up_s <= 3_600:
+            raise ConfigurationError(f"{self.warm_up_s} seconds is not a valid time to warm up; 0 to 3600", key="--warm-up")
 
     def sessions_of(self, process: int) -> int:
         """The number of sessions of this client process: an even share. The first processes have one more if there is a remainder."""

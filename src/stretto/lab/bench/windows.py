@@ -57,9 +57,9 @@ class Variant:
 
     def measure(self, calls: int) -> dict[str, float]:
         """The figures of one window with this number of calls."""
-        before = [_spent_ns(server) for server in self.servers]
+        before = [spent_ns(server) for server in self.servers]
         window: dict[str, float] = msgspec.json.decode(self.ask(f"{calls}\n"))
-        spent = [_spent_ns(server) - began_ns for server, began_ns in zip(self.servers, before, strict=True)]
+        spent = [spent_ns(server) - began_ns for server, began_ns in zip(self.servers, before, strict=True)]
         return window | {"server_cpu_us": mean(spent) / calls / 1e3}
 
     def parts(self, window: Callable[[], object], windows: int, file: Path, figures: Mapping[str, float]) -> dict[str, dict[str, float]]:
@@ -81,7 +81,8 @@ def _tasks(process: int) -> list[int]:
     return [int(task) for task in os.listdir(f"/proc/{process}/task")]
 
 
-def _spent_ns(process: int) -> int:
+def spent_ns(process: int) -> int:
+    """The CPU time that the threads of a process have used."""
     return sum(int(Path(f"/proc/{process}/task/{task}/schedstat").read_text().split()[0]) for task in _tasks(process))
 
 
@@ -188,9 +189,14 @@ def cluster_of(stack: ExitStack, name: str, side: Side, *options: str) -> tuple[
 
     def manage(*words: str) -> None:
         command = [sys.executable, "-P", "-m", "stretto", "cluster", *words]
-        done = subprocess.run(command, env=side.environment(), capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise StrettoError(f"{name}: stretto cluster {words[0]}: {(done.stderr.strip().splitlines() or ['failed'])[-1]}")
+        with interrupts_blocked():
+            process = subprocess.Popen(command, env=side.environment(), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+        try:
+            _, errors = process.communicate()
+        finally:
+            process.wait()  # also after Ctrl-C: a command that is cut short may leave replicas running
+        if process.returncode:
+            raise StrettoError(f"{name}: stretto cluster {words[0]}: {(errors.strip().splitlines() or ['failed'])[-1]}")
 
     manage("init", directory, *options, *(() if side.ring is None else ("--keys",)))
     stack.callback(manage, "down", directory)
