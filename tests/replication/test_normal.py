@@ -1,4 +1,4 @@
-"""A replica does the same with its normal case closed, in Python, and in C."""
+"""A replica does the same in its normal case as on the general way."""
 
 from __future__ import annotations
 
@@ -19,12 +19,13 @@ from stretto.core.state_machine import Interrupted, encode
 from stretto.replication import normal
 from stretto.replication.log import encode_entry
 from stretto.replication.messages import Request
-from stretto.replication.normal import NormalCase, PlainNormalCase, SpeculatingReplica
+from stretto.replication.normal import NeverOpen, NormalCase
 from stretto.testing import Stage, stage
 from stretto.testing.stage import InFlight
 
 SEED = int(os.environ.get("STRETTO_SEED", "1"))
-KINDS = list(dict.fromkeys([PlainNormalCase, NormalCase]))
+
+pytestmark = pytest.mark.skipif(NormalCase is NeverOpen, reason="the C extension is not built")
 
 
 class Machine:
@@ -79,10 +80,8 @@ def history(protocol, seed, kind, monkeypatch):
     """All that a random schedule lets replicas hold and send, step by step; and how many entries took the general way."""
     rng, seen, appended = Random(seed), [], Counter()
     with monkeypatch.context() as patch:
-        patch.setattr(normal, "NormalCase", kind or PlainNormalCase)
+        patch.setattr(normal, "NormalCase", kind)
         patch.setattr(stage, "CLIENT_BASE", FIRST_READER - 2)  # the third client may only read
-        if kind is None:
-            patch.setattr(SpeculatingReplica, "terms", lambda self: None)
         world = Stage(catalog.protocol(protocol), 3, Machine, limits=Limits(sync_operations=11, checkpoint_operations=29))
         clients = [world.client() for _ in range(3)]
         for replica in world.replicas:
@@ -119,19 +118,16 @@ def held_by(replica):
 @pytest.mark.parametrize("protocol", ["speculative", "adaptive"])
 @pytest.mark.parametrize("seed", all_if_thorough(range(SEED, SEED + 2), SEED))
 def test_both_ways_change_a_replica_alike(protocol, seed, monkeypatch):
-    expected, general = history(protocol, seed, None, monkeypatch)
-    for kind in KINDS:
-        seen, left = history(protocol, seed, kind, monkeypatch)
-        for step, (mine, theirs) in enumerate(zip(seen, expected, strict=False)):
-            assert mine == theirs, f"{kind}, step {step}; STRETTO_SEED={seed}"
-        assert len(seen) == len(expected)
-        assert left < general - 10, "the normal case was hardly open"
+    expected, general = history(protocol, seed, NeverOpen, monkeypatch)
+    seen, left = history(protocol, seed, NormalCase, monkeypatch)
+    for step, (mine, theirs) in enumerate(zip(seen, expected, strict=True)):
+        assert mine == theirs, f"step {step}; STRETTO_SEED={seed}"
+    assert left < general - 10, "the normal case was hardly open"
 
 
-@pytest.fixture(params=KINDS)
-def opened(request, monkeypatch):
+@pytest.fixture
+def opened():
     """A stage whose replicas have their normal cases open, and its client."""
-    monkeypatch.setattr(normal, "NormalCase", request.param)
     world = Stage(catalog.protocol("adaptive"), 3, Machine)
     client = world.client()
     for _ in range(3):
@@ -186,7 +182,6 @@ def test_a_copy_of_a_replica_has_its_own_open_normal_case(opened, monkeypatch):
     assert copy.state.log.last == original.state.log.last + 1
 
 
-@pytest.mark.skipif(NormalCase is PlainNormalCase, reason="the C extension is not built")
 def test_wrong_use_raises(opened):
     world, client = opened
     terms, case = world.replicas[0].terms(), NormalCase()

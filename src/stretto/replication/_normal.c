@@ -1,4 +1,4 @@
-/* The normal case of a replica: the class PlainNormalCase of stretto.replication.normal, with `Log.append` written out.
+/* The normal case of a replica: the gate, `place` and `ReplicatedState.append` in one function; see stretto.replication.normal.
  *
  * It keeps no part of the replica's state. It appends to the lists of the log and sets its attributes, as Python does.
  */
@@ -23,7 +23,7 @@ typedef struct {
     PyObject *replica, *executing;
     PyObject *tuple; /* NULL while the normal case is closed */
     Terms terms;
-    char follows_request;
+    char follows_request; /* opening costs about what one request saves, so a lone request opens nothing */
 } NormalCase;
 
 /* What is taken from Python once */
@@ -352,7 +352,7 @@ NormalCase_dealloc(NormalCase *self)
 
 static PyTypeObject NormalCase_type = {
     PyVarObject_HEAD_INIT(NULL, 0).tp_name = "stretto.replication._normal.NormalCase",
-    .tp_doc = "See stretto.replication.normal.PlainNormalCase.",
+    .tp_doc = "Takes all messages of `replica`; see stretto.replication.normal.",
     .tp_basicsize = sizeof(NormalCase),
     .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC,
     .tp_new = PyType_GenericNew,

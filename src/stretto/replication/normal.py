@@ -11,6 +11,8 @@ a request, the replica caches them as `Terms`, and the next requests take a shor
 holds for the next, and no other code has to know of it. Both ways change the replica alike and send the same answer.
 
 A request takes the general way if it has several operations, which share its cost, or if the replica has a disk, which costs far more.
+
+The short way is `_normal.c`. In Python it would save nothing, so the general way is both its reference in the tests and its fallback.
 """
 
 from __future__ import annotations
@@ -23,12 +25,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from stretto.core.membership import Place
 from stretto.core.node import Address, Message
 from stretto.core.protocol import Start
-from stretto.core.results import LARGE
-from stretto.core.roles import FIRST_READER
-from stretto.core.state_machine import Interrupted, InterruptibleMachine, Undo
+from stretto.core.state_machine import InterruptibleMachine, Undo
 from stretto.replication.execution import shorten
 from stretto.replication.group import Status
-from stretto.replication.log import Log, encode_entry
+from stretto.replication.log import Log
 from stretto.replication.messages import Request
 from stretto.replication.peer import PeerReplica
 from stretto.replication.sessions import SessionRecord
@@ -70,74 +70,26 @@ class Terms(NamedTuple):
     rest: tuple[Any, ...]
 
 
-class PlainNormalCase:
-    """Takes all messages of `replica`. `_normal.c` has the same class; this one is its reference, and serves without a compiler.
-
-    `terms`: None while the normal case is closed. `executing`: the request whose operation runs now; the log does not have it yet.
-    """
+class NeverOpen:
+    """Stands in for `_normal.NormalCase` where that is not compiled: every message takes the general way."""
 
     replica: SpeculatingReplica
+    terms: Terms | None = None  # None while the normal case is closed
+    executing: Request | None = None  # the request whose operation runs in the normal case now; the log does not have it yet
 
-    def __init__(self) -> None:
-        self.terms: Terms | None = None
-        self.executing: Request | None = None
-        self.follows_request = False  # opening costs about what one request saves, so a lone request opens nothing
-
-    def on_message(self, source: Address, request: Any) -> None:
-        """See `stretto.core.node.Node`."""
-        terms = self.terms
-        if terms is None or type(request) is not Request:
-            return self._take_general_way(source, request)
-        state, log, record = terms.state, terms.log, terms.records.get(request.session)
-        if not (
-            record is not None
-            and request.number > record.number
-            and terms.clients_from <= source == request.client == record.opening.client < FIRST_READER
-            and len(request.operations) == 1
-            and request.time_ns <= terms.limit_ns
-            and log.last + 1 < terms.until
-            and log.size + len(encode_entry(request)) < terms.until_bytes
-        ):
-            return self._take_general_way(source, request)
-        time_ns = max(request.time_ns, state.time_ns)
-        self.executing = request
-        try:
-            result, undo = terms.execute(request.operations[0], time_ns, request.entropy)
-        except Interrupted:
-            self.executing = self.terms = None
-            return self.replica.on_interrupted(request, 0)
-        finally:
-            self.executing = None
-        if len(result) > LARGE:
-            result, undo = self.replica.on_large(result, undo)
-        summary, results = log.append(request), (result,)
-        for column, item in zip(terms.columns[-3:], (results, () if undo is None else (undo,), record), strict=True):
-            column.append(item)
-        if time_ns != request.time_ns:
-            terms.times[log.last] = time_ns
-        state.time_ns, state.operations = time_ns, state.operations + 1
-        terms.records[request.session] = SessionRecord(request.number, log.last, results, record.opening)
-        terms.send(source, terms.reply(terms.view, log.last, summary, request.session, request.number, results, *terms.rest))
-        if terms.made_events:
-            self.terms = None
-            self.replica.on_published()
-        return None
-
-    def _take_general_way(self, source: Address, message: Any) -> None:
-        self.terms = None
-        self.replica.gate.on_message(source, message)
-        if self.follows_request and type(message) is Request and len(message.operations) == 1:
-            self.terms = self.replica.terms()
-        self.follows_request = type(message) is Request
+    @property
+    def on_message(self) -> Callable[[Address, Any], None]:
+        """The function that takes all messages of `replica`."""
+        return self.replica.gate.on_message
 
 
 if TYPE_CHECKING:
-    NormalCase = PlainNormalCase
+    NormalCase = NeverOpen
 else:
     try:
         from stretto.replication._normal import NormalCase
     except ImportError:
-        NormalCase = PlainNormalCase
+        NormalCase = NeverOpen
 
 
 class SpeculatingReplica(PeerReplica):
