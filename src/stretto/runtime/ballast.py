@@ -23,6 +23,7 @@ from threading import Lock
 from time import monotonic, sleep
 from typing import Any
 
+from stretto.runtime.permissions import open_private
 from stretto.storage.files import NoRoom
 
 BALLAST = "ballast"
@@ -228,7 +229,7 @@ class Ballast:
             os.fsync(file.fileno())  # some file systems free the room only now
 
     def _open(self, name: str, flags: int) -> int:
-        return os.open(name, flags, 0o600, dir_fd=self._descriptor)
+        return open_private(name, flags, dir_fd=self._descriptor)
 
     def _details(self) -> dict[str, Any]:
         return {"directory": str(self._directory), "left_bytes": max(0, self._left)}

@@ -21,6 +21,7 @@ from stretto.core.protocol import ProtocolDefinition
 from stretto.runtime.ballast import BALLAST
 from stretto.runtime.epochs import EPOCH
 from stretto.runtime.files import DirectoryFiles, ReadOnlyDirectory
+from stretto.runtime.permissions import PRIVATE_DIRECTORY
 from stretto.storage.contents import is_data_file, read_contents
 from stretto.storage.files import Corrupt, NoRoom, ReadableFiles, StorageFailure
 from stretto.storage.format import BadHeader, Identity, OtherVersion, decode_header
@@ -418,7 +419,7 @@ def _move_files(data: Path, aside: Path) -> None:
     with closing(DirectoryFiles(data)) as files:
         if _MARK not in files.names():
             files.replace(_MARK, [b"a repair was interrupted"])
-        aside.mkdir()
+        aside.mkdir(PRIVATE_DIRECTORY)
         for name in files.names():
             if name in (EPOCH, _OBSERVED) or is_data_file(name):
                 (data / name).rename(aside / name)

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 from stretto.core.errors import ConfigurationError
 from stretto.runtime.ballast import NO_ROOM, Ballast
 from stretto.runtime.histogram import Histogram
+from stretto.runtime.permissions import PRIVATE_DIRECTORY, open_private
 from stretto.storage.contents import generation_of, is_data_file
 from stretto.storage.files import NoRoom, StorageFailure
 from stretto.storage.format import CHECKPOINT, SEGMENT
@@ -87,8 +88,8 @@ class ReadOnlyDirectory:
 def _make(directory: Path) -> None:
     """Make the directory and its parents durably, so that they exist after a power failure."""
     missing = [place for place in (directory, *directory.parents) if not place.exists()]
-    directory.mkdir(parents=True, exist_ok=True)
-    for made in missing:
+    for made in reversed(missing):
+        made.mkdir(PRIVATE_DIRECTORY, exist_ok=True)
         with ExitStack() as opened:
             os.fsync(_opened_directory(made.parent, opened))
 
@@ -161,7 +162,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         self._keep_spares()
 
     def _opener(self, name: str, flags: int) -> int:
-        return os.open(name, flags, 0o666, dir_fd=self._descriptor)
+        return open_private(name, flags, dir_fd=self._descriptor)
 
     def _keep_spares(self) -> None:
         """Keep some descriptors for files that must be opened when the process, or the system, has too many open."""
@@ -326,7 +327,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         """Whether the directory exists. If it was deleted, make it again, unless its parent has gone too or other files are there now."""
         with self._making, suppress(OSError):
             if not os.fstat(self._descriptor).st_nlink:
-                self._directory.mkdir(exist_ok=True)
+                self._directory.mkdir(PRIVATE_DIRECTORY, exist_ok=True)
                 with ExitStack() as opened:
                     new, parent = (_opened_directory(place, opened) for place in (self._directory, self._directory.parent))
                     if os.listdir(new):

@@ -36,6 +36,7 @@ from stretto.runtime.epochs import EPOCH
 from stretto.runtime.identity import IDENTITY
 from stretto.runtime.local_members import any_member_runs, file_names, is_of_removed_member, outdated, with_latest_members
 from stretto.runtime.metrics import metrics_or_none, spoken_name
+from stretto.runtime.permissions import open_private
 from stretto.runtime.pid_file import PidFile
 from stretto.runtime.ports import free_ports, user_of
 from stretto.runtime.status import DOING
@@ -417,7 +418,7 @@ class LocalCluster:
     @contextmanager
     def _log(self, address: int) -> Iterator[IO[bytes]]:
         try:
-            with self.logs[address].open("ab") as log:
+            with open(self.logs[address], "ab", opener=open_private) as log:
                 yield log
         except OSError as error:
             raise ConfigurationError(f"cannot be written: {error.strerror}", file=self.logs[address]) from None

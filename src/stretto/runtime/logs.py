@@ -22,6 +22,7 @@ import msgspec
 from stretto.core.errors import ConfigurationError
 from stretto.core.text import escape_controls
 from stretto.runtime.failures import Failures
+from stretto.runtime.permissions import open_private
 
 _MOST_LINES = 10_000
 """The most lines that may wait to be written. Further lines are dropped."""
@@ -137,7 +138,7 @@ class LogThread(logging.Handler):
 
 def _opened(file: Path) -> int:
     """Open the file. Raises OSError, also for a named pipe that nobody reads, instead of waiting."""
-    return os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK, 0o666)
+    return open_private(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK)
 
 
 def _place(status: os.stat_result) -> tuple[int, int]:
