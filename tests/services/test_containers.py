@@ -444,3 +444,22 @@ def test_a_list_may_be_extended_by_itself() -> None:
     items._record = lambda step: room.pop()  # an endless loop fails
     items.extend(items)
     assert items[:] == [1, 2, 1, 2]
+
+
+@pytest.mark.parametrize("size", [0, 1, 40])
+def test_count_is_the_length_of_the_range(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ordered, "_MOST", 4)
+    (mapping, _), (members, _) = attached(SortedMap[int, int]()), attached(SortedSet[int]())
+    keys = Random(size).sample(range(50), size)
+    for key in keys:
+        mapping[key] = key
+        members.add(key)
+    for key in keys[: size // 2]:
+        del mapping[key]
+        members.discard(key)
+    bounds = [None, *range(-1, 52)]
+    for container in (mapping, members):
+        for start in bounds:
+            assert [container.count(start, stop) for stop in bounds] == [len(container.range(start, stop)) for stop in bounds]
+        with pytest.raises(TypeError):
+            container.count("text")

@@ -145,7 +145,7 @@ class Queues(Service):
     @query
     def count_jobs(self, queue: str) -> int:
         """The number of a queue's jobs that are ready. A job that has become due counts only after a `take_job`."""
-        return len(self.jobs_ready.range((queue, _LEAST, 0), (queue, _MOST, 0)))
+        return self.jobs_ready.count((queue, _LEAST, 0), (queue, _MOST, 0))
 
     def __has(self, number: int, attempt: int) -> bool:
         later = self.jobs_later.get(number)

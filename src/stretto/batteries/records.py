@@ -86,12 +86,14 @@ class Records(Service):
             raise BadRecord(f"a list of {limit} records; 1 to {MOST_LISTED} are possible")
         listed: list[tuple[str, Record]] = []
         start: str | None = prefix
+        page = limit
         while start is not None and len(listed) < limit:
-            found = self.records.range(start, limit=limit + 1)
-            start = found.pop()[0] if len(found) > limit else None
+            found = self.records.range(start, limit=page + 1)
+            start = found.pop()[0] if len(found) > page else None
             listed += [(key, record) for key, record in found if key.startswith(prefix) and self.__lasts(record)]
             if start is not None and not start.startswith(prefix):
                 break
+            page = min(2 * page, MOST_LISTED)  # skip a long run of expired records in few steps
         return listed[:limit]
 
     @query

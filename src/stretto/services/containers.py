@@ -238,6 +238,11 @@ class SortedMap(Map[K, V], Generic[K, V]):
         keys = islice(self._order.span(start, stop, reverse), limit) if reverse else self._order.first(limit, start, stop)
         return [(key, self._items[key]) for key in keys]
 
+    def count(self, start: K | None = None, stop: K | None = None) -> int:
+        """Return the number of keys with `start` <= key < `stop`, without visiting each one."""
+        _check(self._key_type, start, stop, None)
+        return self._order.count(start, stop)
+
     def prefix(self, prefix: K, *, limit: int | None = None) -> list[tuple[K, V]]:
         """Return the first `limit` pairs whose key (bytes, str or a tuple) begins with `prefix`, in order."""
         self._key_type.check_bound(prefix)
@@ -340,6 +345,11 @@ class SortedSet(Container, Generic[K]):
         if reverse:
             return list(islice(self._order.span(start, stop, reverse), limit))
         return self._order.first(limit, start, stop)
+
+    def count(self, start: K | None = None, stop: K | None = None) -> int:
+        """Return the number of members with `start` <= member < `stop`, without visiting each one."""
+        _check(self._type, start, stop, None)
+        return self._order.count(start, stop)
 
     def prefix(self, prefix: K, *, limit: int | None = None) -> list[K]:
         """Return the first `limit` members (bytes, str or tuples) that begin with `prefix`, in order."""

@@ -100,6 +100,13 @@ class OrderedKeys:
         place, index = self._find(key)
         return sum(map(len, self._chunks[:place])) + index
 
+    def count(self, start: Any = None, stop: Any = None) -> int:
+        """The number of keys in `span(start, stop)`, from the lengths of their chunks."""
+        chunks = self._chunks
+        first, low = (0, 0) if start is None else self._find(start)
+        last, high = (len(chunks), 0) if stop is None else self._find(stop)
+        return sum(map(len, chunks[first:last])) + high - low if (first, low) < (last, high) else 0
+
     def between(self, start: int, stop: int) -> Iterator[Any]:
         """The keys of these ranks, `start` <= rank < `stop`, in ascending order. The keys must not change during the iteration."""
         for chunk in self._chunks:
