@@ -135,6 +135,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: the state of a replica differs from that of the others; its log says where."
+      - alert: StrettoMutableAttribute
+        expr: max by (job) (stretto_warning{kind="mutable_attribute"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the service has a mutable attribute whose changes a restart loses; stretto status names it."
       - alert: StrettoHearsNoMulticast
         expr: max by (job) (stretto_warning{kind="hears_no_multicast"}) > 0
         for: 1m

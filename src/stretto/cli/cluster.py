@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -61,13 +62,23 @@ def init(
         config = redis_config(replicas, protocol, multicast=multicast, durability=durability, http=http)
     else:
         config = loopback_config(replicas, protocol, service, sequencers=sequencers, multicast=multicast, durability=durability, http=http)
-    catalog.check(config)
+    _check(config)
     if keys:
         config = _with_keys(directory, config)
     cluster = LocalCluster.create(directory, config)
     place = "" if directory == Path() else f" {directory}"
     what = f"{_count(replicas, sequencers)}, protocol {protocol}, durability {durability}"
     echo(f"{cluster.file} written: {what}. Start it with: stretto cluster up{place}")
+
+
+def _check(config: ClusterConfig) -> None:
+    """Print the warnings about the service. Raises ConfigurationError if no replica can run with this configuration."""
+    from stretto import catalog
+
+    with warnings.catch_warnings(record=True, action="default", category=UserWarning) as caught:
+        catalog.check(config)
+    for warning in caught:
+        echo(f"warning: {warning.message}", err=True)
 
 
 def _with_keys(directory: Path, config: ClusterConfig) -> ClusterConfig:
@@ -91,12 +102,11 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
 
     Replicas that died recover from the others. With durability "disk", every replica restarts from its data.
     """
-    from stretto.catalog import check
     from stretto.cli.backup import backup_for
     from stretto.runtime.local_cluster import LocalCluster
 
     cluster = LocalCluster(directory)
-    check(cluster.config)
+    _check(cluster.config)
     if restore is not None:
         backup_for(cluster.config, restore)  # all of its mistakes, before anything is started
     tell = partial(echo, err=True)

@@ -47,6 +47,14 @@ def name_in(operation: bytes) -> str:
         return ""
 
 
+def mutable_attribute_warning(attribute: str) -> str:
+    """The warning about a service's attribute, given as `Class.name`, that can hold state outside the containers."""
+    return (
+        f"{attribute} is mutable but not a container, so changes to it are not rolled back, and a restart loses them. Keep state in a"
+        " Cell, Map or other container; make a constant immutable, with frozen=True and tuples"
+    )
+
+
 def comparable(result: bytes) -> bytes:
     """What must be equal in the results of one operation on two replicas: all of it, except for the text of some failures."""
     if result[:1] == FAILURE:

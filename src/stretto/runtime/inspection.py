@@ -79,6 +79,8 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
     metrics.update(host.upkeep.metrics())
     metrics["failures"] = dict(sorted({**metrics.get("failures", {}), **host.failures.counts}.items()))  # a client counts failed calls
     metrics["turn_s"] = Histogram(host.wire.turn_counts, host.wire.turns_ns).metrics()
+    if (state := getattr(host.node, "state", None)) is not None:
+        metrics["mutable_attributes"] = getattr(state.machine, "mutable_attributes", [])
     metrics["sealed"] = host.sealing is not None
     if host.sealing is not None and isinstance(host.sealing.keys, Ring):
         metrics["ring"] = host.sealing.keys.fingerprint

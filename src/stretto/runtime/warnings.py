@@ -16,6 +16,7 @@ from stretto.core.beginning import advice
 from stretto.core.config import OBSERVER, ClusterConfig
 from stretto.core.http import host_and_port
 from stretto.core.leases import STEERING
+from stretto.core.state_machine import mutable_attribute_warning
 from stretto.runtime.inquiry import members_in, other_life
 from stretto.runtime.inspection import WAITING_FOR_DISK, WAITING_FOR_ROOM
 from stretto.runtime.metrics import is_normal, spoken_name
@@ -380,6 +381,13 @@ def different_state(seen: Seen) -> Iterator[str]:
             yield f"{seen.name(address)} says that the state of replica {other} differs from that of the others"
         if unequal := metrics.get("unequal"):
             yield f"the checkpoint of {seen.name(address)} differs from that of {seen.names(unequal)}; a recovering replica may copy either"
+
+
+@_kind("warning", "5m", "the service has a mutable attribute whose changes a restart loses; stretto status names it.")
+def mutable_attribute(seen: Seen) -> Iterator[str]:
+    if seen.config.protocol != OBSERVER:  # it runs the same code as the members
+        attributes = {attribute for metrics in seen.replicas.values() for attribute in metrics.get("mutable_attributes", ())}
+        yield from map(mutable_attribute_warning, sorted(attributes))
 
 
 @_kind("warning", "1m", "multicasts do not reach a replica; look at IGMP snooping in the switch.")

@@ -13,6 +13,7 @@ from itertools import pairwise
 from types import FunctionType, ModuleType
 from typing import Any
 
+from stretto.core.state_machine import mutable_attribute_warning
 from stretto.services.journal import Container
 from stretto.services.signatures import restored_of
 from stretto.services.versions import code_version
@@ -31,8 +32,10 @@ def warn_of_definition(service: Any) -> None:
             warnings.warn(f"{service.__name__}.{text}", stacklevel=1)
 
 
-def warn_of_instance(service: Any) -> None:
+def warn_of_instance(service: Any, mutable_attributes: list[str]) -> None:
     """Warn of the pitfalls that show after `__init__`."""
+    for attribute in mutable_attributes:
+        warnings.warn(mutable_attribute_warning(attribute), stacklevel=1)
     _warn_of_replaced_methods(type(service))
     context = service.__stretto_context__
     for container in context.containers.values():

@@ -33,6 +33,7 @@ import msgspec
 
 from stretto.core.errors import ApplicationError, NotActive, NotPermitted, OperationFailed, OperationSkipped, ResultTooLarge
 from stretto.core.state_machine import FAILURE, Past, Refill, Undo, encode, name_in
+from stretto.services.attributes import mutable_attributes
 from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, may_hide_overflow, place_of, release_locals
 from stretto.services.interruption import is_interrupt, raise_interrupted
 from stretto.services.journal import Container, Journal, roll_back
@@ -266,7 +267,8 @@ class ServiceMachine:
     def __init__(self, service_class: type[Service]) -> None:
         self._methods = methods = _methods(service_class)
         self.service = service_class()
-        warn_of_instance(self.service)
+        self.mutable_attributes = mutable_attributes(self.service)
+        warn_of_instance(self.service, self.mutable_attributes)
         self._variables = present_variables()
         self._context = context = self.service.__stretto_context__
         self._journal = context.journal

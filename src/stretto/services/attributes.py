@@ -1,0 +1,77 @@
+"""Finds attributes of a service that can hold state outside its containers. Such state is neither undone nor stored.
+
+Values are classified by `type`, since `isinstance` would evaluate a lazy proxy.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator, MutableMapping, MutableSequence, MutableSet
+from io import IOBase
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from stretto.services.journal import Container
+
+_COLLECTIONS = (MutableMapping, MutableSequence, MutableSet)
+
+_MAX_DEPTH = 5
+"""How many levels of tuples and frozen records are searched."""
+
+_MAX_ITEMS = 100
+"""How many items of a tuple are searched. A large table must not delay a replica."""
+
+
+def plain_attributes(service: Any) -> dict[str, Any]:
+    """The attributes of a service and its classes, without containers and special names."""
+    found = {name: value for owner in (*reversed(type(service).__mro__), service) for name, value in vars(owner).items()}
+    return {name: value for name, value in found.items() if not name.startswith("__") and not issubclass(type(value), Container)}
+
+
+def mutable_attributes(service: Any) -> list[str]:
+    """The attributes that probably hold state, as `Class.name`. Lists, dicts and sets in the class body count as constant tables."""
+    return [
+        f"{type(service).__name__}.{name}"
+        for name, value in plain_attributes(service).items()
+        if is_mutable(value, count_collections=name in vars(service))
+    ]
+
+
+def is_mutable(value: Any, *, count_collections: bool = True, depth: int = 0) -> bool:
+    """Whether a value is or contains an unfrozen record, a collection, an iterator or a random number generator."""
+    kind = type(value)
+    if issubclass(kind, _COLLECTIONS):
+        return count_collections
+    if issubclass(kind, Iterator | Random):
+        return not issubclass(kind, IOBase)
+    is_frozen, fields = _as_record(value)
+    data = [field for field in fields if not _is_reference(field)]
+    if not is_frozen:
+        return bool(data) or not fields
+    return depth < _MAX_DEPTH and any(is_mutable(field, count_collections=count_collections, depth=depth + 1) for field in data)
+
+
+def _is_reference(value: Any) -> bool:
+    """Whether a value is a container, a service or a function. A record of only these is a helper without state of its own."""
+    return callable(value) or issubclass(type(value), Container) or hasattr(type(value), "__stretto_methods__")
+
+
+def _as_record(value: Any) -> tuple[bool, list[Any]]:
+    """Whether a record is frozen, and the values of its fields. Any other object counts as frozen and empty."""
+    kind: Any = type(value)
+    if issubclass(kind, tuple):
+        return True, list(value[:_MAX_ITEMS])
+    if issubclass(kind, SimpleNamespace):
+        return False, list(vars(value).values())
+    if issubclass(kind, msgspec.Struct):
+        is_frozen, names = kind.__struct_config__.frozen, list(kind.__struct_fields__)
+    elif hasattr(kind, "__dataclass_params__"):
+        is_frozen, names = kind.__dataclass_params__.frozen, [field.name for field in dataclasses.fields(kind)]
+    elif hasattr(kind, "__pydantic_validator__"):
+        is_frozen, names = kind.model_config.get("frozen", False), list(vars(value))
+    else:
+        return True, []
+    return is_frozen or not names, [getattr(value, name, None) for name in names]
