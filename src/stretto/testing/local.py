@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import warnings
 from functools import partial
 from math import isfinite
-from random import Random
+from random import Random, getstate, setstate
 from typing import Any
 
 from stretto.core.errors import OperationFailed
+from stretto.services.determinism import DeterminismCheck
 from stretto.services.service import Service, ServiceCodec, newest
 
 _START_NS = 1_000_000_000
@@ -21,11 +23,12 @@ class Local:
     the clock.)
     """
 
-    def __init__(self, service_class: type[Service], seed: int = 0) -> None:
+    def __init__(self, service_class: type[Service], seed: int = 0, *, check_determinism: bool = True) -> None:
         self._codec = ServiceCodec(service_class)
         self._machine = newest(service_class)
         self._machine.on_mistake = self._keep_mistake
         self._mistake: BaseException | None = None
+        self._determinism = DeterminismCheck(self._machine.service) if check_determinism else None
         self._random = Random(seed)
         self._now_ns = _START_NS
         for name in self._codec.methods:
@@ -51,7 +54,14 @@ class Local:
         operation = self._codec.encode(name, args, kwargs)
         self._now_ns += _CALL_NS
         self._mistake = None
-        result, _ = self._machine.execute(operation, self._now_ns, self._random.getrandbits(32))
+        entropy = self._random.getrandbits(32)
+        result, _ = self._machine.execute(operation, self._now_ns, entropy)
+        if self._determinism is not None:
+            random_state = getstate()  # a test that seeds the `random` module gets the same numbers with and without the check
+            difference = self._determinism.check(operation, self._now_ns, entropy, result)
+            setstate(random_state)
+            if difference is not None:
+                warnings.warn(difference, stacklevel=2)
         try:
             return self._codec.decode(name, result)
         except OperationFailed as failed:
@@ -62,7 +72,7 @@ class Local:
         self._mistake = error
 
 
-def local(service_class: type[Service], *, seed: int = 0) -> Local:
+def local(service_class: type[Service], *, seed: int = 0, check_determinism: bool = True) -> Local:
     """The service without a cluster: calls go through encoding, execution and roll-back as on a replica, in this process.
 
         lock = local(Lock)
@@ -72,5 +82,8 @@ def local(service_class: type[Service], *, seed: int = 0) -> Local:
 
     The clock starts at one second and moves on by a millisecond at each call, and by `advance(seconds)`. `seed`: where the service's
     randomness comes from. Raises TypeError if the class is no service.
+
+    Each call is also executed, undone and executed again on a second instance, and a UserWarning names a method whose effects differ.
+    So side effects outside the service, such as calls of a mock, happen three times. `check_determinism=False` turns that off.
     """
-    return Local(service_class, seed)
+    return Local(service_class, seed, check_determinism=check_determinism)

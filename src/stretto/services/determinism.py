@@ -1,0 +1,117 @@
+"""Detects operations that are not deterministic, without a cluster."""
+
+from __future__ import annotations
+
+import io
+import pickle
+import warnings
+from contextlib import suppress
+from copy import deepcopy
+from types import ModuleType
+from typing import Any, NamedTuple
+
+from stretto.core.state_machine import Undo, comparable, name_in
+from stretto.services.attributes import is_mutable, plain_attributes
+from stretto.services.journal import Container
+from stretto.services.service import Service, newest
+from stretto.services.versions import SINCE_MARK
+from stretto.services.writes import WriteRecorder
+
+
+class _Effects(NamedTuple):
+    """The effects of one execution."""
+
+    result: bytes
+    events: list[tuple[str, bytes]]
+    writes: dict[str, bytes]
+    """The encoded changes, by the name of their container."""
+
+
+class DeterminismCheck:
+    """Executes, undoes and re-executes each call of a service on a second instance, and compares the effects.
+
+    `service` is the instance that answers the calls. It must be new, with the newest version active, and is only read. The cost of a
+    check depends on what the call does, not on the size of the state.
+    """
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        with warnings.catch_warnings(action="ignore"):  # the first instance has given the same warnings
+            self._machine = newest(type(service))
+        self._machine.on_mistake = lambda error, place: None
+        self._writes = WriteRecorder(self._machine.service.__stretto_context__.containers)
+        self._unshared: list[str] = []
+        originals = plain_attributes(service)
+        for name, value in plain_attributes(self._machine.service).items():
+            if value is not originals.get(name):
+                self._unshared.append(name)
+            elif is_mutable(value) or _is_plain_object(value):  # shared through the class or a global: the check must not change it
+                with suppress(Exception):
+                    vars(self._machine.service)[name] = deepcopy(value)
+
+    def check(self, operation: bytes, time_ns: int, entropy: int, result: bytes) -> str | None:
+        """Repeat a call to which the service has just returned `result`. Pass every call, in order.
+
+        Returns a message that names the method, the difference and the remedy; None if there was no difference.
+        """
+        first, undo = self._execute(operation, time_ns, entropy)
+        self._machine.undo(undo)
+        second, _ = self._execute(operation, time_ns, entropy)
+        if first == second and first.result == comparable(result):
+            return None
+        service = type(self._service).__name__
+        method = f"{service}.{name_in(operation).partition(SINCE_MARK)[0]}"
+        attributes = ", ".join(f"{service}.{name}" for name in self._differing_attributes())
+        if first == second and not attributes:
+            return None  # the instances' containers differ because of an earlier call
+        difference = "another instance returned a different result" if first == second else _difference(first, second)
+        remedy = "Use self.now_ns and self.random instead of clocks, uuid4() and the like, or pass such values as arguments"
+        if attributes:
+            remedy = f"The value of {attributes} differs between instances, and is not replicated: keep it in a container, such as a Cell"
+        return f"{method} is not deterministic: {difference}. {remedy}"
+
+    def _execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[_Effects, Undo]:
+        self._machine.events.clear()
+        result, undo = self._machine.execute(operation, time_ns, entropy)
+        writes = self._writes.take()
+        if undo is None:  # a failed call has been rolled back
+            writes = {}
+        return _Effects(comparable(result), list(self._machine.events), writes), undo
+
+    def _differing_attributes(self) -> list[str]:
+        theirs, ours = vars(self._service), vars(self._machine.service)
+        return [name for name in self._unshared if _fingerprint(theirs.get(name)) != _fingerprint(ours.get(name))]
+
+
+def _is_plain_object(value: Any) -> bool:
+    """Whether a value has attributes of its own, and is neither a function nor a descriptor."""
+    kind = type(value)
+    return bool(kind.__dictoffset__ or getattr(kind, "__slots__", ())) and not callable(value) and not hasattr(kind, "__get__")
+
+
+def _difference(first: _Effects, second: _Effects) -> str:
+    if first.result != second.result:
+        effect = "returned a different result"
+    elif first.events != second.events:
+        effect = "published different events"
+    else:
+        names = sorted({name for name, _ in first.writes.items() ^ second.writes.items()})
+        effect = f"wrote different data to {', '.join(names)}"
+    return f"when it was undone and executed again, it {effect}"
+
+
+class _DataPickler(pickle.Pickler):
+    """Serializes only the data of an object, without the code and the containers to which it refers."""
+
+    def persistent_id(self, value: Any) -> str | None:
+        return "omitted" if callable(value) or issubclass(type(value), Container | Service | ModuleType) else None
+
+
+def _fingerprint(value: Any) -> bytes | None:
+    """Bytes by which objects without `__eq__` can be compared; None if the object cannot be serialized."""
+    buffer = io.BytesIO()
+    try:
+        _DataPickler(buffer).dump(value)
+    except Exception:
+        return None
+    return buffer.getvalue()
