@@ -56,7 +56,7 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: no call completes, because all replicas have other results."
+          summary: "{{ $labels.job }}: calls fail, because the replicas return different results; stretto status gives the remedy."
       - alert: StrettoForgottenMembers
         expr: min by (job) (stretto_warning{kind="forgotten_members"}) > 0
         for: 15s

@@ -49,7 +49,7 @@ def test_three_different_results_answer_nobody(cluster: LocalCluster, method: st
             getattr(client.within(1_500).service(Mistaken), method)()
     wait_for(lambda: any("outcomes differ" in log.read_text() for log in cluster.logs), "a line in a log")
     assert all(state["state"] == "running" for state in cluster.status())
-    wait_for(lambda: any("no call completes" in line for line in warnings(cluster.config, cluster.status())), "a warning in the status")
+    wait_for(lambda: any("calls fail if" in line for line in warnings(cluster.config, cluster.status())), "a warning in the status")
 
 
 @pytest.mark.thorough

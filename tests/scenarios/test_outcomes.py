@@ -19,6 +19,7 @@ from stretto.protocols.adaptive import ADAPTIVE
 from stretto.replication.messages import SEVERAL, CheckpointChunk, Commit, CompareOutcomes, Heartbeat, Outcomes, Request, StateDigest
 from stretto.replication.outcomes import independent_votes
 from stretto.replication.replica import Replica
+from stretto.runtime.warnings import completes_calls, is_whole, warned
 from stretto.testing.stage import InFlight, Stage
 
 PROTOCOLS = [name for name in catalog.protocol_names() if name != "unreplicated"]
@@ -499,3 +500,20 @@ def test_copies_get_their_votes_when_all_have_equal_checkpoints_and_else_say_who
     stage.deliver(StateDigest)
     assert tuple(replica.transfer.copied_from for replica in replicas) == ((0, 1, 2) if digest == 5 else sources)
     assert [replica.metrics()["unequal"] for replica in replicas] == ([[], [], []] if digest == 5 else [[2], [2], [0, 1]])
+
+
+@pytest.mark.parametrize("name", PROTOCOLS)
+def test_status_says_whether_calls_complete_after_all_results_differed(name: str) -> None:
+    stage, replicas, client = stage_of(name)
+    for index, replica in enumerate(replicas):
+        damage(replica, index)
+    assert not isinstance(call(stage, client, 300 * MS), bytes)
+    for replica in replicas:
+        damage(replica, 0)
+    completed = call(stage, stage.client(), 300 * MS) == b"3"
+    config = msgspec.structs.replace(replicas[0].config, protocol=name)
+    members = [{"state": "running", "metrics": replica.metrics()} for replica in replicas]
+    found = [warning for warning in warned(config, members) if warning.kind.name == "different_results"]
+    assert len(found) == 1
+    assert completes_calls(found) == completed
+    assert not is_whole(found)

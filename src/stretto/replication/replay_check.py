@@ -10,9 +10,6 @@ from stretto.core.state_machine import name_in
 from stretto.replication.records import Outcome
 from stretto.replication.state import ReplicatedState
 
-_SHOWN = 5
-"""The number of methods that an objection names."""
-
 
 class ReplayCheck:
     """Compares a state that is being replayed with the persisted outcomes. `objection`: why the replica must not go on; else empty."""
@@ -30,9 +27,12 @@ class ReplayCheck:
         elif not self.objection:
             entries = state.log.entries(max(self._equal, state.log.start) + 1, state.committed)
             names = sorted({name_in(operation) for entry in entries for operation in entry.operations} - {""})
-            calls = f" (calls of {', '.join(names[:_SHOWN])}{', ...' * (len(names) > _SHOWN)})" if names else ""
+            calls = f" (calls of {', '.join(names)})" if names else ""
             self.objection = (
-                f"the log gives other results than it gave before, at position {state.committed} at the latest{calls}. The service has"
-                " changed without a new `version`, or is not deterministic. The data is intact: start with the former code. If the other"
-                " replicas serve, you can move the data away instead. To accept the new results, restore from: stretto backup rescue"
+                f"the log gives other results than it gave before, at position {state.committed} at the latest{calls}. The data is intact."
+                " If the service has changed without a new `version`, start with the previous code. If the other replicas serve, move"
+                " this replica's data away and start it again. Otherwise: (1) make the method deterministic, without uuid4(), clocks or"
+                " state outside containers; (2) run `stretto backup rescue DIRECTORY... FILE` with all data directories; (3) move them"
+                " away; (4) run `stretto cluster up --restore FILE`, or start each replica with `--restore FILE` and run `stretto begin`."
+                " The logged calls then get the new code's results"
             )

@@ -2,7 +2,7 @@
 
     what members tell ---> each kind of warning, in the order of this module ---> the lines that people read
 
-A kind is a function. It yields a line for each thing that is wrong, and none if all is well. The lines of a critical kind begin with "no
+A kind is a function. It yields a line for each thing that is wrong, and none if all is well. A line that reports an outage begins with "no
 call completes". deploy/prometheus-rules.yml has an alert for each kind, as `alerts` writes them.
 """
 
@@ -39,6 +39,12 @@ _DAY_SECONDS = 86_400
 
 _CLIENTS_ASK_THE_LEADER = ("multipaxos", "multipaxos-batched", "unreplicated")
 """The protocols whose clients need no multicast."""
+
+_CLIENTS_COMPARE_RESULTS = ("adaptive", "speculative", "nopaxos")
+"""The protocols in which a quorum of equal replies completes a call, even if the results of an earlier call differed."""
+
+_NO_CALL_COMPLETES = "no call completes"
+"""The beginning of every line that reports an outage."""
 
 
 class Seen:
@@ -79,7 +85,7 @@ class Seen:
 
 
 Severity = Literal["critical", "warning"]
-"""Critical: no call completes."""
+"""Critical: calls fail."""
 
 
 class Kind(NamedTuple):
@@ -136,12 +142,13 @@ def warnings(config: ClusterConfig, members: Sequence[dict[str, Any]]) -> list[s
 
 def completes_calls(found: Sequence[Warned]) -> bool:
     """Whether calls complete, as far as these warnings know."""
-    return all(kind.severity != "critical" for kind, _ in found)
+    return not any(text.startswith(_NO_CALL_COMPLETES) for _, text in found)
 
 
 def is_whole(found: Sequence[Warned]) -> bool:
     """Whether calls complete and every member that answers takes part in them, so that one may be stopped."""
-    return completes_calls(found) and all(kind.name not in ("not_in_service", "cut_off", "no_time", "several_lives") for kind, _ in found)
+    degraded = ("not_in_service", "cut_off", "no_time", "several_lives")
+    return all(kind.severity != "critical" and kind.name not in degraded for kind, _ in found)
 
 
 def alerts() -> str:
@@ -161,7 +168,7 @@ def alerts() -> str:
     )
 
 
-# No call completes
+# Calls fail
 
 
 @_kind("critical", "15s", "no call completes, because no majority of the replicas serves.")
@@ -229,14 +236,16 @@ def no_multicast(seen: Seen) -> Iterator[str]:
         )
 
 
-@_kind("critical", "15s", "no call completes, because all replicas have other results.")
+@_kind("critical", "15s", "calls fail, because the replicas return different results; stretto status gives the remedy.")
 def different_results(seen: Seen) -> Iterator[str]:
-    for address, metrics in seen.replicas.items():
-        if (position := metrics.get("undecided")) is not None:
-            yield (
-                f"no call completes: {seen.name(address)} says that all replicas have other results at position {position}; an operation"
-                " there depends on more than the service's state, such as time.time()"
-            )
+    positions = [position for metrics in seen.replicas.values() if (position := metrics.get("undecided")) is not None]
+    if positions:
+        effect = "calls fail if their results differ" if seen.config.protocol in _CLIENTS_COMPARE_RESULTS else _NO_CALL_COMPLETES
+        yield (
+            f"{effect}: no majority of the replicas agrees on the results up to position {min(positions)}; their logs show the call under"
+            ' "outcomes differ". If it uses uuid4(), time.time() or the like, make the method deterministic, then restore the cluster from'
+            " stretto backup rescue"
+        )
 
 
 @_kind("critical", "15s", "calls with this configuration are ignored: the cluster has begun anew since.")
