@@ -490,27 +490,6 @@ def test_later_members_are_followed_unless_a_majority_serves_another_life_on_pur
 
 
 @pytest.mark.parametrize(
-    ("said", "follows"),
-    [
-        ({"busy": {"for_s": 1}}, False),
-        ({}, True),
-        ({"busy": {"for_s": 1}, "epoch": 1}, True),
-        ({"busy": {"for_s": 1}, "is_ending": False}, True),
-    ],
-)
-def test_nobody_follows_the_members_that_an_earlier_release_names_while_it_may_be_storing_them(monkeypatch, said, follows):
-    """After a power cut, that leader would give the change up, and both epochs would serve."""
-    config, followed = parse(tomllib.loads(TABLES)), []
-    later = Membership(1, config.cluster_digest(), b"life", (("a", 1), ("b", 2), ("d", 4)), (1, 2, 3), 0, 0, b"")
-    metrics = {"epoch": 0, "membership": msgspec.to_builtins(later), **said}
-    monkeypatch.setattr("stretto.runtime.inquiry.ask", lambda *_: metrics)
-    monkeypatch.setattr("stretto.runtime.inquiry._answers", lambda _: [metrics, {}, {}])
-    Inquiry(SimpleNamespace(call_soon_threadsafe=lambda news: news()), config, followed.append, print, ("b", 2))._ask([1 << 16], ())
-    assert followed == [later] * follows
-    assert members_to_follow(config, [metrics, {}, {}]) == (later if follows else None)
-
-
-@pytest.mark.parametrize(
     ("life", "peers", "follows"),
     [
         (b"former", "serves serves", False),

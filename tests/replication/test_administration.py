@@ -7,7 +7,7 @@ import pytest
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.membership import Membership
 from stretto.replication.administration import IN_DOUBT, OperatorRequest
-from stretto.replication.messages import HandOver, HandOverReply, Upgrade, UpgradeReply
+from stretto.replication.messages import GetTicket, HandOver, HandOverReply, TicketReply
 from stretto.testing import RecordingPort
 
 
@@ -22,17 +22,16 @@ def lead(node: OperatorRequest[HandOverReply], port: RecordingPort, leader: int)
     node.on_timer("ask")
     probe = dict(port.take_sent())[leader]
     for _ in range(2):
-        node.on_message(leader, UpgradeReply(probe.nonce, 1, "these are not a majority"))
+        node.on_message(leader, TicketReply(probe.nonce, b"ticket"))
     ((asked, question),) = port.take_sent()
-    assert (asked, question) == (leader, HandOver(question.nonce, 2))
+    assert (asked, question) == (leader, HandOver(question.nonce, 2, b"ticket"))
     return question.nonce
 
 
 def test_it_probes_all_and_asks_the_one_that_answers() -> None:
     node, port, answers = request(3)
     ((_, probe), *_) = port.sent
-    assert isinstance(probe, Upgrade)
-    assert {0, 1, 2} <= set(probe.without)
+    assert isinstance(probe, GetTicket)
     assert port.take_sent() == [(replica, probe) for replica in range(3)]
     reply = HandOverReply(lead(node, port, 1), 2, "no")
     for source, message in ((0, probe), (3, reply), (1, HandOverReply(reply.nonce + 1, 2, ""))):

@@ -6,8 +6,8 @@ from test_clock import CLIENT, HOUR, MS, T, clock_of
 from test_timekeeping import FRESH, KEPT, STALE, asked, reply, told
 
 from stretto.replication.clock import INTERVAL_NS, ClusterClock
-from stretto.replication.messages import GetTime, TimeQuality
-from stretto.replication.readings import FRESH_NS, origin_of
+from stretto.replication.messages import GetTime
+from stretto.replication.readings import FRESH_NS
 
 
 def settled_follower():
@@ -81,26 +81,6 @@ def test_the_first_answer_after_a_silence_hastens_the_questions_only_if_the_time
     clock.on_timer()
     clock.on_time_reply(2, reply(port, STALE))
     assert (due_in_ns(port) < INTERVAL_NS // 2) == asks_soon
-
-
-def test_the_median_is_told_to_clients_and_lets_the_members_change():
-    """A member of an earlier release never says that it has our time."""
-    port, clock = clock_of(n=5)
-    for member in (1, 2):
-        clock.on_time_reply(member, reply(port, TimeQuality.MEDIAN, -HOUR))
-    port.take_sent()
-    clock.on_get_time(CLIENT, GetTime(0))
-    assert told(port) == [FRESH]
-    assert clock.is_with([1, 2], 2)
-
-
-def test_the_origin_after_the_median_is_above_the_one_before_it():
-    port, clock = clock_of()
-    clock.on_time_reply(1, replace(reply(port, FRESH), era=(0, 0, 0, 1 << 61)))
-    former = origin_of(clock.keeper.era)
-    clock.on_time_reply(1, reply(port, TimeQuality.MEDIAN))
-    clock.on_time_reply(1, reply(port, FRESH))
-    assert origin_of(clock.keeper.era) > former
 
 
 def test_a_later_era_of_the_same_origin_does_not_set_a_follower_back():

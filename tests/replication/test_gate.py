@@ -25,6 +25,7 @@ from stretto.replication.messages import (
     FetchCheckpoint,
     Follow,
     GetStartView,
+    GetTicket,
     Join,
     Prepare,
     PrepareOk,
@@ -32,7 +33,6 @@ from stretto.replication.messages import (
     StartView,
     StartViewChange,
     Suspect,
-    Upgrade,
     ViewEntered,
 )
 from stretto.replication.state import ReplicatedState
@@ -121,7 +121,7 @@ def test_a_replica_does_not_hear_its_own_messages() -> None:
     """It would acknowledge its own entries, and count that as a follower's vote."""
     refused = "from a sender that may not send it"
     assert Recorder(LEADER_LOG_RULES, index=1).take(1, prepare()) == refused
-    assert Recorder(PEER_RULES, index=1).take(1, Entries(1, [])) == refused
+    assert Recorder(PEER_RULES, index=1).take(1, Entries(1, [], b"")) == refused
 
 
 def test_a_prepare_counts_from_the_leader_of_its_view() -> None:
@@ -176,7 +176,7 @@ def test_a_replica_that_is_not_in_service_takes_no_part(status: Status) -> None:
     learned = ["learn"] if status is Status.RECOVERING else "not in service"
     for message in (PrepareOk(known, VIEW, 1, 0, False), Suspect(known, VIEW + 3), StartViewChange(known, VIEW + 3)):
         assert gate.take(2, message) == learned
-    assert gate.take(2, Fetch(1, 2)) == gate.take(2, Entries(1, [])) == ["handle"]  # the handler answers only a rescue
+    assert gate.take(2, Fetch(1, 2)) == gate.take(2, Entries(1, [], gate.group.life)) == ["handle"]  # the handler answers only a rescue
     assert (gate.take(2, BootstrapReply(1, KNOWN, KNOWN, b"")) == ["handle"]) == (status is Status.BOOTSTRAPPING)
 
 
@@ -219,9 +219,9 @@ def test_the_first_starts_of_two_lives_differ_whatever_the_lives_are_called() ->
 
 def test_what_is_for_an_operator_to_ask_is_not_for_a_replica() -> None:
     gate = Recorder(PEER_RULES)
-    assert gate.take(FIRST_CLIENT, Upgrade(1, ())) == gate.take(CLIENT, Upgrade(1, ())) == ["handle"]
+    assert gate.take(FIRST_CLIENT, GetTicket(1)) == gate.take(CLIENT, GetTicket(1)) == ["handle"]
     for source in (0, 2, SEQUENCER):
-        assert gate.take(source, Upgrade(1, ())) == "from a sender that may not send it"
+        assert gate.take(source, GetTicket(1)) == "from a sender that may not send it"
 
 
 @pytest.mark.parametrize("role", Role)
@@ -230,7 +230,7 @@ def test_only_an_admin_may_read_the_whole_state_and_wait_to_become_a_member(role
     gate, source, refused = Recorder(PEER_RULES), address_for(role, 1), "from a sender that may not send it"
     for message in (Fetch(1, 2), FetchCheckpoint(1, b"", b"", 1), Follow(b"", 0, b""), Join(("127.0.0.1", 1), 1)):
         assert gate.take(source, message) == (["handle"] if role is Role.ADMIN else refused)
-    assert gate.take(source, Entries(1, [])) == refused
+    assert gate.take(source, Entries(1, [], b"")) == refused
 
 
 def test_messages_of_sequencers() -> None:

@@ -58,7 +58,7 @@ def test_only_the_answer_of_the_observer_counts() -> None:
     program = Program()
     question = program.read(b"", 1_000)
     program.reader.on_message(1, LateReply(question.number, 9, 0, b""))
-    program.reader.on_message(0, Origin(9, b""))
+    program.reader.on_message(0, Origin(9, b"", b""))
     assert program.answers == []
     assert program.wait() == [question]
 

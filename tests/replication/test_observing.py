@@ -120,7 +120,7 @@ def test_it_finds_out_how_old_its_state_is_again_if_that_has_failed() -> None:
     """The call may end without a result; or it has one, but nothing in the log shows it any more."""
     port, calls = RecordingPort(OWN), Calls()
     node = observe(port, client=cast(Client, calls))
-    node.on_message(0, Origin(0, b"life"))
+    node.on_message(0, Origin(0, b"life", node.state.log.last_hash))
 
     def made() -> int:
         """How many calls it has made when its timer has fired."""
@@ -137,9 +137,9 @@ def test_it_finds_out_how_old_its_state_is_again_if_that_has_failed() -> None:
 def test_an_observer_that_has_become_a_member_leaves_the_state_to_the_replica():
     port = RecordingPort(OWN)
     node = observe(port)
-    node.on_message(0, Origin(0, bytes(16)))
+    node.on_message(0, Origin(0, bytes(16), node.state.log.last_hash))
     node.follow(members(1, 0, 1, 5))
-    node.on_message(0, Entries(1, [Request(OWN, OPEN_SESSION, 7, 0, 0, ())]))
+    node.on_message(0, Entries(1, [Request(OWN, OPEN_SESSION, 7, 0, 0, ())], bytes(16)))
     assert node.state.log.last == 0
 
 
@@ -147,8 +147,8 @@ def test_an_observer_takes_only_an_answer_about_its_own_log():
     """A late question of a former life can name the same position."""
     port = RecordingPort(OWN)
     node = observe(port)
-    node.on_message(0, Origin(0, bytes(16)))
-    node.on_message(0, Entries(1, [Request(OWN, OPEN_SESSION, 7, 0, 0, ())]))
+    node.on_message(0, Origin(0, bytes(16), node.state.log.last_hash))
+    node.on_message(0, Entries(1, [Request(OWN, OPEN_SESSION, 7, 0, 0, ())], bytes(16)))
     node.on_message(0, Origin(1, bytes(16), b"another history."))
     assert port.stopped is None
     node.on_message(0, Origin(1, bytes(16), node.state.log.last_hash))
@@ -158,9 +158,9 @@ def test_an_observer_takes_only_an_answer_about_its_own_log():
 def test_an_observer_stops_at_a_version_that_its_code_does_not_have():
     port = RecordingPort(OWN)
     node = observe(port)
-    node.on_message(0, Origin(0, bytes(16)))
+    node.on_message(0, Origin(0, bytes(16), node.state.log.last_hash))
     wanted = msgspec.msgpack.encode(msgspec.structs.replace(node.state.configuration, version=9))
-    node.on_message(0, Entries(1, [Request(0, CONFIGURATION, 1, 0, 0, (wanted,))]))
+    node.on_message(0, Entries(1, [Request(0, CONFIGURATION, 1, 0, 0, (wanted,))], bytes(16)))
     assert port.stopped == "version 9 of the service is active; update the code here"
 
 
@@ -177,30 +177,30 @@ def following(port):
     """An observer that knows the life of a cluster with a checkpoint every other operation."""
     config = msgspec.structs.replace(CONFIG, limits=Limits(checkpoint_operations=2))
     node = Observer(port, RecordingPort(0), config, PLACES[5], newest(Counters), LeaderClient(RecordingPort(OWN + 2), config), ignore_event)
-    node.on_message(0, Origin(0, bytes(16)))
+    node.on_message(0, Origin(0, bytes(16), node.state.log.last_hash))
     return node
 
 
 def test_an_observer_learns_of_other_members_from_the_log_once():
     port, later = RecordingPort(OWN), members(1, 0, 1, 3)
     node = following(port)
-    node.on_message(0, Entries(1, [configuration(node.state, membership=later)]))
+    node.on_message(0, Entries(1, [configuration(node.state, membership=later)], bytes(16)))
     assert port.successor == later
-    node.on_message(0, Entries(2, [configuration(node.state, max_sessions=9)]))
+    node.on_message(0, Entries(2, [configuration(node.state, max_sessions=9)], bytes(16)))
     port.successor = None
-    node.on_message(0, Entries(3, [opening(nonce) for nonce in range(1, 5)]))
+    node.on_message(0, Entries(3, [opening(nonce) for nonce in range(1, 5)], bytes(16)))
     assert (node.state.checkpoint.position > 2, port.successor) == (True, None)
 
 
 @pytest.mark.parametrize("later", [members(1, 0, 1, 3), None])
 def test_an_observer_learns_of_other_members_from_a_checkpoint(later):
     source = following(RecordingPort(OWN))
-    source.on_message(0, Entries(1, [configuration(source.state, membership=later), *map(opening, range(1, 5))]))
+    source.on_message(0, Entries(1, [configuration(source.state, membership=later), *map(opening, range(1, 5))], bytes(16)))
     port, told = RecordingPort(OWN), []
     port.succeed = told.append
     node = following(port)
     for piece in source.state.pieces():
-        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(piece)))
+        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(piece), bytes(16)))
     assert (node.state.committed > 1, told) == (True, [later] if later else [])
 
 
@@ -208,15 +208,15 @@ def test_an_observer_learns_of_other_members_from_a_checkpoint(later):
 def test_only_an_observer_with_a_disk_reads_its_checkpoints(durable):
     port = RecordingPort(OWN, durable=durable)
     node = following(port)
-    node.on_message(0, Entries(1, [opening(nonce) for nonce in range(1, 4)]))
+    node.on_message(0, Entries(1, [opening(nonce) for nonce in range(1, 4)], bytes(16)))
     assert node._reader._has_begun == durable
 
 
 def test_a_late_word_about_an_earlier_position_does_not_stop_an_observer():
     port = RecordingPort(OWN)
     node = following(port)
-    node.on_message(0, Entries(1, [opening(1)]))
-    node.on_message(0, Origin(0, bytes(16)))
+    node.on_message(0, Entries(1, [opening(1)], bytes(16)))
+    node.on_message(0, Origin(0, bytes(16), node.state.log.last_hash))
     assert port.stopped is None
 
 
@@ -224,10 +224,10 @@ def test_an_observer_writes_each_checkpoint_to_its_disk_once():
     port, compactions = RecordingPort(OWN, durable=True), []
     port.compact = compactions.append
     node = following(port)
-    node.on_message(0, Entries(1, [opening(1), opening(2)]))
+    node.on_message(0, Entries(1, [opening(1), opening(2)], bytes(16)))
     assert len(compactions) == 1
     node.state.watch()
-    node.on_message(0, Entries(3, [opening(3)]))
+    node.on_message(0, Entries(3, [opening(3)], bytes(16)))
     assert len(compactions) == 1
 
 
@@ -246,7 +246,7 @@ def test_an_observer_asks_another_replica_after_two_silent_intervals():
 def test_an_observer_makes_a_mark_when_the_last_one_is_a_second_old(age_ns, marks):
     port, calls = RecordingPort(OWN), Calls()
     node = observe(port, client=cast(Client, calls))
-    node.on_message(0, Origin(0, b"life"))
+    node.on_message(0, Origin(0, b"life", node.state.log.last_hash))
     node.fresh_ns = port.boot_ns
     port.advance(age_ns)
     node.on_timer("join")
@@ -255,21 +255,21 @@ def test_an_observer_makes_a_mark_when_the_last_one_is_a_second_old(age_ns, mark
 
 def test_an_observer_tells_its_subscribers_that_a_checkpoint_has_no_events():
     source = following(RecordingPort(OWN))
-    source.on_message(0, Entries(1, [*map(opening, range(1, 5))]))
+    source.on_message(0, Entries(1, [*map(opening, range(1, 5))], bytes(16)))
     node = following(RecordingPort(OWN))
     node.reads.on_message(OWN + 3, Subscribe(1, 0, ("orders",)))
     for piece in source.state.pieces():
-        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(piece)))
+        node.on_message(0, CheckpointChunk(*msgspec.structs.astuple(piece), bytes(16)))
     assert [message.last for _, message in node.reads._port.sent] == [0, None]
 
 
 def test_an_observer_releases_at_its_next_checkpoint_what_an_admin_has_stopped_fetching():
     node = following(RecordingPort(OWN))
-    node.on_message(0, Entries(1, [opening(1), opening(2)]))
+    node.on_message(0, Entries(1, [opening(1), opening(2)], bytes(16)))
     node.reads.on_message(address_for(Role.ADMIN, 1), FetchCheckpoint(0, b"", b"", 8))
     assert node.state.checkpoints.kept_after
     node.reads._port.advance(60_000_000_000)
-    node.on_message(0, Entries(3, [opening(3), opening(4)]))
+    node.on_message(0, Entries(3, [opening(3), opening(4)], bytes(16)))
     assert not node.state.checkpoints.kept_after
 
 
@@ -277,7 +277,7 @@ def test_an_observer_releases_at_its_next_checkpoint_what_an_admin_has_stopped_f
 def test_an_observer_with_records_of_a_former_life_stops_before_it_is_a_member(durable):
     port, joined = RecordingPort(OWN, durable=durable), []
     node = observe(port, lambda *one: joined.append(one))
-    node.on_message(0, Origin(0, b"a former life..."))
-    node.on_message(0, Entries(1, [opening(1)]))
+    node.on_message(0, Origin(0, b"a former life...", node.state.log.last_hash))
+    node.on_message(0, Entries(1, [opening(1)], b"a former life..."))
     node.follow(members(1, 0, 1, 5))
     assert (port.stopped is not None, not joined) == (durable, durable)

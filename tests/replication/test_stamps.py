@@ -7,7 +7,7 @@ from test_timekeeping import FRESH, KEPT, STALE, commit, reply
 
 from stretto.core.config import Timeouts
 from stretto.replication.clock import ClusterClock
-from stretto.replication.messages import Request, TimeQuality
+from stretto.replication.messages import Request
 from stretto.replication.readings import FRESH_NS
 from stretto.replication.stamps import LEAD_NS
 
@@ -50,14 +50,6 @@ def test_a_refused_request_is_kept_until_the_time_of_the_view_is_known():
     assert accepted == [request]
 
 
-def test_the_log_limits_no_stamp_while_the_time_is_the_median_of_the_clocks():
-    """A leader of an earlier release never gives its view a time."""
-    port, clock = clock_of(1)
-    commit(clock, T - HOUR)
-    clock.on_time_reply(0, replace(reply(port, FRESH), quality=TimeQuality.MEDIAN))
-    assert clock.stamps.allows(T)
-
-
 @pytest.mark.parametrize(("index", "lead_ns"), [(1, LEAD_NS), (2, 0)], ids=["follower", "leader"])
 def test_the_logs_time_limits_stamps_until_a_replica_has_the_time_of_its_view(index, lead_ns):
     port, clock = clock_of(index)
@@ -84,12 +76,11 @@ def test_a_new_leader_judges_by_its_own_time_only_if_that_is_of_the_view_whose_l
     assert clock.stamps.allows(T) == allows
 
 
-@pytest.mark.parametrize(("quality", "lead_ns"), [(FRESH, 200 * MS), (TimeQuality.MEDIAN, 2_000 * MS)])
-def test_stamps_may_differ_as_wall_clocks_do_only_while_the_time_is_their_median(quality, lead_ns):
+def test_a_large_clock_skew_does_not_widen_the_lead_of_timestamps():
     port, clock = clock_of(timeouts=Timeouts(max_clock_skew_ms=1_000))
-    clock.on_time_reply(1, reply(port, quality))
-    assert clock.stamps.allows(T + lead_ns)
-    assert not clock.stamps.allows(T + lead_ns + 1)
+    clock.on_time_reply(1, reply(port, FRESH))
+    assert clock.stamps.allows(T + 200 * MS)
+    assert not clock.stamps.allows(T + 200 * MS + 1)
 
 
 @pytest.mark.parametrize(("logged_ns", "allowed"), [(0, []), (T - HOUR, [T - HOUR])])

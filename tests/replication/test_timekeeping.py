@@ -23,7 +23,9 @@ STALE, FRESH, KEPT = TimeQuality.STALE, TimeQuality.FRESH, TimeQuality.KEPT
 def reply(port, quality, ahead_ns=0, stale_ns=FRESH_NS + 1):
     """An answer that has taken no time, of a replica whose cluster's time is ahead of its correct wall clock by `ahead_ns`."""
     now_ns, is_stale = port.now_ns, quality is STALE
-    return TimeReply(now_ns, T + now_ns, T + now_ns + ahead_ns, quality, age_ns=stale_ns if is_stale else 0, was_shared=not is_stale)
+    view = port.group.view if hasattr(port, "group") else 0  # a replica counts only replies from its own view
+    age_ns = stale_ns if is_stale else 0
+    return TimeReply(now_ns, T + now_ns, T + now_ns + ahead_ns, quality, age_ns=age_ns, view=view, was_shared=not is_stale)
 
 
 def commit(clock, time_ns):
@@ -124,13 +126,6 @@ def test_a_leader_does_not_keep_the_time_before_it_has_entered_its_view():
     assert clock.keeper.offset_ns is None
 
 
-def test_a_leader_does_not_keep_the_time_beside_a_member_that_tells_the_median():
-    port, clock = clock_of()
-    clock.on_time_reply(1, reply(port, TimeQuality.MEDIAN))
-    clock.on_time_reply(2, reply(port, FRESH, HOUR))
-    assert (clock.keeper.offset_ns, clock.keeper.quality(0)) == (T, FRESH)
-
-
 @pytest.mark.parametrize(("pause_ns", "steered_ns"), [(FRESH_NS, 150 * MS), (FRESH_NS + 1, 0)])
 def test_a_leader_does_not_make_up_for_the_steering_of_a_long_pause(pause_ns, steered_ns):
     """That would be a jump. The wall clocks are set meanwhile."""
@@ -159,7 +154,7 @@ def test_a_stale_time_counts_less_a_tenth_of_its_age(stale_hours, ahead_ns):
 def test_the_time_comes_from_the_clocks_only_if_no_replica_has_even_a_stale_one(cluster_ns, reports):
     port, clock = clock_of()
     for source in (1, 2):
-        clock.on_time_reply(source, TimeReply(0, T, cluster_ns, STALE, age_ns=HOUR))
+        clock.on_time_reply(source, TimeReply(0, T, cluster_ns, STALE, age_ns=HOUR, view=clock.group.view))
     assert clock.keeper.offset_ns == (cluster_ns or T)
     assert [event for event, _ in port.reports] == reports
 
@@ -307,7 +302,7 @@ def test_a_leader_saves_no_steering_for_after_its_answer():
 def test_a_former_leader_does_not_raise_the_time_of_the_others_to_an_uncommitted_stamp():
     _, clock = clock_of(0)
     clock.state.append(Request(CLIENT, 1, 1, T, 0, ()))
-    clock.on_time_reply(1, TimeReply(0, T, T - HOUR, KEPT, era=(0, 1, 0, 7)))
+    clock.on_time_reply(1, TimeReply(0, T, T - HOUR, KEPT, era=(0, 1, 0, 7), view=clock.group.view))
     assert clock.stamp() is None
     assert clock.keeper.offset_ns is None
 
@@ -317,7 +312,7 @@ def test_a_former_leader_draws_no_origin_in_the_era_of_its_successor():
     port, clock = clock_of(0)
     for _ in range(8):
         clock.on_timer()
-    clock.on_time_reply(1, TimeReply(port.now_ns, T, T, STALE, era=(0, 1, 0, 7), age_ns=2 * FRESH_NS))
+    clock.on_time_reply(1, TimeReply(port.now_ns, T, T, STALE, era=(0, 1, 0, 7), age_ns=2 * FRESH_NS, view=clock.group.view))
     assert clock.keeper.era == ()
 
 
@@ -405,7 +400,7 @@ def test_a_leader_withholds_a_new_origin_until_f_others_have_it():
 def test_a_time_that_only_a_minority_has_is_taken_above_the_clocks_only_if_it_was_shared_lately(was_shared, ahead_ns):
     """The others' time may have sunk to the clocks faster than by steering, and a restart has forgotten that."""
     port, clock = clock_of()
-    clock.on_time_reply(1, TimeReply(0, T, 0, STALE))
+    clock.on_time_reply(1, TimeReply(0, T, 0, STALE, view=clock.group.view))
     clock.on_time_reply(2, replace(reply(port, FRESH, HOUR), was_shared=was_shared))
     assert clock.keeper.offset_ns == T + ahead_ns
 
@@ -445,7 +440,7 @@ def test_a_time_that_was_lowered_towards_a_clock_gets_a_new_origin():
     """A leader that does not hear that clock would go on with the higher time."""
     port, clock = clock_of(error_ns=-HOUR)
     clock.on_time_reply(1, replace(reply(port, STALE, stale_ns=43_000 * MS), era=(0, 0, 0, 7)))
-    clock.on_time_reply(2, TimeReply(0, T, 0, STALE))
+    clock.on_time_reply(2, TimeReply(0, T, 0, STALE, view=clock.group.view))
     assert clock.keeper.offset_ns == port.wall_ns - port.now_ns
     assert clock.keeper.era > (0, 0, 0, 7)
     assert not clock.keeper.is_shared(port.now_ns)
@@ -503,69 +498,6 @@ def test_a_leader_stamps_its_own_entry_only_with_a_time_that_it_gives_to_clients
     assert clock.stamp() is None
     clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
     assert clock.stamp() == T
-
-
-def test_a_silent_member_of_an_earlier_release_lets_no_clock_move_the_time():
-    """Its link may have failed while it was upgraded."""
-    port, clock = clock_of()
-    clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
-    for _ in range(11):
-        assert clock.keeper.is_median
-        port.advance(INTERVAL_NS)
-        clock.on_time_reply(1, replace(reply(port, FRESH), era=clock.keeper.era))
-    port.error_ns = HOUR
-    for _ in range(2):
-        port.advance(MS)
-        clock.on_time_reply(1, replace(reply(port, FRESH), wall_ns=T + HOUR + port.now_ns, era=clock.keeper.era))
-    assert clock.keeper.quality(port.now_ns) is KEPT
-    assert T <= clock.keeper.offset_ns < T + MS
-
-
-def test_a_minority_of_clocks_is_no_median_beside_a_member_of_an_earlier_release():
-    port, clock = clock_of(1, error_ns=HOUR, n=5)
-    clock.on_time_reply(2, replace(reply(port, TimeQuality.MEDIAN), wall_ns=T + HOUR))
-    assert clock.stamp() is None
-    clock.on_time_reply(3, reply(port, TimeQuality.MEDIAN))
-    assert clock.stamp() == T
-
-
-def test_a_median_from_before_an_upgrade_does_not_come_back():
-    """Its replica was away while the clocks were set back, and the time with them."""
-    port, clock = clock_of()
-    clock.on_time_reply(1, reply(port, TimeQuality.MEDIAN))
-    clock.on_time_reply(1, reply(port, FRESH))
-    clock.on_time_reply(2, reply(port, STALE, HOUR))
-    assert clock.keeper.offset_ns == T
-
-
-def test_a_time_from_before_the_return_of_a_member_of_an_earlier_release_does_not_come_back():
-    port, clock = clock_of()
-    clock.on_time_reply(1, replace(reply(port, FRESH), era=(0, 0, 0, 1 << 40)))
-    former = clock.keeper.era
-    clock.on_time_reply(1, reply(port, TimeQuality.MEDIAN))
-    assert clock.keeper.era == ()
-    clock.on_time_reply(1, reply(port, FRESH))
-    clock.on_time_reply(2, replace(reply(port, STALE, HOUR), era=former))
-    assert clock.keeper.offset_ns == T
-
-
-def test_a_replica_that_may_have_been_paused_forgets_a_member_of_an_earlier_release():
-    """Its boot clock does not show for how long that one has been silent."""
-    port, clock = clock_of(1)
-    clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
-    port.advance(MS)
-    port.error_ns = HOUR
-    clock.on_time_reply(0, replace(reply(port, KEPT), wall_ns=T + HOUR, era=(0, 0, 0, 7)))
-    assert (clock.keeper.offset_ns, clock.keeper.era) == (T, (0, 0, 0, 7))
-
-
-def test_the_origin_of_a_dead_replica_does_not_count_against_the_median():
-    """It could not be replaced, since the members change only with the latest time."""
-    port, clock = clock_of()
-    clock.on_time_reply(1, replace(reply(port, FRESH, -HOUR), era=(0, 0, 0, 7)))
-    clock.on_time_reply(2, reply(port, TimeQuality.MEDIAN))
-    assert clock.is_with([0, 2], 2)
-    assert clock.stamps.allows(T)
 
 
 @pytest.mark.parametrize(("status", "told_view"), [(Status.NORMAL, 0), (Status.NORMAL, 6), (Status.LOST_STATE, 3)])
@@ -631,7 +563,7 @@ def test_a_leader_goes_on_alone_with_its_own_time_only_if_no_other_has_led(merge
     clock.stamps.begin_merge(merged_view)
     clock.enter_view()
     for source in (1, 2):
-        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
+        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE, view=clock.group.view))
     assert (clock.keeper.offset_ns, clock.keeper.era[3] == origin) == (T if goes_on else T - HOUR, goes_on)
 
 
@@ -647,7 +579,7 @@ def test_a_lone_time_counts_above_the_clocks_in_a_new_epoch_only_if_it_was_share
     clock.take_over(former)
     clock.begin()
     for source in (0, 2):
-        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
+        clock.on_time_reply(source, TimeReply(port.now_ns, port.wall_ns, 0, STALE, view=clock.group.view))
     assert clock.keeper.offset_ns == T + ahead_ns
 
 
@@ -667,7 +599,7 @@ def test_a_lone_time_is_not_lowered_to_the_clock_of_a_replica_that_no_longer_ans
     clock.on_time_reply(0, reply(port, KEPT))
     port.advance(15_000 * MS)
     clock.group.view = clock.group.last_normal_view = 1
-    clock.on_time_reply(0, TimeReply(port.now_ns, port.wall_ns, 0, STALE))
+    clock.on_time_reply(0, TimeReply(port.now_ns, port.wall_ns, 0, STALE, view=clock.group.view))
     for _ in range(6):
         clock.on_timer()
     assert (clock.keeper.offset_ns, clock.keeper.quality(port.now_ns)) == (T, KEPT)

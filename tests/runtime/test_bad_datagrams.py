@@ -53,7 +53,7 @@ class Hostile:
             lambda: self.framing[own].pack([self.request() for _ in range(rng.randrange(1, 30))])[0][0],
             lambda: self.framing[own].pack([Fetch(self.number(), self.number())])[0][0],
             self.probe,
-            lambda: self.framing[own].pack([Entries(self.number(), [self.request()])])[0][0],
+            lambda: self.framing[own].pack([Entries(self.number(), [self.request()], b"")])[0][0],
         ]
 
     def datagram(self) -> bytes:

@@ -58,11 +58,8 @@ def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeyp
     host.place, host.bursts.is_deaf = host.endpoints.update, False
     host.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], answers=0)
     monkeypatch.setattr("stretto.runtime.upkeep.open_again", lambda *_: None)
-    upkeep, former, answer = (
-        Upkeep(host, config),
-        known[1],
-        frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400),
-    )
+    upkeep, former = Upkeep(host, config), known[1]
+    answer = frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400)
     known[1] += 1
     for _ in range(20):
         upkeep.probing.on_frame(former, answer)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import cast
 
+from msgspec.structs import replace
+
 from stretto.core.config import Limits
 from stretto.core.incarnations import RANDOM_BITS, carried_over
 from stretto.core.membership import Membership, Place
@@ -34,6 +36,18 @@ class NextStage(Stage):
     def enter(self, index: Address, start: Start) -> Replica:
         """Start a member."""
         return cast(Replica, self._begin(index, start))
+
+
+def order(replica, source, message):
+    """Deliver an operator's order with a valid ticket."""
+    replica.on_message(source, replace(message, ticket=replica.group.tickets.give(source)))
+
+
+def join(replica, place, incarnation):
+    """A new process that has caught up announces itself, and returns the replica's ticket."""
+    message = Join(place, incarnation, replica.state.committed)
+    replica.on_message(OPERATOR, message)
+    replica.on_message(OPERATOR, replace(message, ticket=replica.reconfiguration._tickets.give(place)))
 
 
 class Epochs:
@@ -82,7 +96,7 @@ class Epochs:
         self.joining.setdefault(place, (1 << RANDOM_BITS + 16) + self.processes)
         for index, node in list(self.last.nodes.items()):
             if index < self.last.config.n:
-                node.on_message(OPERATOR, Join(place, self.joining[place]))
+                join(node, place, self.joining[place])
 
     def reconfigure(self, *places: Place) -> str:
         """An operator wants these members. Returns why the leader refuses; empty if it does not."""

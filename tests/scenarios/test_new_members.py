@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from epochs import MS, OPERATOR, Epochs
+from epochs import MS, OPERATOR, Epochs, order
 from msgspec.structs import replace
 
 from stretto.apps.kv import KeyValueStore
@@ -69,7 +69,7 @@ class Growing(Epochs):
         """The leader's answer to an operator who wants these members."""
         stage = self.last
         leader = next(replica for index, replica in stage.nodes.items() if index < stage.config.n and replica.group.is_leader)
-        leader.on_message(OPERATOR, Reconfigure(1, 0, places(*wanted)))
+        order(leader, OPERATOR, Reconfigure(1, 0, places(*wanted)))
         stage._end_burst(leader.group.index)
         (flight,) = [flight for flight in stage.in_flight if isinstance(flight.message, ReconfigureReply)]
         stage.in_flight.remove(flight)
@@ -164,12 +164,6 @@ def test_a_ticket_that_was_long_on_its_way_shows_nothing():
         leader.on_message(OPERATOR, join)
     leader.on_message(OPERATOR, replace(join, ticket=answer.message.ticket))
     assert "has yet to answer" in leader.change_members(0, places(0, 1, 3))
-
-
-def test_an_observer_of_an_earlier_release_is_not_waited_for():
-    cluster = Growing(3)
-    cluster.replica(places(0)[0]).on_message(OPERATOR, Join(places(3)[0], 1 << 41))
-    assert cluster.ask(0, 1, 3).reason == ""
 
 
 def test_a_cluster_grows_though_a_member_is_down_and_the_leader_changes_while_new_ones_fetch():

@@ -280,7 +280,7 @@ def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
             pieces.append(piece)
             take(msgspec.structs.replace(piece, data=bytes(len(piece.data))))
             take(piece)
-            take(Entries(1, entries))
+            take(Entries(1, entries, observed.life))
             take(piece)
             if piece.following is None:
                 take(pieces[0])
@@ -289,7 +289,7 @@ def test_nothing_that_is_late_repeated_or_damaged_harms_an_observer() -> None:
     observed.stage.run(500 * MS, disturb)
     assert len(pieces) > 5
     assert observed.read(0) == 25
-    observed.observer.on_message(0, Origin(0, observed.life))
+    observed.observer.on_message(0, Origin(0, observed.life, observed.observer.state.log.last_hash))
     assert observed.read(0) == 25
     observed.observe()
     for piece in pieces:  # they were for a former process at this address

@@ -7,7 +7,7 @@ from typing import cast
 
 import msgspec
 import pytest
-from epochs import MS, OPERATOR, Epochs, NextStage
+from epochs import MS, OPERATOR, Epochs, NextStage, order
 
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
@@ -61,7 +61,7 @@ def unheard_change(epochs: Epochs) -> tuple[Membership, Replica]:
     """The leader has replaced r2 by r3. Returns the members, and r1, which has the entry but does not know that it is committed."""
     epochs.wait_to_join(places(3)[0])
     leader, r1 = (epochs.replica(place) for place in places(0, 1))
-    leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(leader, OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     epochs.last.run(20 * MS, lambda flight: not isinstance(flight.message, ViewBegins | NewEpoch))
     membership = leader.state.membership
     assert membership is not None
@@ -212,7 +212,7 @@ def test_only_an_admin_changes_the_members_and_only_those_it_has_seen() -> None:
     epochs.wait_to_join(places(3)[0])
     leader, answers = epochs.replica(places(0)[0]), list[str]()
     for source, epoch in ((address_for(Role.WRITER, 1), 0), (OPERATOR, 1), (OPERATOR, 0)):
-        leader.on_message(source, Reconfigure(1, epoch, tuple(places(0, 1, 3))))
+        order(leader, source, Reconfigure(1, epoch, tuple(places(0, 1, 3))))
         (flight,) = epochs.last.waiting(ReconfigureReply, to=source)
         assert isinstance(flight.message, ReconfigureReply)
         answers.append(flight.message.reason)
@@ -235,7 +235,7 @@ def test_all_whom_it_concerns_are_told_of_the_next_epoch() -> None:
             told.add(flight.destination)
         return True
 
-    leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(leader, OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     stage.run(500 * MS, note)
     assert stage.ports[0].successor is not None
     assert told == {OPERATOR, waits, *epochs.clients}
@@ -365,7 +365,7 @@ def test_an_epoch_that_is_over_stays_over() -> None:
     epochs.wait_to_join(places(3)[0])
     leader = epochs.replica(places(0)[0])
     last_view = leader.view + leader.group.n
-    leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(leader, OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     stage.run(100 * MS)
     (address,) = epochs.clients
     for index, place in enumerate(places(0, 1, 2)):
@@ -437,7 +437,7 @@ def test_a_leader_that_has_ended_an_epoch_does_not_forget_it_in_a_power_cut() ->
     stage, leader = epochs.last, epochs.replica(places(0)[0])
     stage.run(100 * MS)
     epochs.wait_to_join(places(3)[0])
-    leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(leader, OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     for _ in range(1_000):
         stage.run(MS // 10)
         if leader.group.successor is not None:
@@ -456,7 +456,7 @@ def test_an_epoch_does_not_end_before_enough_members_that_stay_have_its_end() ->
     stage, leader = epochs.last, epochs.replica(places(0)[0])
     stage.run(100 * MS)
     epochs.wait_to_join(places(3)[0])
-    leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(leader, OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     were_sealed = False
     for _ in range(100):
         stage.run(MS, lambda flight: 1 not in (flight.source, flight.destination))
@@ -474,7 +474,7 @@ def test_a_leader_that_dies_during_a_change_holds_no_call_up(name: str, unheard:
     stage.call(client, CODEC.encode("put", (b"a", b"1")))
     epochs.run(100 * MS)
     epochs.wait_to_join(places(3)[0])
-    epochs.replica(places(0)[0]).on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(epochs.replica(places(0)[0]), OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     stage.run(MS, lambda flight: flight.destination not in unheard)
     stage.crash(0)
     stage.lose(source=0)
@@ -490,7 +490,7 @@ def test_a_leader_that_has_lost_its_state_does_not_count_for_the_end_of_an_epoch
     stage = epochs.last
     epochs.run(100 * MS)
     epochs.wait_to_join(places(3)[0])
-    epochs.replica(places(0)[0]).on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(epochs.replica(places(0)[0]), OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     stage.run(MS, lambda flight: flight.destination != 1)
     stage.crash(0)
     stage.lose(source=0)
@@ -507,7 +507,7 @@ def test_a_leader_that_was_cut_off_does_not_make_the_change_that_it_wanted_befor
     epochs = Epochs(protocol("adaptive"), 3, machine)
     stage, leader = epochs.last, epochs.replica(places(0)[0])
     epochs.run(100 * MS)
-    leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0))))
+    order(leader, OPERATOR, Reconfigure(1, 0, tuple(places(0))))
     stage.run(2_000 * MS, lambda flight: 0 not in (flight.source, flight.destination))
     assert (leader.view, epochs.replica(places(1)[0]).group.last_normal_view) == (3, 1)
     epochs.run(2_000 * MS)
@@ -521,7 +521,7 @@ def test_a_change_that_was_given_up_is_another_one_than_the_next() -> None:
     epochs.wait_to_join(places(3)[0])
     leader, r1, memberships = epochs.replica(places(0)[0]), epochs.replica(places(1)[0]), list[Membership | None]()
     for _ in range(2):
-        leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+        order(leader, OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
         epochs.last.run(5 * MS, lambda flight: flight.destination != 1 and flight.source != 1)
         memberships.append(leader.state.proposed_membership())
         leader.view_change.start_next("a test")
@@ -591,7 +591,7 @@ def test_an_epoch_does_not_end_without_the_only_member_that_stays():
             return flight.destination == {0: 4, 1: 0}.get(view, flight.destination)
         return not isinstance(flight.message, DoViewChange) or flight.source not in {1: (0, 4), 2: (0, 1)}.get(view, ())
 
-    stage.replicas[0].on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0))))
+    order(stage.replicas[0], OPERATOR, Reconfigure(1, 0, tuple(places(0))))
     stage.run(500 * MS, keep)
     assert [stage.replicas[index].state.is_sealed for index in (0, 2)] == [False, True]
     read = stage.call(client, CODEC.encode("get", (b"a",)))
@@ -610,12 +610,12 @@ def test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complet
     stage.call(client, CODEC.encode("put", (b"a", b"1")))
     stage.run(100 * MS)
     epochs.wait_to_join(places(3)[0])
-    stage.replicas[0].on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(stage.replicas[0], OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     stage.run(5 * MS, lambda flight: 1 not in (flight.source, flight.destination))
     stage.replicas[0].view_change.start_next("a test")
     stage.run(5 * MS, lambda flight: 1 not in (flight.source, flight.destination) and not isinstance(flight.message, StartView))
     assert not stage.replicas[0].state.is_sealed
-    stage.replicas[0].on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(stage.replicas[0], OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     stage.run(5 * MS, lambda flight: 1 not in (flight.source, flight.destination) and not isinstance(flight.message, StartView))
     stage.run(500 * MS, lambda flight: 0 not in (flight.source, flight.destination))
     membership = stage.replicas[1].group.successor
@@ -655,7 +655,7 @@ def test_a_member_keeps_its_state_if_the_epoch_names_another_start_with_its_numb
     other = 1 - leader.group.index
     epochs.wait_to_join(places(3)[0])
     epochs.wait_to_join(places(4)[0])
-    leader.on_message(OPERATOR, Reconfigure(1, 0, tuple(places(leader.group.index, other, 2, 3, 4))))
+    order(leader, OPERATOR, Reconfigure(1, 0, tuple(places(leader.group.index, other, 2, 3, 4))))
     stage.run(20 * MS, lambda flight: flight.destination != 2)
     epochs.succeed()
     epochs.tell(0, 2)
@@ -689,6 +689,6 @@ def test_a_replica_says_that_its_epoch_ends_from_the_moment_of_the_commit(monkey
     monkeypatch.setattr(ReplicatedState, "_configure", look_and_configure)
     assert not replica.metrics()["is_ending"]
     epochs.wait_to_join(places(3)[0])
-    stage.replicas[0].on_message(OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
+    order(stage.replicas[0], OPERATOR, Reconfigure(1, 0, tuple(places(0, 1, 3))))
     stage.run(100 * MS)
     assert said == [True]

@@ -11,7 +11,7 @@ from random import Random
 from typing import cast
 
 import pytest
-from epochs import MS, OPERATOR, Epochs, NextStage
+from epochs import MS, OPERATOR, Epochs, NextStage, order
 
 from kinds import all_if_thorough
 from stretto import Cell, Service, operation, query
@@ -198,7 +198,7 @@ class Walk:
         stage, epoch = self.epochs.last, len(self.epochs.stages) - 1
         for index, node in list(stage.nodes.items()):
             if index < stage.config.n:
-                node.on_message(CLIENT_BASE + 99, Reconfigure(1, epoch, wanted))
+                order(node, CLIENT_BASE + 99, Reconfigure(1, epoch, wanted))
                 stage._end_burst(index)
 
     def run(self) -> None:

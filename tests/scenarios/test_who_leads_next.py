@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from epochs import MS, OPERATOR, Epochs
+from epochs import MS, OPERATOR, Epochs, order
 
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
@@ -24,7 +24,7 @@ def test_no_view_follows_the_end_of_an_epoch_when_its_leader_ends():
     epochs = Epochs(protocol("multipaxos"), 3, lambda: newest(KeyValueStore))
     stage, newcomer = epochs.last, ("127.0.0.1", 7_003)
     epochs.wait_to_join(newcomer)
-    stage.replicas[0].on_message(OPERATOR, Reconfigure(1, 0, (*stage.config.places[:2], newcomer)))
+    order(stage.replicas[0], OPERATOR, Reconfigure(1, 0, (*stage.config.places[:2], newcomer)))
     stage.run(20 * MS)
     follower = stage.replicas[1]
     view = follower.view

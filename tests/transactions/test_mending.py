@@ -287,7 +287,7 @@ def test_groups_of_the_first_version_work_and_their_backups_are_mended(service):
     backup = groups.backup("first")
     groups.shift("b", "second")
     groups.write(b=2)
-    with pytest.raises(StrettoError, match="replicas of an earlier release"):
+    with pytest.raises(StrettoError, match="still runs version 1"):
         groups.mend()
     with pytest.raises(NotActive):
         groups.groups["first"].read_holdings()

@@ -103,18 +103,17 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     """Copy all that the replica at `place` has into `file`."""
     from stretto.catalog import protocol_for
     from stretto.runtime.inquiry import lacks_beginning
-    from stretto.runtime.metrics import fetch_metrics, is_normal, require_admin
+    from stretto.runtime.metrics import fetch_metrics, require_admin
     from stretto.storage.backup import BackupWriter
 
     require_admin(config, "copy the state")
     asked = _reaching(config, place)
     index = asked.places.index(place)
     before = fetch_metrics(asked, index)
-    is_earlier_release = "last_normal_view" not in before  # it sends only committed entries, and only while it is in service
-    position = before["committed" if is_earlier_release else "last_position"]
+    position = before["last_position"]
     counts_as_lost = before["status"] in ("lost state", "recovering")  # after a change of members, it may still have a log
-    sends = before["in_service"] or before["status"] == "observer" or (counts_as_lost and not is_earlier_release)
-    if before["status"] == "resuming" or (counts_as_lost and not sends and position and "fsyncs" in before):
+    sends = before["in_service"] or before["status"] == "observer" or counts_as_lost
+    if before["status"] == "resuming":
         raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
     if before["status"] == "storing":
         raise StrettoError(f"replica {index} has state, and waits for its disk: keep it running, make room if that is full, and try again")
@@ -130,17 +129,13 @@ def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
         if may_be_redoing or any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
-    if missing := before["last_position"] - position:
-        reason = f"replica {index} is of an earlier release, which sends only committed entries"
-        advice = 'if its durability is "disk", end it and rescue its directory instead'
-        echo(f"warning: {reason}. The backup lacks the last {missing:,}, whose calls may have been answered; {advice}", err=True)
     if before["status"] == "observer" and "fsyncs" not in before:
         reason = f"the observer at {place[0]}:{place[1]} has only what it has copied since it started"
         echo(f"warning: {reason}. If it was a member, its data directory may have more: name a copy of that too", err=True)
     if before["status"] == "observer" or counts_as_lost or lacks_beginning(before, position):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before["committed"], 0)
-    view = before.get("last_normal_view", before["view"] if is_normal(before) else None)  # an earlier release has only `view`
-    return Rescued(writer.size, position, Entered(before.get("epoch", 0), view), before["committed"], before.get("matched", 0))
+    entered = Entered(before.get("epoch", 0), before["last_normal_view"])
+    return Rescued(writer.size, position, entered, before["committed"], before.get("matched", 0))
 
 
 def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Rescued:

@@ -124,7 +124,7 @@ class Timeouts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `client_retransmit_ms`: how long a client waits for answers, at least, before it sends the request again. It waits longer if round
       trips take longer, and each time; with jitter.
     - `max_clock_skew_ms`: how far the clocks of replicas may differ. A client's request is dropped if it is stamped more than twice as far
-      ahead of the cluster's time; or more than 0.2 s, unless a member is of an earlier release.
+      ahead of the cluster's time, or more than 0.2 s.
     - `request_timeout_ms`: how long a call waits for a quorum before it ends with `RequestTimeout` or `ClusterUnavailable`.
     """
 

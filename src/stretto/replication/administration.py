@@ -10,7 +10,16 @@ from msgspec.structs import replace
 from stretto.core.config import ClusterConfig
 from stretto.core.membership import Membership
 from stretto.core.node import Address, Port
-from stretto.replication.messages import HandOver, HandOverReply, Reconfigure, ReconfigureReply, Upgrade, UpgradeReply
+from stretto.replication.messages import (
+    GetTicket,
+    HandOver,
+    HandOverReply,
+    Reconfigure,
+    ReconfigureReply,
+    TicketReply,
+    Upgrade,
+    UpgradeReply,
+)
 
 Question: TypeAlias = Upgrade | HandOver | Reconfigure
 Reply = TypeVar("Reply", UpgradeReply, HandOverReply, ReconfigureReply)
@@ -18,19 +27,15 @@ Reply = TypeVar("Reply", UpgradeReply, HandOverReply, ReconfigureReply)
 IN_DOUBT = "; but a leader that was asked before has not answered, and may have obeyed or obey yet"
 """The end of the reason of a refusal that is not final."""
 
-_ALL = tuple(range(128))
-"""More replicas than a cluster has."""
-
 
 class OperatorRequest(Generic[Reply]):
     """A node that asks the leader a question until one answers. Then it calls `on_answer`, once.
 
     `ask` makes the question with a nonce; `reply` is the type of its answer. The replicas that are `passed_over` are not asked.
 
-    A replica that was paused may obey a copy of the question after another copy was refused. So the node retransmits only a *probe*, which
-    the leader of every release refuses: an upgrade without any replica. Whoever answers that gets one copy of the question, with a nonce of
-    its own and the ticket from that answer, so a duplicate does not count. A refusal is final if all copies have been refused; otherwise
-    its reason ends with `IN_DOUBT`.
+    A replica that was paused may obey a copy of the question after another copy was refused. So the node retransmits only its probe,
+    `GetTicket`. A leader that replies gets one copy of the question, with a nonce of its own and that ticket, so a duplicate does not
+    count. A refusal is final if all copies have been refused; otherwise its reason ends with `IN_DOUBT`.
     """
 
     def __init__(
@@ -56,14 +61,14 @@ class OperatorRequest(Generic[Reply]):
         """Probe, until there is an answer. A leader answers the question before a later probe, unless a message was lost."""
         if self._on_answer is not None:
             for replica in self._replicas:
-                self._port.send(replica, Upgrade(self._nonce, _ALL))
+                self._port.send(replica, GetTicket(self._nonce))
             self._port.set_timer("ask", self._interval_ns)
 
     def on_message(self, source: Address, message: Any) -> None:
         """Ask the leader that has answered a probe, or take the first answer to our question."""
         if source not in self._replicas or self._on_answer is None:
             return
-        if isinstance(message, UpgradeReply) and message.nonce == self._nonce:
+        if isinstance(message, TicketReply) and message.nonce == self._nonce:
             self._port.send(source, replace(self._ask(self._nonce + 1), ticket=message.ticket))
             self._port.set_timer("ask", self._interval_ns)
             self._unanswered.add(self._nonce + 1)

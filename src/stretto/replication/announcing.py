@@ -3,8 +3,7 @@
 That matters where clients send a request to one node only: the leader, or its sequencer. A client that gets the announcement sends its
 outstanding requests again (`SessionClient.on_other_answer`).
 
-The announcement is the protocol's usual answer, for the session `ANNOUNCEMENT`, which no client has. Clients of earlier releases ignore
-such an answer, whereas they would refuse a message of a new type, and with it the answers in the same datagram.
+The announcement is the protocol's usual answer, for the session `ANNOUNCEMENT`, which no client has.
 """
 
 from __future__ import annotations

@@ -124,8 +124,7 @@ class ClusterClock(Part):
         assert wall_ns is not None
         self.samples.add(self.group.index, now_ns, wall_ns, now_ns)
         log_times_ns = self.state.time_ns - LEAD_NS, self.state.time_ns  # or each leader could add one lead
-        is_due = not self._ends_epoch() and (self.samples.known or not self.keeper.is_median)
-        if is_due and not self.keeper.update(now_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE):
+        if not self._ends_epoch() and not self.keeper.update(now_ns, log_times_ns, waits_for_all=self._questions <= _PATIENCE):
             self.shared.want_view("the leader has lost the cluster's time")
         self.keeper.note_sharing(now_ns)
         self.stamps.forget_limit()

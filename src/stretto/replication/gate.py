@@ -35,6 +35,7 @@ from stretto.replication.messages import (
     GetLog,
     GetResult,
     GetStartView,
+    GetTicket,
     GetTime,
     GetWritten,
     HandOver,
@@ -180,6 +181,7 @@ PEER_RULES: Rules = {
     Heard: Rule(FROM_REPLICA, IN_SERVICE),
     GetWritten: Rule(FROM_REPLICA, ANY_STATUS),
     WrittenReply: Rule(FROM_REPLICA, (Status.RESUMING,)),
+    GetTicket: Rule(FROM_CLIENT, NORMAL, to_leader=True),
     Upgrade: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
     HandOver: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
     Join: Rule((Sender.ADMIN,), (*IN_SERVICE, Status.LOST_STATE)),
@@ -293,9 +295,9 @@ class Gate:
             return group.ignore("of a group of another size")
         if is_peer_message and message.incarnations != group.incarnations and not group.is_of_this_life(message.incarnations):
             return group.ignore("of another life of the cluster")
-        if rule.names_life and message.life not in (b"", group.life):
+        if rule.names_life and message.life != group.life:
             return group.ignore("of another life of the cluster")
-        if rule.is_order and message.ticket and group.tickets.take(source, message.ticket) is None:
+        if rule.is_order and group.tickets.take(source, message.ticket) is None:
             return group.ignore("a late or repeated order")
         if status not in IN_SERVICE and status not in rule.statuses:
             if status is Status.RECOVERING and is_peer_message:

@@ -35,10 +35,10 @@ Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 
 Life: TypeAlias = bytes
 """The life of the cluster to which a message belongs. The network may delay a message until the cluster has begun again on the same
-addresses, so a node of another life ignores it. It is empty from release a670420, and the message then counts."""
+addresses, so a node of another life ignores it."""
 
 Ticket: TypeAlias = bytes
-"""See `stretto.replication.tickets`. An order from release a670420 has an empty one, and counts."""
+"""See `stretto.replication.tickets`."""
 
 MAX_OPERATIONS = 1_024
 """The number of operations that a request may have."""
@@ -102,7 +102,7 @@ class Entries(Message, frozen=True, array_like=True, tag=3, gc=False):
 
     first: Position
     entries: list[Request]
-    life: Life = b""
+    life: Life
 
 
 class StoredChunk(Message, frozen=True, array_like=True, tag=4, gc=False):
@@ -265,6 +265,19 @@ class CodeVersion(PeerMessage, frozen=True, array_like=True, tag=74, gc=False):
     asks: bool
 
 
+class GetTicket(Message, frozen=True, array_like=True, tag=120, gc=False):
+    """An operator to all replicas: if you lead, give me a ticket for one order. `nonce` is repeated by the reply."""
+
+    nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
+
+
+class TicketReply(Message, frozen=True, array_like=True, tag=121, gc=False):
+    """The leader's reply to GetTicket."""
+
+    nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
+    ticket: Ticket
+
+
 class Upgrade(Message, frozen=True, array_like=True, tag=75, gc=False):
     """An operator to the leader: make the newest version active that all replicas know, except for `without`. `nonce` is repeated by the
     answer."""
@@ -275,12 +288,11 @@ class Upgrade(Message, frozen=True, array_like=True, tag=75, gc=False):
 
 
 class UpgradeReply(Message, frozen=True, array_like=True, tag=76, gc=False):
-    """The answer: the change to `version` has begun; or `reason` says why not, and `version` is the active one. `ticket`: for one order."""
+    """The answer: the change to `version` has begun; or `reason` says why not, and `version` is the active one."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     version: int
     reason: str
-    ticket: Ticket = b""
 
 
 class HandOver(Message, frozen=True, array_like=True, tag=88, gc=False):
@@ -302,17 +314,18 @@ class HandOverReply(Message, frozen=True, array_like=True, tag=89, gc=False):
 class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
     """A process that wants to become a member, to all replicas, from time to time: I am waiting, in this incarnation.
 
-    `position`: the end of its committed log; None from a release that discards that log when it becomes a member. `fetched_bytes`: how much
-    it has of the last checkpoint that it began to fetch. `is_in_memory`: whether its durability is "memory"; earlier releases do not say.
-    `ticket`: from the receiver's last JoinReply, empty before the first; None from a release that knows no JoinReply.
+    - `position`: the end of its committed log;
+    - `fetched_bytes`: how much it has of the last checkpoint that it began to fetch;
+    - `is_in_memory`: whether its durability is "memory";
+    - `ticket`: from the receiver's last JoinReply; empty before the first.
     """
 
     place: Place
     incarnation: Incarnation
-    position: Position | None = None
+    position: Position = 0
     fetched_bytes: Position = 0
     is_in_memory: bool = False
-    ticket: Ticket | None = None
+    ticket: Ticket = b""
 
 
 class JoinReply(Message, frozen=True, array_like=True, tag=108, gc=False):
@@ -357,12 +370,12 @@ class Follow(Message, frozen=True, array_like=True, tag=104, gc=False):
 class Origin(Message, frozen=True, array_like=True, tag=105, gc=False):
     """The answer to an observer whose log up to `position` is not the beginning of the replica's: `life` is that of the cluster.
 
-    `hash`: that of the `Follow`, which may have been a late one; None from an earlier release.
+    `hash`: that of the `Follow`, which may have been a late one.
     """
 
     position: Position
     life: bytes
-    hash: bytes | None = None
+    hash: bytes
 
 
 class NewEpoch(Message, frozen=True, array_like=True, tag=95, gc=False):
@@ -484,12 +497,12 @@ class GetTime(Message, frozen=True, array_like=True, tag=64, gc=False):
 class TimeQuality(IntEnum):
     """How reliable a replica's cluster time is; see `stretto.replication.timekeeping`.
 
-    - MEDIAN: it is the median of the wall clocks, since the replica does not know timekeeping;
+    - WALL_ONLY: the sender keeps no cluster time. It is a sequencer, or a replica of a protocol that does not use the shared core;
     - STALE: the replica has no time, or has not heard the leader's time for seconds;
     - FRESH: it is the leader's; KEPT: the replica is the leader.
     """
 
-    MEDIAN = 0
+    WALL_ONLY = 0
     STALE = 1
     FRESH = 2
     KEPT = 3
@@ -512,7 +525,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     sent_ns: Nanoseconds
     wall_ns: Nanoseconds
     cluster_ns: Nanoseconds = 0
-    quality: TimeQuality = TimeQuality.MEDIAN
+    quality: TimeQuality = TimeQuality.WALL_ONLY
     median_ns: Nanoseconds = 0
     life: bytes = b""
     committed: Position = 0
@@ -520,7 +533,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     age_ns: Nanoseconds = 0
     replicas: int = 0
     confirms: bool = True
-    view: View | None = None
+    view: View = 0
     slack_ns: Nanoseconds = 0
     was_shared: bool = False
 
@@ -535,7 +548,7 @@ class ResultReply(Message, frozen=True, array_like=True, tag=82, gc=False):
     """The answer: the result; None if the replica does not have it.
 
     `interrupted`, sent unasked and without a reference: the session and number of a request that an operator skips, and which of its
-    operations did not end, counted from 0. (A client of an earlier release ignores this, and would refuse a new type of message.)
+    operations did not end, counted from 0.
     """
 
     reference: bytes
@@ -718,7 +731,7 @@ class WrittenReply(Message, frozen=True, array_like=True, tag=80, gc=False):
 PEER_MESSAGES: tuple[type[Message], ...] = (
     Fetch, Entries, CheckpointChunk, FetchCheckpoint, Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover,
     Suspect, StartViewChange, DoViewChange, StartView, GetStartView, ViewEntered, ViewBegins, Commit, OtherLife,
-    CompareOutcomes, Outcomes, StateDigest, CodeVersion, Upgrade, UpgradeReply, HandOver, HandOverReply,
+    CompareOutcomes, Outcomes, StateDigest, CodeVersion, GetTicket, TicketReply, Upgrade, UpgradeReply, HandOver, HandOverReply,
     Join, JoinReply, Follow, Origin, Reconfigure, ReconfigureReply, NewEpoch,
     Remember, Written, GetWritten, WrittenReply, Heard, Busy, Ended, Rest, Wake, *COMMON_MESSAGES,
 )  # fmt: skip

@@ -175,7 +175,7 @@ class Observer:
         """Take committed entries and checkpoints, until this process is a member and its replica owns the state."""
         if source >= self._n or self._on_joined is None:
             return
-        if isinstance(message, Entries | CheckpointChunk) and message.life not in (b"", self._life):
+        if isinstance(message, Entries | CheckpointChunk) and message.life != self._life:
             return
         if type(message) is Entries and self._next is None and message.first == self.state.log.last + 1:
             self._append(message.entries)
@@ -186,7 +186,7 @@ class Observer:
                     self._take(source, chunk)
         elif type(message) is JoinReply and message.incarnation == self._incarnation:
             self._tickets[source] = message.ticket
-        elif type(message) is Origin and message.position == self.state.log.last and message.hash in (None, self.state.log.last_hash):
+        elif type(message) is Origin and message.position == self.state.log.last and message.hash == self.state.log.last_hash:
             self._begin(message.life)
         elif type(message) is NewEpoch and self._life in (b"", message.membership.life):
             self._port.succeed(message.membership)

@@ -17,7 +17,7 @@ _NEVER = 1 << 63
 Era: TypeAlias = tuple[int, ...]
 """When a leader took the time over: its epoch, view and write counter; then the origin, a number that names its time.
 
-The counter tells the starts of a replica without peers apart, which stays in its view. An earlier release tells none of these.
+The counter tells the starts of a replica without peers apart, which stays in its view.
 """
 
 

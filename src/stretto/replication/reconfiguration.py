@@ -143,13 +143,11 @@ class Reconfiguration(Part):
         self.joining[message.place] = Joining(message, self.port.now_ns, source, *lacking, is_close, self._alive_ns(message))
         if not self.group.in_service:
             self._on_observer(_text(message.place))
-        elif message.ticket is not None:
+        else:
             self.port.send(source, JoinReply(message.incarnation, self._tickets.give(message.place)))
 
     def _alive_ns(self, message: Join) -> int | None:
         """The latest time at which the sender of this Join is known to have run. Another start at its place has to show that anew."""
-        if message.ticket is None:
-            return self.port.now_ns
         former = self.joining.get(message.place)
         if former is None or former.join.incarnation != message.incarnation:
             self._tickets.revoke(message.place)
@@ -157,10 +155,10 @@ class Reconfiguration(Part):
         made_ns = self._tickets.take(message.place, message.ticket)
         return former.alive_ns if made_ns is None else made_ns
 
-    def _lacking_after(self, position: int | None) -> tuple[int, int]:
+    def _lacking_after(self, position: int) -> tuple[int, int]:
         """The bytes of the log, and of a checkpoint before it, that a process with the log up to this position has to fetch."""
         log, committed = self.state.log, self.state.committed
-        if position is None or position >= committed:
+        if position >= committed:
             return 0, 0
         first = max(position, log.start)
         log_bytes = log.size_at(committed) - log.size_at(first) + _ENTRY_BYTES * (committed - first)

@@ -7,8 +7,7 @@
 A resting replica handles every message as always. It only postpones its periodic timers. Silence during a rest never leads to a suspicion:
 it wakes the replica, which then gives the others the usual timeout. So a lost message costs a wake-up, and no change of the view.
 
-Followers rest before their leader does, so none misses its signs of life. A member of a release without rest never answers an offer, and
-so keeps the leader awake.
+Followers rest before their leader does, so none misses its signs of life.
 """
 
 from __future__ import annotations
@@ -86,7 +85,7 @@ class Resting(Part):
             self._work, self._worked_ns = work, self.port.now_ns
         elif not self._offers and self._is_quiet:
             self._offers = True
-            self.port.set_timer("rest", self._timeout_ns // 12)  # not in this burst: earlier releases refuse a datagram with an offer
+            self.port.set_timer("rest", self._timeout_ns // 12)
         return None
 
     @property

@@ -137,8 +137,7 @@ class Sealing:
     def may_commit(self, entered: dict[int, int]) -> bool:
         """Whether enough members have the log that is to end the epoch. A member that has led with that log counts, even if silent.
 
-        If that member has entered a view without the log since, it has the log only in `ends`, which an earlier release does not keep.
-        So one that stays must be in this view.
+        If that member has entered a view without the log since, it has the log only in `ends`. So one that stays must be in this view.
         """
         membership, leaders = self.ending
         if membership is None:

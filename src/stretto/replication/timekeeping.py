@@ -31,9 +31,6 @@ from stretto.replication.messages import TimeQuality, TimeReply
 from stretto.replication.readings import FRESH_NS, Era, Reading, origin_of
 from stretto.replication.wall_clocks import PLAUSIBLE_NS, ClockSamples
 
-_MEDIAN_NS = 10_000_000_000
-"""The age up to which an answer of an earlier release counts, in nanoseconds. A member that is silent may have been upgraded."""
-
 _LAG_NS = 250_000_000
 """The largest difference that steering and delays cause between two fresh times, in nanoseconds. A lower time is of a paused machine."""
 
@@ -104,7 +101,6 @@ class Timekeeper:
         self._steered_ns: int | None = None  # None unless our time is the one that we kept as the leader
         self._kept_view = -1  # the last view in which we have taken the time over
         self._shared: tuple[int, int] | None = None  # the last offset that f others had too, and when it was confirmed
-        self._left_origin = 0  # the highest origin that we have left for the clocks' median
         self._led_view = -1  # the last view that we led
         self._since_ns = -_NEVER  # answers to earlier questions do not count
         self._readings = {peer: Reading() for peer in group.peers}
@@ -121,20 +117,13 @@ class Timekeeper:
             self.view = self._group.view
 
     @property
-    def is_median(self) -> bool:
-        """Whether the time is the median of the wall clocks: a member of an earlier release tells that, and all must tell the same."""
-        since_ns = max(self._since_ns, self._group.port.boot_ns - _MEDIAN_NS)
-        recent = (answer for answer in self._answers.values() if answer.sent_ns >= since_ns)
-        return any(answer.cluster_ns and answer.quality is TimeQuality.MEDIAN for answer in recent)
-
-    @property
     def lacks_views_time(self) -> bool:
         """Whether the leader of our view may keep a lower time than ours."""
-        return self.view != self._group.view and not self.is_median
+        return self.view != self._group.view
 
     def is_shared(self, now_ns: int) -> bool:
         """Whether the next leader will go on with our time, since f others have it."""
-        return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f or self.is_median
+        return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f
 
     def was_shared(self, now_ns: int) -> bool:
         """Whether f others had our time lately. A leader's time is fresh as soon as it has heard them, which proves less."""
@@ -150,10 +139,10 @@ class Timekeeper:
 
     def agrees(self, member: Address, now_ns: int) -> bool:
         """Whether our time is fresh and of the latest origin, and this member has it too, and fresh even now."""
-        is_left = any(self._is_another(reading.era) for reading in self._readings.values()) and not self.is_median
+        is_left = any(self._is_another(reading.era) for reading in self._readings.values())
         if self.age_ns(now_ns) > FRESH_NS or is_left:
             return False
-        if member == self._group.index or self.is_median:
+        if member == self._group.index:
             return True
         answer, reading = self._answers.get(member), self._readings[member]
         return answer is not None and answer.age_ns + now_ns - reading.asked_ns <= FRESH_NS and self._has_our_time(member, now_ns)
@@ -214,10 +203,6 @@ class Timekeeper:
         `waits_for_all`: whether more answers may come soon. One of them may have a fresh time, or outvote a wrong clock.
         """
         group = self._group
-        if self.is_median:
-            self._left_origin = max(self._left_origin, sum(origin_of(self.era)))
-            self.offset_ns, self.era, self._confirmed_ns, self._kept_view, self.slack_ns = self._clocks.offset_ns, (), now_ns, -1, 0
-            return True
         poll = self._poll(now_ns)
         if poll is None or (poll.may_be_behind and waits_for_all):
             return True
@@ -268,13 +253,13 @@ class Timekeeper:
                 highest_ns = min(highest_ns, *(clocks_ns[member] for member in (self._group.index, *poll.heard)))
         if not is_ours or poll.may_be_behind:
             step = self._group.port.random.randrange(1, _ORIGINS)
-            origin = (max(sum(origin), self._left_origin) + step,)  # higher, since the rest of the era may stay
+            origin = (sum(origin) + step,)  # higher, since the rest of the era may stay
         self._enter_era(poll.latest, origin)
         return self._keep(now_ns, highest_ns, least_ns)
 
     def _was_in_view(self, peer: Address) -> bool:
         """Whether a replica was in our view when it answered. In any other, that view's leader may give it another time."""
-        return self._answers[peer].view in (None, self._group.view)
+        return self._answers[peer].view == self._group.view
 
     def steer(self, now_ns: int) -> None:
         """Apply the steering that is due, if we keep the time. Whoever hears it next can then bound its error by the answer's age."""
@@ -332,5 +317,5 @@ class Timekeeper:
             [peer, answer.cluster_ns > 0, answer.quality, answer.age_ns, answer.was_shared]
             for peer, answer in sorted(self._answers.items())
         ]
-        own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self.slack_ns, self._steered_ns, self._shared, self._left_origin]
+        own = [self.offset_ns, self.era, self._confirmed_ns, self.view, self.slack_ns, self._steered_ns, self._shared]
         return [*own, self._kept_view, self._led_view, self.resumed_view, self._since_ns, readings, answers]

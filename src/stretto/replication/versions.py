@@ -21,7 +21,7 @@ from stretto.core.roles import Role, role_of
 from stretto.core.state_machine import FAILURE, VersionedMachine
 from stretto.replication.clock import ClusterClock
 from stretto.replication.group import Status
-from stretto.replication.messages import CodeVersion, Configuration, Upgrade, UpgradeReply
+from stretto.replication.messages import CodeVersion, Configuration, GetTicket, TicketReply, Upgrade, UpgradeReply
 from stretto.replication.news import News
 from stretto.replication.part import Part, Shared
 
@@ -56,7 +56,7 @@ class Versions(Part):
         self._limits = shared.config.limits
         self._has_reported = False
         self._entered_ns: int | None = None  # when this process first entered a view
-        self.handlers = {CodeVersion: self.on_code_version, Upgrade: self.on_upgrade}
+        self.handlers = {CodeVersion: self.on_code_version, GetTicket: self.on_get_ticket, Upgrade: self.on_upgrade}
         self.timers = {"versions": self.on_timer}
 
     def awaits_configuration(self) -> bool:
@@ -179,6 +179,10 @@ class Versions(Part):
                 common[name] = values.pop()
         return msgspec.structs.replace(present, version=version, **common)
 
+    def on_get_ticket(self, source: Address, message: GetTicket) -> None:
+        """Give an operator the ticket without which the gate refuses an upgrade, or any other order."""
+        self.port.send(source, TicketReply(message.nonce, self.group.tickets.give(source)))
+
     def on_upgrade(self, source: Address, message: Upgrade) -> None:
         """An operator asks for the newest version, without some members, or once more after an upgrade that failed."""
         if role_of(source) is Role.ADMIN:
@@ -187,7 +191,7 @@ class Versions(Part):
             version, reason = self.state.configuration.version, "the key that asks is not an admin's"
         if not reason and not self._stamp_upgrade():
             return  # the operator's node asks again
-        self.port.send(source, UpgradeReply(message.nonce, version, reason, self.group.tickets.give(source)))
+        self.port.send(source, UpgradeReply(message.nonce, version, reason))
         if not reason:
             self.shared.want_view("configuration", configuration=msgspec.structs.replace(self.state.configuration, version=version))
 

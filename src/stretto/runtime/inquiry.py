@@ -83,7 +83,7 @@ class Inquiry:
         epoch, is_confirmed, objection = self._config.epoch_number, False, ""
         for endpoint in endpoints:
             with suppress(StrettoError, msgspec.ValidationError):
-                membership = stored_members_in(ask(self._config, "a member", endpoint_of(endpoint), _PATIENCE_S))
+                membership = members_in(ask(self._config, "a member", endpoint_of(endpoint), _PATIENCE_S))
                 if membership is None:
                     continue
                 if membership.epoch > epoch and (endpoint not in strangers or self._place in membership.replicas):
@@ -166,7 +166,7 @@ def _is_of_clone(config: ClusterConfig, answers: Sequence[dict[str, Any]], membe
 
 def members_to_follow(config: ClusterConfig, answers: Sequence[dict[str, Any]]) -> Membership | None:
     """The latest members that the replicas name, except those of an `other_life`. See `later_members`."""
-    return later_members(config, (each for each in map(stored_members_in, answers) if each and not _is_refuted(config, answers, each)))
+    return later_members(config, (each for each in map(members_in, answers) if each and not _is_refuted(config, answers, each)))
 
 
 def other_life(config: ClusterConfig, answers: Sequence[dict[str, Any]]) -> tuple[Membership, str] | None:
@@ -289,17 +289,9 @@ def later_members(config: ClusterConfig, known: Iterable[Membership | None]) -> 
 
 
 def lacks_beginning(metrics: dict[str, Any], position: int) -> bool:
-    """Whether a replica's log up to `position` lacks the state with which its epoch began. One of a670420 then names former members."""
+    """Whether a replica's log up to `position` lacks the state with which its epoch began."""
     members = members_in(metrics)
-    epoch, began = (0, 0) if members is None else (members.epoch, members.position)
-    return epoch < metrics.get("epoch", 0) or position < began
-
-
-def stored_members_in(metrics: dict[str, Any]) -> Membership | None:
-    """The `members_in` these metrics, unless a crash could undo them. A busy member of a670420 names the next ones before its sync."""
-    members = members_in(metrics)
-    is_unsure = members is not None and members.epoch > metrics.get("epoch", 0) and metrics.get("busy") and "is_ending" not in metrics
-    return None if is_unsure else members
+    return members is not None and position < members.position
 
 
 def members_in(metrics: dict[str, object]) -> Membership | None:

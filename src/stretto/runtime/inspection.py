@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from stretto.runtime.host import NodeHost
 
 WAITING_FOR_DISK, WAITING_FOR_ROOM = "waiting for the disk", "waiting for room on the disk, which is full"
-"""What a node is busy with while its disk is slow, and while it is full. Members of all releases report these texts."""
+"""What a node is busy with while its disk is slow, and while it is full."""
 _SHOWN_BYTES = 48
 _COUNTERS = ("bursts", *(f"{unit}_{what}" for unit in ("datagrams", "messages") for what in ("received", "sent", "dropped")))
 

@@ -13,7 +13,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Place
 from stretto.runtime.addresses import endpoint_of, member_endpoint
 from stretto.runtime.epochs import read_epoch
-from stretto.runtime.inquiry import later_members, stored_members_in
+from stretto.runtime.inquiry import later_members, members_in
 from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.ports import user_of
 
@@ -40,7 +40,7 @@ def is_of_removed_member(data: Path) -> bool:
 def with_latest_members(config: ClusterConfig, data: Iterable[Path], answers: Iterable[dict[str, Any]] = ()) -> ClusterConfig:
     """The configuration with the latest members that these directories or metrics name. Raises ConfigurationError for damage."""
     recorded = (epoch.membership for epoch in map(read_epoch, data) if epoch is not None)
-    later = later_members(config, [*map(stored_members_in, answers), *recorded])
+    later = later_members(config, [*map(members_in, answers), *recorded])
     return config if later is None else config.with_members(later)
 
 

@@ -6,7 +6,7 @@ its place moves only within one life. A process that wants to be heard as a memb
 
 1. it names the life of the cluster;
 2. it is at the place that the configuration lists for the member;
-3. it names no life yet: it has lost its state, is a sequencer, or runs an earlier release.
+3. it names no life yet: it has lost its state, or is a sequencer.
 
 A process that names another life from another place is never heard. A claim weaker than the present process's counts only when that process
 has stopped answering. A node without a life of its own adopts the life that most members at listed places name.
@@ -61,14 +61,14 @@ class Verdict(Enum):
 @dataclass
 class Holder:
     """The process that is heard as a member. `heard_ns`: when it last spoke; `unanswered`: the liveness checks since then, the last one at
-    `asked_ns`. `epoch`: None for an earlier release.
+    `asked_ns`.
     """
 
     process: bytes
     place: int
     life: bytes
     heard_ns: int
-    epoch: int | None = None
+    epoch: int
     unanswered: int = 0
     asked_ns: int = -_QUESTION_NS
 
@@ -127,7 +127,7 @@ class Places:
         is_there = holder is not None and (holder.process == new.process or holder.place == new.place)
         if claim is _Claim.NONE and (self.life or self._named or not is_there):
             return Verdict.OTHER_LIFE if self.life else Verdict.UNKNOWN_LIFE
-        if new.epoch is not None and new.epoch < self.epoch and new.place != self.listed(member):
+        if new.epoch < self.epoch and new.place != self.listed(member):
             return Verdict.EARLIER_EPOCH
         if claim is _Claim.NO_LIFE and self.own_life and not is_there and self._is_surplus(member, new):
             return Verdict.SURPLUS

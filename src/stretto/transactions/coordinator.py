@@ -445,9 +445,6 @@ class Coordinator:
         """The life of a group, which any call shows. From then on, a call that meets another life fails."""
         if not self._life(group):
             yield from call(group, Participant.read_items, [])
-        if not self._life(group):  # replicas of an earlier release tell it only with a session
-            with suppress(NotPermitted):
-                yield from call(group, Participant.forget_transaction, "")
         return self._life(group)
 
     def _remembering_life(self, group: str) -> Steps[int]:
@@ -498,7 +495,7 @@ class Coordinator:
     def _check_same_store(self, places: Places, has_begun_again: bool) -> Steps[None]:
         """Raise GroupReset if the map that this client has used is lost, and no mending has followed. New clients may not see that."""
         is_lost = not places.ranges
-        with suppress(NotActive):  # replicas of an earlier release cannot be mended
+        with suppress(NotActive):  # version 1 of the service cannot be mended
             is_lost = is_lost or (has_begun_again and not generation_of((yield from call(self._groups[0], Directory.inspect_places))[1]))
         if is_lost:
             raise reset(f"the group {self._groups[0]!r} has lost the map of the store that this client has used")
@@ -553,7 +550,7 @@ class Coordinator:
 
 
 def _holdings(group: str) -> Steps[Holdings | None]:
-    """What a group has; None if it has replicas of an earlier release, which cannot say."""
+    """What a group has; None while version 1 of the service is active, which cannot say."""
     try:
         holdings: Holdings = yield from call(group, Participant.read_holdings)
     except NotActive:

@@ -92,7 +92,7 @@ MUTANTS = (
         "new-origin-told-at-once",
         "A leader gives a time of a new origin to clients only when f others have it",
         _TIMEKEEPING,
-        "return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f or self.is_median",
+        "return sum(self._has_our_time(peer, now_ns) for peer in self._answers) >= self._group.quorums.f",
         "return True",
         scenario("test_time.py::test_a_time_that_only_the_leader_has_stamps_no_call"),
     ),

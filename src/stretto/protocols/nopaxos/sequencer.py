@@ -69,9 +69,9 @@ class Sequencer:
         """
         if source != view % self._n:
             return self._ignore("not from the leader")
-        if life and self.life not in (b"", life):
+        if self.life not in (b"", life):
             self._begin()
-        self.life = life or self.life
+        self.life = life
         if view < self.view:
             return self._ignore("of an older view")
         if view > self.view:

@@ -9,15 +9,17 @@ from stretto.replication.messages import (
     Entries,
     Fetch,
     FetchCheckpoint,
+    GetTicket,
     OtherLife,
     Reply,
     Request,
+    TicketReply,
     Upgrade,
     UpgradeReply,
 )
 from stretto.replication.records import RECORDS
 
-_OF_OPERATORS = (Fetch, Entries, FetchCheckpoint, CheckpointChunk, Upgrade, UpgradeReply)
+_OF_OPERATORS = (Fetch, Entries, FetchCheckpoint, CheckpointChunk, GetTicket, TicketReply, Upgrade, UpgradeReply)
 """The messages of `stretto backup` and `stretto upgrade`."""
 
 UNREPLICATED = ProtocolDefinition(

@@ -17,7 +17,18 @@ from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
 from stretto.replication.forgetting import Forgetting
 from stretto.replication.gate import COMMON_RULES, PEER_RULES, REQUEST_RULES
-from stretto.replication.messages import CONFIGURATION, Fetch, FetchCheckpoint, Reply, Request, Results, StartView, StartViewChange, Upgrade
+from stretto.replication.messages import (
+    CONFIGURATION,
+    Fetch,
+    FetchCheckpoint,
+    GetTicket,
+    Reply,
+    Request,
+    Results,
+    StartView,
+    StartViewChange,
+    Upgrade,
+)
 from stretto.replication.part import Wish, ignore_event
 from stretto.replication.replica import Replica
 from stretto.replication.state import NEVER
@@ -38,7 +49,7 @@ class Server(Replica):
     It has views like every replica, since it uses the same clients and data format. A new configuration starts a new view.
     """
 
-    rules = REQUEST_RULES | COMMON_RULES | {kind: PEER_RULES[kind] for kind in (Fetch, FetchCheckpoint, Upgrade)}
+    rules = REQUEST_RULES | COMMON_RULES | {kind: PEER_RULES[kind] for kind in (Fetch, FetchCheckpoint, GetTicket, Upgrade)}
 
     def __init__(self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start) -> None:
         super().__init__(port, config, index, machine, start)
