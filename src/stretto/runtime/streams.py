@@ -319,7 +319,7 @@ class _Peer(asyncio.Protocol):
         self._streams = streams
         self._endpoint = endpoint
         self._transport: asyncio.Transport | None = None
-        self._connecting: asyncio.Task[None] | None = None
+        self._connecting: asyncio.Task[None] | None = None  # the latest attempt; an eager task may be done before it is stored
         self._backoff_s = _FIRST_BACKOFF_S
         self._not_before = 0.0
         self._look: asyncio.TimerHandle | None = None
@@ -333,7 +333,7 @@ class _Peer(asyncio.Protocol):
     @property
     def is_down(self) -> bool:
         """Whether there is no connection and none is being opened."""
-        return self._transport is None and self._connecting is None
+        return self._transport is None and (self._connecting is None or self._connecting.done())
 
     @property
     def queued_bytes(self) -> int:
@@ -363,7 +363,7 @@ class _Peer(asyncio.Protocol):
         self._unwritten += (memoryview(len(frame).to_bytes(LENGTH_BYTES, "big")), memoryview(frame))
         if self._transport is not None:
             self._write()
-        elif self._connecting is None:
+        elif self.is_down:
             self._connecting = self._streams.loop.create_task(self._connect())
 
     def _write(self) -> None:
@@ -419,7 +419,6 @@ class _Peer(asyncio.Protocol):
             streams.counters["sent"] -= len(self._on_the_way)
             self._drop()
         finally:
-            self._connecting = None
             if self._transport is None and sock is not None:
                 sock.close()
 
