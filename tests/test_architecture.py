@@ -240,13 +240,13 @@ def test_no_circles_in_replication_and_protocols() -> None:
     assert sorted(known.keys() - done) == [], "these import each other, or a module that does"
 
 
-def test_a_protocols_replica_is_one_subclass_of_one_base() -> None:
-    for name in protocol_names():
-        replica = protocol(name).replica
-        made = replica.func if isinstance(replica, partial) else replica
-        assert isinstance(made, type)
-        bases = [base.__name__ for base in made.__mro__[1:]]
-        assert bases == ["Replica", "ABC", "object"] if name == "unreplicated" else ["PeerReplica", "Replica", "ABC", "object"]
+@pytest.mark.parametrize("name", protocol_names())
+def test_a_replica_inherits_only_from_the_shared_bases(name: str) -> None:
+    speculating = ["SpeculatingReplica", "PeerReplica"]
+    between = {"unreplicated": [], "speculative": speculating, "adaptive": speculating}.get(name, ["PeerReplica"])
+    replica = protocol(name).replica
+    made = replica.func if isinstance(replica, partial) else replica
+    assert [base.__name__ for base in made.__mro__[1:]] == [*between, "Replica", "ABC", "object"]
 
 
 @pytest.mark.parametrize(
