@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import numpy as np
 import pytest
 
@@ -16,6 +18,7 @@ from stretto.lab.testbed.sending import open_socket
 from stretto.lab.testbed.session import install
 from stretto.multicast.designs import Design
 from stretto.multicast.groups import Group
+from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("testbed")
 
@@ -61,7 +64,9 @@ def test_an_exchange_continues_while_the_caller_does_other_work(testbed: Fabric,
     install(controller, Design("serialised"), GROUP)
     with exchange(testbed.plan, GROUP, evenly(GROUP, 400, 500)) as exchanging:
         exchanging.run(exchanging.start_ns + 100_000_000)
-        assert 0 < exchanging.received() < 800
+        wait_for(lambda: exchanging.received() > 0, "the first copy arrives")
+        last_is_due_ns = exchanging.start_ns + 399 * 2_000_000
+        assert exchanging.received() < 800 or time.monotonic_ns() >= last_is_due_ns
         exchanged = exchanging.finish()
     assert np.diff(exchanged.sent_ps).min() > 0
 
