@@ -1,16 +1,19 @@
 """Build the sdist and the wheel, install each into an environment of its own, and use it from an empty directory. Run by `make dist-check`.
 
 The wheel is built from the sdist, with a C compiler; the sdist is installed as on a machine that has none. Neither is given an extra.
+The wheel gets the lowest allowed versions of its dependencies. The sdist is also installed on the newest Python of conda-forge.
 """
 
 from __future__ import annotations
 
 import os
+import re
+import shutil
 import subprocess
 import sys
 import tempfile
 import time
-import venv
+import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
@@ -34,6 +37,17 @@ counter.add(2)
 assert counter.add(3) == 5
 assert batching.BATCHED is {batched}, "batched socket calls: expected {batched}"
 """
+WRONG_ARGUMENT = """
+from stretto.apps.kv import KeyValueStore
+from stretto.testing import local
+
+try:
+    local(KeyValueStore).put("not bytes", b"value")
+except TypeError:
+    pass
+else:
+    raise AssertionError("an argument of a wrong type was accepted")
+"""
 
 
 def run(*command: str | Path, cwd: Path, **environment: str) -> str:
@@ -44,18 +58,45 @@ def run(*command: str | Path, cwd: Path, **environment: str) -> str:
     return result.stdout
 
 
-def check(distribution: Path, where: Path, *, batched: bool, **environment: str) -> None:
-    """Install a distribution below `where` and use it. `batched`: whether the C extension must be there."""
+def lowest_requirements() -> list[str]:
+    """The dependencies in pyproject.toml, each pinned to its lower bound."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    return [requirement.replace(">=", "==") for requirement in project["dependencies"]]
+
+
+def readme_block(language: str) -> str:
+    """The README's first code block in this language."""
+    return re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / "README.md").read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)[0]
+
+
+def check_readme(binaries: Path, folder: Path) -> None:
+    """Run the README's example in `folder`, and compare its output with the README."""
+    program, session = readme_block("python"), readme_block("console").splitlines()
+    (folder / program.splitlines()[0].removeprefix("# ")).write_text(program, encoding="utf-8")
+    script = "\n".join(line.removeprefix("$ ") for line in session if line.startswith("$ "))
+    try:
+        output = run("bash", "-ec", script, cwd=folder, PATH=f"{binaries}:{os.environ['PATH']}")
+    finally:
+        subprocess.run([binaries / "stretto", "cluster", "down"], cwd=folder, capture_output=True, check=False)
+    if output.splitlines() != [line for line in session if not line.startswith("$ ")]:
+        sys.exit(f"in {folder}, the example's output differs from the README:\n{output}")
+
+
+def check(distribution: Path, where: Path, *pins: str, batched: bool, python: str | Path = sys.executable, **environment: str) -> None:
+    """Install a distribution and `pins` below `where` and use it. `batched`: whether the C extension must be there."""
+    print("checking", distribution.name, "with", run(python, "--version", cwd=ROOT).strip(), *pins, flush=True)
     began = time.monotonic()
     empty = where / "empty"
     empty.mkdir(parents=True)
-    venv.create(where / "venv", with_pip=True)
+    run(python, "-m", "venv", "venv", cwd=where)
     binaries = where / "venv" / "bin"
-    run(binaries / "pip", "install", "--quiet", distribution, cwd=empty, **environment)
+    run(binaries / "pip", "install", "--quiet", distribution, *pins, cwd=empty, **environment)
     assert "Commands:" in run(binaries / "stretto", "--help", cwd=empty)
     version = run(binaries / "stretto", "--version", cwd=empty).strip()
     (empty / "counter.py").write_text(SERVICE.format(batched=batched))
     run(binaries / "python", "counter.py", cwd=empty)
+    run(binaries / "python", "-c", WRONG_ARGUMENT, cwd=empty)
+    check_readme(binaries, empty)
     packages = [path for path in where.glob("venv/lib/python*/site-packages/*") if not path.name.startswith(OF_THE_ENVIRONMENT)]
     sizes = [path.stat().st_size for package in packages for path in package.rglob("*") if path.is_file()]
     form = "with" if batched else "without"
@@ -69,9 +110,14 @@ def main() -> None:
         there = Path(folder)
         run(sys.executable, "-m", "build", "--outdir", there, ROOT, cwd=there)
         (sdist,), (wheel,) = there.glob("*.tar.gz"), there.glob("*.whl")
-        check(wheel, there / "wheel", batched=True)
+        check(wheel, there / "wheel", *lowest_requirements(), batched=True)
         # pip's cache may hold a wheel of this sdist that was built with the compiler.
         check(sdist, there / "sdist", batched=False, CC="false", PIP_NO_CACHE_DIR="1")
+        if shutil.which("micromamba"):
+            run("micromamba", "create", "--yes", "--prefix", there / "conda", "--channel", "conda-forge", "python", cwd=there)
+            check(sdist, there / "newest", batched=True, python=there / "conda" / "bin" / "python")
+        else:
+            print("skipped the newest Python: micromamba, which installs it, is not on the PATH")
 
 
 if __name__ == "__main__":
