@@ -9,9 +9,13 @@ CODE := src tests $(wildcard examples)
 SCRIPTS := setup.py docs/conf.py docs/reference.py $(wildcard .ci/*.py)
 # The tests that must cover the packages named in pyproject.toml, under [tool.coverage.run], by themselves.
 COVERING := $(wildcard $(addprefix tests/,core services replication protocols scenarios storage))
+# Options for `make test` that select every test that `make coverage` does not run.
+AFTER_COVERAGE := --thorough $(addprefix --only-thorough-in=,$(COVERING))
 WORKERS ?= $(shell expr 2 '*' $$(nproc))
+# How many of the workers run tests with real processes (tests/scheduling.py).
+PROCESS_WORKERS ?= $(shell expr 3 '*' $(WORKERS) / 4)
 # The longest time of one test, in seconds: a test that hangs fails with the stacks of its threads.
-PYTEST := -m pytest -n $(WORKERS) --dist loadgroup --timeout 600
+PYTEST := -m pytest -n $(WORKERS) --process-workers $(PROCESS_WORKERS) --dist loadgroup --timeout 600
 
 .PHONY: demo test lint docs coverage dist-check fuzz-bytes setup clean
 
@@ -45,7 +49,7 @@ coverage: setup
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 
-# Builds the sdist and the wheel, installs each where nothing else is, and uses it.
+# Builds the sdist and the wheel, installs each where nothing else is, and uses it: also with the lowest dependencies and the newest Python.
 dist-check: setup
 	$(BIN)/python .ci/check_distributions.py
 

@@ -7,15 +7,16 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from hypothesis import settings
-from xdist.scheduler import LoadGroupScheduling
 
 import forks
+from scheduling import Scheduling
 
 if TYPE_CHECKING:
     from hosting import Processes
@@ -113,6 +114,10 @@ def _end(process: subprocess.Popen[str]) -> None:
         process.wait()
 
 
+def pytest_sessionstart() -> None:
+    forks.pytest_threads.update(threading.enumerate())
+
+
 @pytest.hookimpl(tryfirst=True)  # before the fixtures, which start clusters
 def pytest_runtest_setup(item: pytest.Item) -> None:
     forks.use_forks(pytest.MonkeyPatch(), item.get_closest_marker("own_python") is None)
@@ -130,20 +135,6 @@ def pytest_runtest_teardown(item):
                 Path(place, "ballast").unlink(missing_ok=True)
 
 
-class Scheduling(LoadGroupScheduling):
-    """Goes on after a worker has died. pytest-xdist 3.8 hands out that worker's finished tests again, and then waits for ever."""
-
-    def remove_node(self, node):
-        waiting = [(tests, name) for tests in self.assigned_work[node].values() for name, is_done in tests.items() if not is_done]
-        fatal = None
-        if waiting:
-            tests, fatal = waiting[0]
-            tests[fatal] = True  # it is reported as failed
-        self.assigned_work[node] = {group: tests for group, tests in self.assigned_work[node].items() if not all(tests.values())}
-        super().remove_node(node)
-        return fatal
-
-
 @pytest.hookimpl(optionalhook=True)  # a sweep of mutants runs these tests without xdist
 def pytest_xdist_make_scheduler(config, log):
     return Scheduling(config, log) if config.getoption("dist") == "loadgroup" else None
@@ -156,6 +147,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="write the files that tests compare with (transcripts, tables of the gate), do not compare them",
     )
     parser.addoption("--thorough", action="store_true", help="run the tests with the mark `thorough` too")
+    parser.addoption("--only-thorough-in", action="append", default=[], metavar="DIR", help="deselect this directory's other tests")
+    parser.addoption("--process-workers", type=int, help="how many workers run tests with real processes; default: all")
     parser.addoption("--megabytes", type=int, help="how large the state is, in tests that measure with a large one")
     parser.addoption("--minutes", type=int, default=1, help="how long to watch, in tests that show whether something grows")
 
@@ -176,7 +169,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if "testbed" in item.fixturenames:  # real switches take seconds to start
             item.add_marker(pytest.mark.thorough)
-    if not config.getoption("--thorough"):
-        left = [item for item in items if item.get_closest_marker("thorough") is not None]
-        items[:] = [item for item in items if item.get_closest_marker("thorough") is None]
-        config.hook.pytest_deselected(items=left)
+    only_thorough = tuple(f"{Path(folder).resolve()}/" for folder in config.getoption("--only-thorough-in"))
+
+    def is_selected(item: pytest.Item) -> bool:
+        return config.getoption("--thorough") if item.get_closest_marker("thorough") else not str(item.path).startswith(only_thorough)
+
+    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
+    items[:] = filter(is_selected, items)

@@ -46,6 +46,9 @@ STRETTO = (sys.executable, "-m", "stretto")
 _KEPT = (*(sysconfig.get_path(kind) for kind in ("stdlib", "platstdlib", "purelib", "platlib")), str(Path(stretto.__file__).parent))
 """Where modules are that are the same for everybody. All others are imported anew: a service may have another release there."""
 
+pytest_threads: set[threading.Thread] = {threading.main_thread()}
+"""The threads that ran before the first test."""
+
 _start, _get_context = PidFile.start, multiprocessing.get_context
 
 
@@ -76,8 +79,8 @@ def get_context(method: str | None = None) -> BaseContext:
 
 
 def _is_alone() -> bool:
-    """Whether no other thread runs. (That of pytest-xdist does not count: it waits for messages, and holds no lock that forks need.)"""
-    return threading.active_count() == 1
+    """Whether no other thread runs. Those of pytest's plugins do not count: they wait for messages, and hold no lock that forks need."""
+    return set(threading.enumerate()) <= pytest_threads
 
 
 def forked(arguments: Sequence[str], env: Mapping[str, str] | None = None, **options: Any) -> subprocess.Popen[Any]:

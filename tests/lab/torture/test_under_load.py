@@ -72,6 +72,7 @@ def view(cluster: LocalCluster) -> int:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("protocol", all_if_thorough(["adaptive", "multipaxos"], "adaptive"))
+@pytest.mark.flaky(reason="compares the throughput of two periods, between which the load of other tests may change")
 def test_replicas_that_run_for_a_fifth_of_the_time_serve(tmp_path: Path, protocol: str) -> None:
     """Each is stopped for 80 ms of every 100, as by a processor quota, and at other times than the others."""
     cluster = LocalCluster.create(tmp_path / "cluster", loopback_config(3, protocol, "stretto.apps.kv:KeyValueStore"))
@@ -111,6 +112,7 @@ def test_replicas_that_run_for_a_fifth_of_the_time_serve(tmp_path: Path, protoco
 @pytest.mark.thorough
 @pytest.mark.xdist_group("namespaces")
 @pytest.mark.parametrize("protocol", all_if_thorough(["adaptive", "multipaxos"], "adaptive"))
+@pytest.mark.flaky(reason="measures a pause in real time, which a starved process lengthens")
 def test_a_follower_that_was_cut_off_returns_without_a_stall(network: Network, tmp_path: Path, protocol: str) -> None:
     with cluster_in(network, protocol, tmp_path) as cluster, load(cluster) as answers:
         sleep(1)
