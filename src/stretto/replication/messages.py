@@ -1,6 +1,6 @@
 """Messages that every replication protocol uses. They have the tags 1 to 31, and 64 and more; a protocol's own have 32 to 63.
 
-This file is long because it is one list of declarations: all shared layouts and their tags, which must not collide, stand in one place.
+All shared layouts and their tags, which must not collide, stand in one place.
 """
 
 from __future__ import annotations
