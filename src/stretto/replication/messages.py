@@ -265,13 +265,13 @@ class CodeVersion(PeerMessage, frozen=True, array_like=True, tag=74, gc=False):
     asks: bool
 
 
-class GetTicket(Message, frozen=True, array_like=True, tag=120, gc=False):
+class GetTicket(Message, frozen=True, array_like=True, tag=109, gc=False):
     """An operator to all replicas: if you lead, give me a ticket for one order. `nonce` is repeated by the reply."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
 
 
-class TicketReply(Message, frozen=True, array_like=True, tag=121, gc=False):
+class TicketReply(Message, frozen=True, array_like=True, tag=110, gc=False):
     """The leader's reply to GetTicket."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
