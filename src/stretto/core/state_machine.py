@@ -104,6 +104,26 @@ class StateMachine(Protocol):
         """Replace the state by the one that `snapshot` was taken of."""
 
 
+Shorten: TypeAlias = Callable[[bytes, Undo], tuple[bytes, Undo]]
+"""Takes a large result and its operation's undo data, and returns what replaces them. It may undo the operation."""
+
+
+class BatchMachine(StateMachine, Protocol):
+    """A state machine that executes the operations of a request faster together than one by one.
+
+    Only a class that defines `execute_all` itself counts, since a subclass or a wrapper may have replaced `execute`.
+    """
+
+    def execute_all(
+        self, operations: Sequence[bytes], time_ns: int, entropy: int, results: list[bytes], undos: list[Undo], shorten: Shorten
+    ) -> None:
+        """Do what `execute` does for each operation, and fill the empty lists `results` and `undos`.
+
+        Consecutive operations may share an undo record. A result above `LARGE` bytes goes through `shorten` before the next operation
+        runs. After Interrupted, the lists describe the operations that had completed.
+        """
+
+
 class Past(Protocol):
     """The state of a machine at an earlier moment. It is read in pieces, while the machine goes on; nothing was copied at that moment."""
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+from typing import cast
+
 from stretto.core.results import FEW, LARGE, are_large, reference_to, references_to, too_large
 from stretto.core.roles import FIRST_READER, NOT_PERMITTED
-from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, Interrupted, StateMachine, Undo
+from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, BatchMachine, Interrupted, StateMachine, Undo
 from stretto.replication.messages import Configuration, Request, Results
 
-Large = tuple[tuple[bytes, bytes], ...]
+Large = list[tuple[bytes, bytes]]
 """Large results, as pairs of a reference and the result that it replaces."""
 
 
@@ -17,23 +20,27 @@ def execute(machine: StateMachine, request: Request, time_ns: int, configuration
     Returns their results, the undo data of those that changed something, and the large results. If the machine raises Interrupted, all of
     them are undone.
     """
-    run, reads_only = machine.execute, request.client >= FIRST_READER
-    entropy = request.entropy
-    results, undos = [], []
-    large: Large = ()
+    operations, entropy, reads_only = request.operations, request.entropy, request.client >= FIRST_READER
+    results: list[bytes] = []
+    undos: list[Undo] = []
+    large: Large = []
     try:
-        for operation in request.operations:
-            result, undo = run(operation, time_ns, entropy)
-            if reads_only and undo is not None:
-                machine.undo(undo)
-                result, undo = NOT_PERMITTED, None
-            if len(result) > LARGE:
-                result, undo, whole = shorten(machine, result, undo, configuration.max_result_bytes)
-                large += whole
-            results.append(result)
-            if undo is not None:
-                undos.append(undo)
-            entropy = (entropy + ENTROPY_STEP) & ENTROPY_MASK
+        if len(operations) > 1 and not reads_only and "execute_all" in vars(type(machine)):
+            on_large = partial(shorten, machine, configuration.max_result_bytes, large)
+            cast(BatchMachine, machine).execute_all(operations, time_ns, entropy, results, undos, on_large)
+        else:
+            run = machine.execute
+            for operation in operations:
+                result, undo = run(operation, time_ns, entropy)
+                if reads_only and undo is not None:
+                    machine.undo(undo)
+                    result, undo = NOT_PERMITTED, None
+                if len(result) > LARGE:
+                    result, undo = shorten(machine, configuration.max_result_bytes, large, result, undo)
+                results.append(result)
+                if undo is not None:
+                    undos.append(undo)
+                entropy = (entropy + ENTROPY_STEP) & ENTROPY_MASK
     except Interrupted as interrupted:
         interrupted.operation = len(results)
         for undo in reversed(undos):
@@ -41,16 +48,17 @@ def execute(machine: StateMachine, request: Request, time_ns: int, configuration
         raise
     if len(results) > FEW and are_large(results):
         short = references_to(results, bool(undos))
-        large += tuple((reference, result) for reference, result in zip(short, results, strict=True) if reference is not result)
+        large.extend((reference, result) for reference, result in zip(short, results, strict=True) if reference is not result)
         results = short
     return tuple(results), tuple(undos), large
 
 
-def shorten(machine: StateMachine, result: bytes, undo: Undo, most_bytes: int) -> tuple[bytes, Undo, Large]:
-    """Replace a large result by a reference. If the result exceeds `most_bytes`, undo the operation and return a failure."""
-    if len(result) > most_bytes:
+def shorten(machine: StateMachine, max_bytes: int, large: Large, result: bytes, undo: Undo) -> tuple[bytes, Undo]:
+    """Replace a large result by a reference, and add both to `large`. Above `max_bytes`, undo the operation and return a failure."""
+    if len(result) > max_bytes:
         if undo is not None:
             machine.undo(undo)
-        return too_large(len(result), most_bytes), None, ()
+        return too_large(len(result), max_bytes), None
     reference = reference_to(result, undo is not None)
-    return reference, undo, ((reference, result),)
+    large.append((reference, result))
+    return reference, undo

@@ -26,7 +26,7 @@ from stretto.core.membership import Place
 from stretto.core.node import Address, Message
 from stretto.core.protocol import Start
 from stretto.core.state_machine import InterruptibleMachine, Undo
-from stretto.replication.execution import shorten
+from stretto.replication.execution import Large, shorten
 from stretto.replication.group import Status
 from stretto.replication.log import Log
 from stretto.replication.messages import Request
@@ -144,7 +144,8 @@ class SpeculatingReplica(PeerReplica):
     def on_large(self, result: bytes, undo: Undo) -> tuple[bytes, Undo]:
         """Shorten a large result. Returns the result that the log keeps, and the operation's undo data."""
         state = self.state
-        result, undo, large = shorten(state.machine, result, undo, state.configuration.max_result_bytes)
+        large: Large = []
+        result, undo = shorten(state.machine, state.configuration.max_result_bytes, large, result, undo)
         if large and state.on_large_result is not None:
             state.on_large_result(*large[0])
         return result, undo

@@ -32,14 +32,15 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, get_origin, over
 import msgspec
 
 from stretto.core.errors import ApplicationError, NotActive, NotPermitted, OperationFailed, OperationSkipped, ResultTooLarge
-from stretto.core.state_machine import FAILURE, Past, Refill, Undo, encode, name_in
+from stretto.core.results import LARGE
+from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, Past, Refill, Shorten, Undo, encode, name_in
 from stretto.services.attributes import mutable_attributes
 from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, may_hide_overflow, place_of, release_locals
 from stretto.services.interruption import is_interrupt, raise_interrupted
 from stretto.services.journal import Container, Journal, roll_back
 from stretto.services.pieces import ServicePast, ServiceRefill
 from stretto.services.pitfalls import warn_of_definition, warn_of_instance
-from stretto.services.signatures import Mark, Method, checked, methods_of, restored_of
+from stretto.services.signatures import Mark, Method, Runner, methods_of, restored_of
 from stretto.services.threads import on_own_stack, present_variables, with_reserve
 from stretto.services.values import type_name
 from stretto.services.versions import (
@@ -59,7 +60,7 @@ MOST_EVENT_BYTES = 65_536
 """The largest encoded event, in bytes, with its topic."""
 
 _WEIGHED = 8
-"""The most changes of an operation whose size `weight` measures."""
+"""The most changes of an undo record whose size `weight` measures."""
 
 _decode_failure = msgspec.msgpack.Decoder(tuple[str, str]).decode
 
@@ -302,13 +303,14 @@ class ServiceMachine:
                 attributes[name] = container
             else:
                 attributes.pop(name, None)
-        self._run = {method.call_type: self._runner(method) for method in self._methods.values()}
+        self._run = {method.call_type: self._if_active(method, method.run) for method in self._methods.values()}
+        self._run_deep = {method.call_type: self._if_active(method, method.run_deep) for method in self._methods.values()}
 
-    def _runner(self, method: Method) -> Callable[[Service, Any], bytes]:
+    def _if_active(self, method: Method, run: Runner) -> Runner:
         if not has(self.version, method):
             result = self._unknown(str(method.call_type.__struct_config__.tag))
             return lambda service, call: result
-        return checked(method)
+        return run
 
     def _unknown(self, tag: str) -> bytes:
         """The result of a call of something that the active version does not have. It must not depend on what this code knows."""
@@ -339,33 +341,81 @@ class ServiceMachine:
         try:
             result = self._run[type(call)](self.service, call)
         except BaseException as error:
-            release_locals(error)
-            roll_back(journal[::-1])
-            journal.clear()
-            if is_interrupt(error):
-                raise
-            try:
-                if not (isinstance(error, RecursionError) if self._is_deep else may_hide_overflow(error)):
-                    return self._failed(error, self._codes.get(type(call))), None
-            except RecursionError:
-                pass  # the text of the error needs a deeper stack
-            return self._execute_deep(operation, time_ns, entropy)
+            failure = self._failed(error, self._codes.get(type(call))) if self._abort(error) else None
+            return (failure, None) if failure else self._execute_deep(operation, time_ns, entropy)
         if not journal:
             return result, None
         steps = journal[::-1]
         journal.clear()
         return result, steps
 
-    def _failed(self, error: BaseException, method: CodeType | None) -> bytes:
-        """Return the failure for an `error` that `method` has raised. Raises RecursionError if the text needs a deeper stack."""
-        self._raise_shortage(error, self._context.time_ns)
-        if isinstance(error, ApplicationError):
-            declared = self.service.errors  # a container may have that name
-            return failure_of(error, declared if isinstance(declared, tuple) else type(self.service).errors)
-        place = place_of(error, method)
-        result = failure_of(error, (), place)
-        if self._context.time_ns is not None or not self._context.asked_for_more:  # else the query goes through the log, and succeeds there
-            self.on_mistake(error, place)
+    def execute_all(
+        self, operations: Sequence[bytes], time_ns: int, entropy: int, results: list[bytes], undos: list[Undo], shorten: Shorten
+    ) -> None:
+        """See BatchMachine."""
+        self._variables.run(self._execute_all, operations, time_ns, entropy, results, undos, shorten)
+
+    def _execute_all(
+        self, operations: Sequence[bytes], time_ns: int, entropy: int, results: list[bytes], undos: list[Undo], shorten: Shorten
+    ) -> None:
+        context, journal, decode, runners, service = self._context, self._journal, self._decode, self._run, self.service
+        context.time_ns = time_ns
+        free_steps = 0  # operations share an undo record only as long as `weight` measures all of it
+        for operation in operations:
+            context.entropy = entropy
+            context.random = None
+            try:
+                call = decode(operation)
+            except Exception:
+                result = self._journaled(*self._execute(operation, time_ns, entropy))
+            else:
+                try:
+                    result = runners[type(call)](service, call)
+                except BaseException as error:
+                    failure = self._failed(error, self._codes.get(type(call))) if self._abort(error) else None
+                    result = failure or self._journaled(*self._execute_deep(operation, time_ns, entropy))
+            if len(result) > LARGE:
+                result = self._journaled(*shorten(result, journal[::-1] or None))
+            results.append(result)
+            if journal:
+                free_steps -= len(journal)
+                if free_steps < 0:
+                    undos.append(journal[::-1])
+                    free_steps = _WEIGHED - len(journal)
+                else:
+                    for step in journal:
+                        undos[-1].insert(0, step)
+                journal.clear()
+            entropy = (entropy + ENTROPY_STEP) & ENTROPY_MASK
+
+    def _journaled(self, result: bytes, undo: Undo) -> bytes:
+        """Return `result`, with the journal holding the changes of `undo`, as if their operation had just returned."""
+        self._journal[:] = reversed(undo or ())
+        return result
+
+    def _abort(self, error: BaseException) -> bool:
+        """Undo an operation that has raised `error`. Returns False if a stack overflow may be the cause, and re-raises an interrupt."""
+        release_locals(error)
+        roll_back(self._journal[::-1])
+        self._journal.clear()
+        if is_interrupt(error):
+            raise error
+        return not (isinstance(error, RecursionError) if self._is_deep else may_hide_overflow(error))
+
+    def _failed(self, error: BaseException, method: CodeType | None) -> bytes | None:
+        """Return the failure for an `error` that `method` has raised; None if its text needs a deeper stack."""
+        context = self._context
+        self._raise_shortage(error, context.time_ns)
+        try:
+            if isinstance(error, ApplicationError):
+                declared = self.service.errors  # a container may have that name
+                return failure_of(error, declared if isinstance(declared, tuple) else type(self.service).errors)
+            place = place_of(error, method)
+            result = failure_of(error, (), place)
+            if context.time_ns is not None or not context.asked_for_more:  # else the query goes through the log, and succeeds there
+                self.on_mistake(error, place)
+        except RecursionError:
+            return None
         return result
 
     def raise_shortages(self, is_limited: Callable[[], bool]) -> None:
@@ -390,11 +440,12 @@ class ServiceMachine:
         """Execute an operation that recursed too deep again, on a stack of its own. If that overflows too, it fails on every replica."""
         if self._is_deep:
             return TOO_DEEP, None
-        self._is_deep = True
+        runners = self._run
+        self._is_deep, self._run = True, self._run_deep
         try:
             return on_own_stack(with_reserve, self._execute, operation, time_ns, entropy)
         finally:
-            self._is_deep = False
+            self._is_deep, self._run = False, runners
 
     def interrupt(self, frame: FrameType) -> None:
         """See InterruptibleMachine. An operation that runs on a stack of its own is not interrupted."""
@@ -501,10 +552,7 @@ class ServiceMachine:
             release_locals(error)
             roll_back(journal[::-1])
             self._show(old)
-            try:
-                return self._failed(error, type(self.service).upgrade.__code__)
-            except RecursionError:
-                return TOO_DEEP
+            return self._failed(error, type(self.service).upgrade.__code__) or TOO_DEEP
         finally:
             journal.clear()
         for name, container in self._containers.items():

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import inspect
 import warnings
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from types import CodeType
-from typing import Any, get_type_hints
+from types import CodeType, NoneType
+from typing import Any, TypeAlias, get_type_hints
 
 import msgspec
 
@@ -28,6 +28,22 @@ from stretto.services.versions import tag_of, written
 RUN = "<method of a service>"
 """The file name in the code of every `Method.run`, by which the frame of a running method is known."""
 
+Runner: TypeAlias = Callable[[Any, Any], bytes]
+
+_CHECK_QUERY = """
+    if service.__stretto_context__.journal:
+        raise TypeError(f"{name} is a query and changed the state; make it an @operation")
+    return result
+"""
+
+_CHECK_OPERATION = """
+    try:
+        decode(result)
+    except (DecodeError, UnicodeDecodeError) as error:
+        raise TypeError(f"{name} gave a result that is not of its annotated type: {error}") from None
+    return result
+"""
+
 
 @dataclass(frozen=True, eq=False)
 class Method:
@@ -38,7 +54,10 @@ class Method:
       randomness;
     - `since`, `until`: the versions that have it; see `stretto.services.versions`;
     - `call_type`: the struct of its arguments, tagged with its name and `since`; `has_fields`: whether they may hold structs or the like;
-    - `run(service, call)`: call the method and encode its result; `code`: that of the method itself.
+    - `run(service, call)`: call the method and encode its result. It raises TypeError if a query changes the state, or if the caller of an
+      operation could not decode the result;
+    - `run_deep`: the same with the method one frame deeper, for a stack of its own. Stored logs depend on where exactly that overflows;
+    - `code`: that of the method itself.
     """
 
     name: str
@@ -50,7 +69,8 @@ class Method:
     parameters: dict[str, Any]
     result_type: Any
     call_type: type[msgspec.Struct]
-    run: Callable[[Any, Any], bytes]
+    run: Runner
+    run_deep: Runner
     code: CodeType
     has_fields: bool
     encode_call: Callable[[Any], bytes]
@@ -144,14 +164,24 @@ def _method(where: str, name: str, mark: Mark, function: Callable[..., Any]) -> 
         decode_result = msgspec.msgpack.Decoder(result_type).decode
     except TypeError as error:
         raise TypeError(f"{where}: {error}") from None
-    # One generated line instead of `method(service, *astuple(call))` saves an eighth of a microsecond in every operation.
-    source = f"lambda service, call: encode(method({', '.join(['service', *(f'call.{field}' for field in parameters)])}))"
-    run = eval(compile(source, RUN, "eval"), {"encode": encode_any_result if has_other_keys(result_type) else encode, "method": function})
-    reads = mark.is_query and {"now_ns", "random"}.isdisjoint(function.__code__.co_names)
-    encode_call = encode_any if any(map(has_other_keys, parameters.values())) else encode
-    coding = any(map(has_fields, parameters.values())), encode_call, decode_call, decode_result
+    run, run_deep = _runners(name, mark, function, parameters, result_type, decode_result)
     return Method(
-        name, where, mark.is_query, reads, mark.since, mark.until, parameters, result_type, call_type, run, function.__code__, *coding
+        name=name,
+        where=where,
+        is_query=mark.is_query,
+        reads=mark.is_query and {"now_ns", "random"}.isdisjoint(function.__code__.co_names),
+        since=mark.since,
+        until=mark.until,
+        parameters=parameters,
+        result_type=result_type,
+        call_type=call_type,
+        run=run,
+        run_deep=run_deep,
+        code=function.__code__,
+        has_fields=any(map(has_fields, parameters.values())),
+        encode_call=encode_any if any(map(has_other_keys, parameters.values())) else encode,
+        decode_call=decode_call,
+        decode_result=decode_result,
     )
 
 
@@ -193,22 +223,28 @@ def restored_of(service_class: type) -> Callable[[Any], None] | None:
     return method if named <= 1 else None
 
 
-def checked(method: Method) -> Callable[[Any, Any], bytes]:
-    """`method.run`, but it fails if a query changes the state, or if the caller of an operation could not decode its result."""
-    run, decode = method.run, method.decode_result
+def _runners(
+    name: str, mark: Mark, method: Callable[..., Any], parameters: Iterable[str], result_type: Any, decode: Callable[[bytes], Any]
+) -> tuple[Runner, Runner]:
+    """Generate `Method.run` and `Method.run_deep`. Generated code saves every call a frame, and the unpacking of its arguments."""
+    names = {
+        "name": name,
+        "method": method,
+        "encode": encode_any_result if has_other_keys(result_type) else encode,
+        "decode": decode,
+        "DecodeError": msgspec.DecodeError,
+        "NIL": encode(None),
+    }
 
-    def run_query(service: Any, call: Any) -> bytes:
-        result = run(service, call)
-        if service.__stretto_context__.journal:
-            raise TypeError(f"{method.name} is a query and changed the state; make it an @operation")
-        return result
+    def generate(*statements: str) -> Runner:
+        source = "\n    ".join(["def run(service, call):", *statements]) + (_CHECK_QUERY if mark.is_query else _CHECK_OPERATION)
+        defined: dict[str, Runner] = {}
+        exec(compile(source, RUN, "exec"), names, defined)
+        return defined["run"]
 
-    def run_operation(service: Any, call: Any) -> bytes:
-        result = run(service, call)
-        try:
-            decode(result)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise TypeError(f"{method.name} gave a result that is not of its annotated type: {error}") from None
-        return result
-
-    return run_query if method.is_query else run_operation
+    invocation = f"method({', '.join(['service', *(f'call.{field}' for field in parameters)])})"
+    if result_type is NoneType and not mark.is_query:
+        run = generate(f"result = {invocation}", "if result is None: return NIL", "result = encode(result)")
+    else:
+        run = generate(f"result = encode({invocation})")
+    return run, generate(f"result = (lambda service, call: encode({invocation}))(service, call)")
