@@ -255,3 +255,13 @@ def test_it_does_not_open_on_the_slow_path(opened):
     world, _ = opened
     world.replicas[0].slow_path.need()
     assert world.replicas[0].terms() is None
+
+
+def test_one_request_reopens_it_only_if_it_was_in_use(opened):
+    world, client = opened
+    replica = world.replicas[1]
+    for reopens in (True, False):
+        replica.on_message(0, None)  # any other message closes it
+        world.call(client, b"plain")
+        world.settle()
+        assert (replica.normal_case.terms is not None) == reopens

@@ -24,6 +24,7 @@ typedef struct {
     PyObject *tuple; /* NULL while the normal case is closed */
     Terms terms;
     char follows_request; /* opening costs about what one request saves, so a lone request opens nothing */
+    char was_used;        /* the last request took the short way, so more are likely to follow */
 } NormalCase;
 
 /* What is taken from Python once */
@@ -139,7 +140,7 @@ static int
 take_general_way(NormalCase *self, PyObject *replica, PyObject *source, PyObject *message)
 {
     PyObject *gate, *terms;
-    int status, opens = self->follows_request && has_one_operation(message);
+    int status, opens = (self->follows_request || self->was_used) && has_one_operation(message);
 
     Py_CLEAR(self->tuple);
     if ((gate = PyObject_GetAttr(replica, names.gate)) == NULL)
@@ -147,6 +148,8 @@ take_general_way(NormalCase *self, PyObject *replica, PyObject *source, PyObject
     status = forget(PyObject_VectorcallMethod(names.on_message, (PyObject *[]){gate, source, message}, 3, NULL));
     Py_DECREF(gate);
     self->follows_request = Py_IS_TYPE(message, (PyTypeObject *)request_type);
+    if (self->follows_request)
+        self->was_used = 0;
     if (status < 0 || !opens)
         return status;
     status = (terms = PyObject_CallMethodNoArgs(replica, names.terms)) == NULL ? -1 : set_terms(self, terms, NULL);
@@ -277,6 +280,7 @@ take_request(NormalCase *self, PyObject *replica, PyObject *source, PyObject *re
     Entry entry = {.request = request};
     int status;
 
+    self->was_used = 1; /* the general way resets it */
     if (!fits(&terms, source, &entry))
         status = PyErr_Occurred() ? -1 : take_general_way(self, replica, source, request);
     else if ((status = execute(self, replica, &terms, &entry)) < 0) {
@@ -320,8 +324,9 @@ NormalCase_on_message(NormalCase *self, PyObject *const *args, Py_ssize_t nargs)
 static PyObject *
 NormalCase_reduce(NormalCase *self, PyObject *Py_UNUSED(ignored))
 {
-    return Py_BuildValue("O()(O{sOsNsO})", Py_TYPE(self), Py_None, "replica", self->replica == NULL ? Py_None : self->replica, "terms",
-                         get_terms(self, NULL), "follows_request", self->follows_request ? Py_True : Py_False);
+    return Py_BuildValue("O()(O{sOsNsOsO})", Py_TYPE(self), Py_None, "replica", self->replica == NULL ? Py_None : self->replica, "terms",
+                         get_terms(self, NULL), "follows_request", self->follows_request ? Py_True : Py_False, "was_used",
+                         self->was_used ? Py_True : Py_False);
 }
 
 static int
@@ -365,6 +370,7 @@ static PyTypeObject NormalCase_type = {
     .tp_members = (PyMemberDef[]){{"replica", T_OBJECT_EX, offsetof(NormalCase, replica), 0, NULL},
                                   {"executing", T_OBJECT, offsetof(NormalCase, executing), READONLY, NULL},
                                   {"follows_request", T_BOOL, offsetof(NormalCase, follows_request), 0, NULL},
+                                  {"was_used", T_BOOL, offsetof(NormalCase, was_used), 0, NULL},
                                   {0}},
     .tp_getset = (PyGetSetDef[]){{"terms", (getter)get_terms, (setter)set_terms, NULL, NULL}, {0}},
 };

@@ -5,7 +5,8 @@ a request, the replica caches them as `Terms`, and the next requests take a shor
 
     request ---> fits the terms? --yes--> execute, append, answer
                       | no
-                      +--> close the normal case, take the general way, and open it again after two requests in a row
+                      +--> close the normal case, take the general way, and open it again after two requests in a row,
+                           or after one if the request before it took the short way
 
 **The normal case is open only between two requests.** Every other message, timer and command closes it first. So what held for one request
 holds for the next, and no other code has to know of it. Both ways change the replica alike and send the same answer.
