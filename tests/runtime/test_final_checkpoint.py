@@ -1,6 +1,7 @@
 """Real replicas stop in order, or are backed up, and a library changes before they start again."""
 
 import signal
+import socket
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -200,3 +201,29 @@ def test_a_full_disk_at_the_stop_loses_no_call(start, till, tmp_path):
     (tmp_path / "full").unlink()
     cluster.start()
     assert call(cluster, till.total) == 1
+
+
+def test_systemd_and_cluster_down_wait_for_a_slow_checkpoint(start, till, tmp_path, monkeypatch):
+    wait = PidFile.wait
+
+    def time_out_once(process, seconds):
+        monkeypatch.setattr(PidFile, "wait", finish_checkpoint)
+        wait_for(lambda: "final checkpoint" in cluster.last_line(0), "no checkpoint is begun")
+        return False
+
+    def finish_checkpoint(process, seconds):
+        (tmp_path / "slow").unlink(missing_ok=True)
+        return wait(process, seconds)
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind("")
+        systemd.settimeout(60)
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + systemd.getsockname()[1:].decode())
+        cluster = start()
+        assert systemd.recv(100) == b"READY=1"
+        call(cluster, till.charge)
+        (tmp_path / "slow").touch()
+        monkeypatch.setattr(PidFile, "wait", time_out_once)
+        cluster.stop()
+        assert "replica ends" in cluster.last_line(0)
+        assert systemd.recv(100) == b"EXTEND_TIMEOUT_USEC=600000000"

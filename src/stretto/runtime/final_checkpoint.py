@@ -5,14 +5,16 @@ The log is durable before this begins, and is removed only when the checkpoint i
 
 from __future__ import annotations
 
+from collections import deque
+from pathlib import Path
+
 from stretto.core.node import CheckpointingReplica, Node
 from stretto.runtime.disk import Disk
 from stretto.runtime.lifetime import ended_by_signals, logger, report
 from stretto.runtime.supervisor import extend_timeout
 from stretto.storage.files import NoRoom, StorageFailure
 
-WRITING = "writes its final checkpoint"
-"""The event in the log, by which `stretto cluster down` tells a slow stop from a hung process."""
+_WRITING = "writes its final checkpoint"
 
 TIMEOUT_S = 600
 """How long systemd and `stretto cluster down` wait for the checkpoint before they kill the replica, in seconds."""
@@ -24,7 +26,7 @@ async def write_final_checkpoint(node: Node, disk: Disk) -> None:
         return None
     if disk.is_short_of_space:  # the checkpoint may be larger than the log, and the next start needs space for a copy
         return _warn("the disk is full")
-    report(WRITING, {"position": node.state.committed})
+    report(_WRITING, {"position": node.state.committed})
     extend_timeout(TIMEOUT_S)
     try:
         with ended_by_signals(lambda number: None) as signals:  # a thread cannot be interrupted
@@ -42,6 +44,15 @@ async def write_final_checkpoint(node: Node, disk: Disk) -> None:
     except Exception as error:  # no memory or thread, or a state machine that cannot take a snapshot
         _warn(repr(error))
     return None
+
+
+def is_being_written(log: Path) -> bool:
+    """Whether the last line of a replica's log announces its final checkpoint. That tells a slow stop from a hung process."""
+    try:
+        with log.open("rb") as lines:
+            return any(_WRITING.encode() in line for line in deque(lines, maxlen=1))
+    except OSError:
+        return False
 
 
 def _interrupt(number: int) -> None:

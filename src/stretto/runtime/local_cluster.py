@@ -30,6 +30,7 @@ from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.http import Http
 from stretto.core.replacing import replace_file
 from stretto.core.text import read_text
+from stretto.runtime import final_checkpoint
 from stretto.runtime.addresses import endpoint_of, member_endpoint
 from stretto.runtime.disk import has_records, is_damaged
 from stretto.runtime.epochs import EPOCH
@@ -103,6 +104,20 @@ def loopback_config(
 def in_service(metrics: dict[str, Any] | None) -> bool:
     """Whether a replica or sequencer with these metrics takes part in the protocol. None means that it did not answer."""
     return metrics is not None and bool(metrics.get("in_service", True))
+
+
+def _await_exit(process: PidFile, signalled_s: float) -> None:
+    """Wait for a process that got SIGTERM at this monotonic time, and kill it if it hangs. A final checkpoint gets more time."""
+
+    def exits_within(seconds: float) -> bool:
+        return process.wait(max(0.0, signalled_s + seconds - time.monotonic()))
+
+    if exits_within(STOP_SECONDS):
+        return
+    if final_checkpoint.is_being_written(process.path.with_suffix(".log")) and exits_within(final_checkpoint.TIMEOUT_S):
+        return
+    process.signal(signal.SIGKILL)
+    process.wait(STOP_SECONDS)
 
 
 def _holds_state(data: Path) -> bool:
@@ -325,9 +340,7 @@ class LocalCluster:
     def end(self, address: int) -> None:
         """End a process in an orderly way, and wait until it has ended."""
         self.pid_files[address].signal(signal.SIGTERM)
-        if not self.pid_files[address].wait(STOP_SECONDS):
-            self.kill(address)
-            self.pid_files[address].wait(STOP_SECONDS)
+        _await_exit(self.pid_files[address], time.monotonic())
 
     def state(self, address: int) -> str:
         """`running`, `died`, or `stopped`."""
@@ -573,11 +586,9 @@ class LocalCluster:
     def _end(self, pid_files: list[PidFile]) -> list[PidFile]:
         """End these processes, with SIGKILL if needed, and remove their files. Returns those that ran."""
         running = [pid_file for pid_file in pid_files if pid_file.signal(signal.SIGTERM)]
-        deadline = time.monotonic() + STOP_SECONDS
+        signalled_s = time.monotonic()
         for pid_file in running:
-            if not pid_file.wait(max(0.0, deadline - time.monotonic())):
-                pid_file.signal(signal.SIGKILL)
-                pid_file.wait(STOP_SECONDS)
+            _await_exit(pid_file, signalled_s)
         for pid_file in pid_files:
             pid_file.remove()
         return running
