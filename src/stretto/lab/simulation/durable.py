@@ -89,10 +89,18 @@ class DurableMachine(Machine):
             with suppress(StorageFailure):
                 if self._compaction is not None and not self._compaction.done:
                     self._compaction.run()
-                self._store.replace(self.node.final_records())
+                self._store.replace(self._final_records())
                 if not is_killed:
                     self.disk.settle()
         self.crash()
+
+    def _final_records(self) -> Sequence[Message]:
+        """Take the node's final records, and undo their rollback: the checkers compare the next incarnation's log with this node's."""
+        state = self.node.state
+        uncommitted = state.log.entries(state.committed + 1)
+        records: Sequence[Message] = self.node.final_records()
+        state.append_all(uncommitted)
+        return records
 
     def persist(self, record: Message) -> None:
         """See `stretto.core.node.Port`."""
