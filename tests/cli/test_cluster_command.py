@@ -436,11 +436,11 @@ def test_a_majority_serves_without_a_replica_whose_log_cannot_be_written(directo
 
 def damage(cluster: LocalCluster, index: int) -> tuple[Path, bytes]:
     """Change a byte of a replica's data. Returns the file, and what it holds now."""
-    [segment] = cluster.data[index].glob("log-*")
-    content = bytearray(segment.read_bytes())
+    [checkpoint] = cluster.data[index].glob("checkpoint-*")
+    content = bytearray(checkpoint.read_bytes())
     content[60] ^= 1
-    segment.write_bytes(content)
-    return segment, bytes(content)
+    checkpoint.write_bytes(content)
+    return checkpoint, bytes(content)
 
 
 def states(cluster: LocalCluster) -> list[str]:
@@ -452,17 +452,17 @@ def test_damaged_data_is_refused_and_repaired_from_the_others(directory: Path, c
     cluster = init(directory, capsys, "--durability", "disk")
     store(directory, capsys, "put", "a", "1")
     assert run(["cluster", "down", str(directory)]) == 0
-    segment, content = damage(cluster, 2)
+    file, content = damage(cluster, 2)
     assert run(["cluster", "up", str(directory)]) == 1
     error = capsys.readouterr().err.splitlines()[-1]
-    assert f"replica 2 did not start: {segment}: byte 52: there is no intact frame" in error
+    assert f"replica 2 did not start: {file}: byte 52: there is no intact frame" in error
     assert "start this one with --repair" in error
     assert error.endswith("; running: replica 0, replica 1")
     assert states(cluster) == ["running", "running", "died"]
     assert store(directory, capsys, "get", "a") == "1\n"
     assert run(["cluster", "up", "--repair", str(directory)]) == 0
     [aside] = directory.glob("replica-2.data.damaged-*")
-    assert (aside / segment.name).read_bytes() == content
+    assert (aside / file.name).read_bytes() == content
     kill(cluster, 0)
     assert store(directory, capsys, "get", "a") == "1\n"
 

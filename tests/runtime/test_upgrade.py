@@ -154,6 +154,8 @@ def test_a_start_with_a_renamed_method_is_refused_and_loses_nothing(tmp_path, ca
         cluster.start()
         assert run(add) == 0
         wait_for(lambda: cluster.status()[0]["metrics"]["committed"] == 2, "the call is committed")
+        assert run(add) == 0  # its sync also stores the outcome of the first call
+        cluster.kill(0)  # an orderly stop would leave no call to replay
         cluster.stop()
         source.write_text(code.replace("def add", "def increase"))
         with pytest.raises(StrettoError, match=r"other results than it gave before.*calls of add"):
@@ -161,6 +163,6 @@ def test_a_start_with_a_renamed_method_is_refused_and_loses_nothing(tmp_path, ca
         source.write_text(code)
         cluster.start()
         assert run(add) == 0
-        assert capsys.readouterr().out == "5\n10\n"
+        assert capsys.readouterr().out == "5\n10\n15\n"
     finally:
         cluster.stop()
