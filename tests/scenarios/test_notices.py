@@ -342,6 +342,24 @@ def test_only_a_new_leader_announces_itself(name):
     assert (metrics["reconciliations"], metrics["view_changes"]) == (3, 2)
 
 
+def test_retransmission_prompted_by_an_announcement_does_not_start_the_slow_path():
+    stage, client = cluster("adaptive")
+    leader = stage.replicas[1]
+    stage.replicas[0].view_change.start_led_by(1, "scenario")
+    while between_replicas := [flight for flight in stage.in_flight if flight.destination < CLIENT_BASE]:
+        stage.deliver_one(between_replicas[0])
+    handle = stage.call(client, b"x")  # crosses the announcement
+    stage.deliver(to=CLIENT_BASE)
+    _, retransmission = stage.waiting(Request, to=1)
+    stage.settle()
+    assert stage.results[handle] == b""
+    assert not leader.slow_path.active
+
+    stage.run(stage.config.timeouts.ns("client_retransmit"))
+    stage.deliver_one(retransmission, again=True)
+    assert leader.slow_path.active
+
+
 def test_a_notice_that_leaves_a_superquorum_leaves_the_fast_path_alone():
     stage, _ = cluster("adaptive", 5)
     kill(stage, 4)

@@ -34,7 +34,13 @@ class Announcing(Part):
         super().__init__(shared)
         self._announcement = announcement
         self._has_led = False
+        self._recent_until_ns = 0
         self.timers = {"announce": self.on_timer}
+
+    @property
+    def is_recent(self) -> bool:
+        """Whether clients got an announcement within the last sync interval, so that they retransmit without a timeout."""
+        return self.port.now_ns < self._recent_until_ns
 
     def begin_view(self) -> None:
         """See `Part`. The announcement follows the view's first answers, so clients retransmit only the requests that are still open."""
@@ -50,7 +56,9 @@ class Announcing(Part):
         """Announce the view."""
         self._has_led = True
         announce(self.shared, self._announcement())
+        if self.state.sessions.records:
+            self._recent_until_ns = self.port.now_ns + self.shared.config.timeouts.ns("sync_interval")
 
     def snapshot(self) -> Any:
         """See `Part`."""
-        return self._has_led
+        return [self._has_led, self.is_recent]

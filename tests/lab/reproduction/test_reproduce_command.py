@@ -53,6 +53,22 @@ def test_a_reproduction(tmp_path: Path, costs_file: Path, tiny: None, capsys: py
     assert (out / "rows.jsonl").read_bytes() != rows
 
 
+@pytest.mark.thorough
+@pytest.mark.timeout(1_200)
+def test_all_claims_of_the_argument_hold(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["reproduce", "--only", "argument", "--quick", "--out", str(tmp_path), "--workers", "1", "--json"]) == 0
+    claims = json.loads(capsys.readouterr().out)["claims"]
+    assert {claim["claim"]: claim["verdict"] for claim in claims} == {
+        "argument-order": "reproduced",
+        "argument-serialised": "reproduced",
+        "argument-throughput": "reproduced",
+        "argument-latency": "explained",
+        "argument-crossing": "explained",
+        "argument-batching": "reproduced",
+        "argument-adaptive": "reproduced",
+    }
+
+
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [

@@ -74,7 +74,7 @@ class AdaptiveReplica(SpeculatingReplica):
             SlowPath(self.shared, self.detector, self.view_change, self.leader_log, pipeline, deadlines, self.answer_range)
         )
         self.mending = self.add(Mending(self.shared, self.leader_log, self.slow_path))
-        self.add(Announcing(self.shared, self._announcement))
+        self.announcing = self.add(Announcing(self.shared, self._announcement))
         self.begin(start)
 
     # Normal case
@@ -106,8 +106,9 @@ class AdaptiveReplica(SpeculatingReplica):
         return Answering(AdaptiveReply, (SPECULATIVE, slow_path.leader_only, slow_path.disorder), slow_path.next_sync_position)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
-        """Answer again. The client sent the request again because it lacks answers."""
-        self.slow_path.suspect()
+        """Answer again. A retransmission suggests that the fast path fails, unless our announcement of the view has prompted it."""
+        if not (self.announcing.is_recent and self.detector.has_superquorum):
+            self.slow_path.suspect()
         self.answer(request, position, results)
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:
