@@ -94,14 +94,14 @@ def test_without_multicasts_it_is_not_known_whether_deadlines_pay() -> None:
 @pytest.mark.parametrize(
     ("order", "pay", "advice"),
     [
-        ("auto", True, "needs no change"),
+        ("auto", True, 'order = "deadline" may be faster than "auto"'),
         ("auto", False, "needs no change"),
         ("auto", None, "needs no change"),
-        ("arrival", True, 'order = "auto" would be faster than "arrival"'),
-        ("arrival", False, 'order = "arrival" is right'),
-        ("deadline", True, 'order = "deadline" is right'),
-        ("deadline", False, 'order = "auto" would be faster than "deadline"'),
-        ("deadline", None, "finds out by itself"),
+        ("arrival", True, 'order = "deadline" may be faster than "arrival"'),
+        ("arrival", False, 'order = "arrival" needs no change'),
+        ("deadline", True, 'order = "deadline" needs no change'),
+        ("deadline", False, 'order = "auto" may be faster than "deadline"'),
+        ("deadline", None, "needs no change"),
     ],
 )
 def test_a_change_of_the_order_is_advised_where_it_helps(order: Order, pay: bool | None, advice: str) -> None:

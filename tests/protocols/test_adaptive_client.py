@@ -12,7 +12,7 @@ from stretto.core.errors import RequestTimeout
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, NullMachine, encode
 from stretto.protocols.adaptive import ADAPTIVE
 from stretto.protocols.adaptive.messages import COMMITTED, MATCHED, SPECULATIVE, AdaptiveReply, Conflict
-from stretto.replication.messages import DatedRequest, Request
+from stretto.replication.messages import Request
 from stretto.testing.stage import CLIENT_BASE, Stage
 
 LEADERS, OTHER = (7, b"leader's"), (8, b"another")
@@ -169,13 +169,3 @@ def test_conflicts_of_one_view_are_reported_once_in_a_tick() -> None:
         if call == 1:
             asked.stage.fire(CLIENT_BASE, "tick")
     assert reported == [1, 1, 2]
-
-
-def test_a_former_leader_does_not_say_whether_requests_need_deadlines() -> None:
-    asked = Asked(3)
-    asked.client.on_message(1, AdaptiveReply(1, *LEADERS, 1, 1, (b"",), SPECULATIVE, leader_only=True, disorder=True))
-    asked.client.on_message(0, AdaptiveReply(0, *LEADERS, 1, 1, (b"",), SPECULATIVE, leader_only=False, disorder=False))
-    asked.hear([(2, 1, LEADERS, COMMITTED)])
-    asked.stage.now_ns += 100_000_000
-    asked.stage.call(asked.client, b"x")
-    assert asked.stage.waiting(DatedRequest)

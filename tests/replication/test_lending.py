@@ -216,7 +216,6 @@ def test_an_answer_that_speaks_of_the_network_is_left_to_the_node():
     answer = AdaptiveReply(0, 1, b"", 1, 1, (b"done",), SPECULATIVE, leader_only=False)
     assert plain_results(answer) == (b"done",)
     assert plain_results(msgspec.structs.replace(answer, leader_only=True)) is None
-    assert plain_results(msgspec.structs.replace(answer, disorder=True)) is None
     assert plain_results(Reply(0, 1, 1, (b"done",))) is None
 
 

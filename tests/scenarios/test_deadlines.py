@@ -147,22 +147,6 @@ def delays_known_to(client: Client) -> list[list[int]]:
     return cast(list[list[int]], delays)
 
 
-@pytest.mark.parametrize(("percent", "is_needed"), [(30, False), (80, True)])
-def test_the_slow_path_is_needed_when_mending_takes_much_of_the_time(percent, is_needed):
-    stage = Stage(ADAPTIVE, 3, NullMachine)
-    (client,) = open_sessions(stage, 1)
-    leader = cast(AdaptiveReplica, stage.replicas[0])
-    for _ in range(20):
-        if not leader.slow_path.active:
-            stage.now_ns += (100 - percent) * MS // 100
-            stage.call(client, b"x")
-            stage.deliver(Request)
-            leader.on_message(CLIENT_BASE, Conflict(0, leader.state.log.last))
-            stage.now_ns += percent * MS // 100
-            stage.settle()
-    assert leader.slow_path.active == is_needed
-
-
 def test_a_follower_asks_only_for_what_may_differ_from_the_leaders_log() -> None:
     stage, clients = stage_of(ADAPTIVE)
     follower = cast(AdaptiveReplica, stage.replicas[1])
@@ -363,81 +347,6 @@ def feed(stage: Stage, holding_ns: int, delay_ns: int, count: int = 256) -> None
         stage.replicas[0].on_message(1 << 20, DatedRequest(stage.now_ns + holding_ns, stage.now_ns - delay_ns, True, request))
 
 
-def disordered(quiet_ms: int = 0) -> tuple[Stage, list[Client]]:
-    """A stage with `order = "auto"`, on which replicas have differed often, soon after the start or after a quiet time. The second client
-    has been told so."""
-    stage = Stage(ADAPTIVE, 3, NullMachine, order="auto")
-    clients = open_sessions(stage, 2)
-    stage.run(quiet_ms * MS)
-    stage.call(clients[0], b"x")
-    assert not stage.waiting(DatedRequest)
-    stage.settle()
-    cast(AdaptiveReplica, stage.replicas[0]).slow_path.on_disorder()
-    stage.run(25 * MS)
-    assert cast(AdaptiveReplica, stage.replicas[0]).slow_path.active
-    stage.call(clients[1], b"told so by the answer")
-    stage.run(200 * MS)
-    assert not cast(AdaptiveReplica, stage.replicas[0]).slow_path.active
-    return stage, clients
-
-
-def test_auto_uses_deadlines_when_replicas_have_disagreed() -> None:
-    stage, clients = disordered()
-    stage.call(clients[1], b"z")
-    assert stage.waiting(DatedRequest)
-
-
-def test_auto_uses_no_deadlines_because_of_one_difference() -> None:
-    stage, clients = disordered(quiet_ms=100)
-    stage.call(clients[1], b"z")
-    assert stage.waiting(Request)
-    assert not stage.waiting(DatedRequest)
-
-
-@pytest.mark.usefixtures("never_rests")
-def test_auto_gives_deadlines_up_where_they_cost_more() -> None:
-    stage, clients = disordered()
-    feed(stage, 900_000, TRANSIT)
-    stage.fire(0, "path")
-    stage.call(clients[1], b"told so by the answer")
-    stage.run(1_000 * MS)
-    leader = cast(AdaptiveReplica, stage.replicas[0])
-    for _ in range(2):  # replicas disagree again, and soon after that once more
-        assert not leader.slow_path.active
-        leader.slow_path.on_disorder()
-        stage.run(50 * MS)
-    stage.run(1_000 * MS)
-    for _ in range(2):
-        stage.call(clients[1], b"z")
-        assert not stage.waiting(DatedRequest)
-        stage.settle()
-
-
-def test_auto_tries_the_order_of_arrival_again() -> None:
-    stage, _ = disordered()
-    slow_path = cast(AdaptiveReplica, stage.replicas[0]).slow_path
-    asked = [slow_path.disorder]
-    for _ in range(2):
-        stage.now_ns += 30_000 * MS
-        slow_path.on_timer()
-        asked.append(slow_path.disorder)
-    assert asked == [True, True, False]
-
-
-def test_auto_uses_no_deadlines_because_a_message_is_lost() -> None:
-    stage = Stage(ADAPTIVE, 3, NullMachine, order="auto")
-    clients = open_sessions(stage, 2)
-    stage.call(clients[0], b"x")
-    stage.lose(Request, to=1)
-    stage.run(50 * MS)
-    assert cast(AdaptiveReplica, stage.replicas[0]).slow_path.activations
-    for client in clients:
-        stage.call(client, b"y")
-        stage.run(300 * MS)
-        stage.call(client, b"z")
-        assert not stage.waiting(DatedRequest)
-
-
 def test_a_leader_that_is_behind_a_followers_clock_sends_its_order_when_it_has_come_so_far() -> None:
     stage, clients = stage_of(ADAPTIVE)
     leader = cast(AdaptiveReplica, stage.replicas[0])
@@ -457,7 +366,7 @@ def test_a_leader_that_is_behind_a_followers_clock_sends_its_order_when_it_has_c
 
 
 def test_delays_are_learned_anew_when_there_are_more_replicas() -> None:
-    bound = Bound(3, 32, in_use=True)
+    bound = Bound(3, 32)
     bound.follow(5)
     before = bound.ns
     for replica in range(5):
@@ -467,7 +376,7 @@ def test_delays_are_learned_anew_when_there_are_more_replicas() -> None:
 
 
 def test_a_deadline_leaves_time_for_the_slowest_replica() -> None:
-    bound = Bound(3, 32, in_use=True)
+    bound = Bound(3, 32)
     for delay_ns in (1_000, 3_000, 2_000):
         for _ in range(8):
             for replica in range(3):
@@ -475,24 +384,9 @@ def test_a_deadline_leaves_time_for_the_slowest_replica() -> None:
     assert bound.ns == 9_000
 
 
-def test_delays_are_learned_anew_when_deadlines_come_into_use_again() -> None:
-    """The leader says with each answer whether they are in use."""
-    bound = Bound(1, 32, in_use=False)
-
-    def hear(delay_ns: int, count: int) -> int:
-        for _ in range(count):
-            bound.use(True)
-            bound.add(0, delay_ns, 0, MS)
-        return bound.ns
-
-    assert [hear(5_000, 8), hear(6_000, 1)] == [5_000, 6_000]
-    bound.use(False)
-    assert [hear(2_000, 7), hear(2_000, 1)] == [6_000, 2_000]
-
-
 def test_delays_by_another_time_do_not_count() -> None:
     """A client knew two clocks, one of them 10 ms behind. Now it knows three, and so the right time."""
-    bound, wrong_ns, now_ns = Bound(3, 32, in_use=True), 0, 10 * MS
+    bound, wrong_ns, now_ns = Bound(3, 32), 0, 10 * MS
     before = bound.ns
 
     def hear(delay_ns: int, sent_ns: int, time_ns: int) -> None:
@@ -547,8 +441,7 @@ def test_no_more_requests_are_held_than_there_is_room_for() -> None:
 
 def test_which_requests_ask_for_delays_and_which_go_to_all_though_the_leader_alone_takes_them() -> None:
     """A client asks with all requests at first, and with few later."""
-    bound = Bound(3, 32, in_use=True)
+    bound = Bound(3, 32)
     requests = [Request(1, 1, number, 0, 0, ()) for number in range(1, 300)]
     assert [request.number for request in requests if bound.date(request, 0).asks] == [*range(1, 129), *range(144, 300, 16)]
     assert [request.number for request in requests if bound.probes(request)] == [128, 256]
-    assert not any(Bound(3, 32, in_use=False).probes(request) for request in requests)

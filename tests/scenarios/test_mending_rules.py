@@ -85,16 +85,6 @@ def test_with_deadlines_a_repeated_request_lets_followers_compare_the_whole_log(
     assert [flight.message.prepared for flight in stage.waiting(Heartbeat)] == [leader.state.log.last] * 2
 
 
-def test_disorder_in_spite_of_deadlines_is_no_reason_to_ask_for_them(monkeypatch):
-    _, _, leader = cluster(order="auto")
-    monkeypatch.setattr(Deadlines, "in_use", True)
-    leader.slow_path.on_disorder()
-    assert not leader.slow_path.disorder
-    monkeypatch.setattr(Deadlines, "in_use", False)
-    leader.slow_path.on_disorder()
-    assert leader.slow_path.disorder
-
-
 def test_a_second_conflict_about_what_was_sent_is_not_answered():
     stage, clients, leader = cluster()
     stage.call(clients[0], b"x")
@@ -141,16 +131,3 @@ def test_after_a_conflict_followers_get_all_that_one_of_them_has_not_acknowledge
     stage.deliver(Request)
     hand(stage, CLIENT_BASE, Conflict(0, first + 1))
     assert [flight.message.first for flight in stage.waiting(Prepare, to=2)] == [first]
-
-
-def test_mending_that_takes_long_for_a_superquorum_leads_to_the_slow_path_and_is_counted_anew():
-    stage, clients, leader = cluster()
-    for client, duration_ns in zip(clients, (0, 5 * MS), strict=True):
-        stage.call(client, b"x")
-        stage.deliver(Request)
-        hand(stage, CLIENT_BASE, Conflict(0, leader.state.log.last))
-        stage.deliver(Prepare)
-        stage.deliver(PrepareOk, source=1)
-        stage.now_ns += duration_ns
-        stage.deliver(PrepareOk)
-    assert (leader.slow_path.active, leader.mending.excess_ns) == (True, 0)

@@ -214,13 +214,13 @@ FORGOTTEN = {
         *("acknowledged", "_spoken", "_waits_for_gap"),
     },
     "PreparePipeline": {"in_flight"},
-    "SlowPath": {"leader_only", "disorder", "next_sync_position", "_unanswered"},
+    "SlowPath": {"leader_only", "next_sync_position", "_unanswered"},
     "FastPath": {"agreed", "ahead", "differing", "_spoken"},
     "speculative Synchronisation": {"next_sync_position", "round", "wanted", "awaited", "overdue"},
     "nopaxos Synchronisation": {"acknowledged"},
     "SequencerSession": {"incarnation", "suspects", "resumed"},
     "Ordering": {"out_of_order", "known", "asked", "_waiting"},
-    "Mending": {"first", "sent", "excess_ns", "_began_ns"},
+    "Mending": {"first", "sent"},
 }
 
 

@@ -97,11 +97,9 @@ def deadlines_pay(links: Iterable[Link]) -> tuple[bool | None, str]:
 
 def order_advice(order: Order, pay: bool | None) -> str:
     """What follows for the `order` of the configuration."""
-    if pay is None:
-        return 'order = "auto" finds out by itself' if order != "auto" else 'order = "auto" finds out by itself, and needs no change'
-    if order == "auto":
-        return f'order = "auto" {"uses" if pay else "does without"} them by itself, and needs no change'
-    return f'order = "{order}" is right' if pay == (order == "deadline") else f'order = "auto" would be faster than "{order}"'
+    if pay is None or pay == (order == "deadline"):
+        return f'order = "{order}" needs no change'
+    return f'order = "{"deadline" if pay else "auto"}" may be faster than "{order}"'
 
 
 _MOSTLY = 0.9

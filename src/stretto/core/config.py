@@ -219,7 +219,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `security`: whether a cluster that other machines can reach may run without keys. "none" allows it, with "auto" the members warn,
       and with "keys" no node starts.
     - `order`: how replicas order requests: by "arrival"; by a "deadline" that the client sets, if the protocol has deadlines; or "auto",
-      which is by arrival, except that `adaptive` uses deadlines while the network reorders and they pay.
+      which is the same as "arrival".
     """
 
     replicas: tuple[Member, ...]

@@ -53,23 +53,16 @@ _SMOOTHING = 64
 class Bound:
     """The time within which a client's requests nearly always reach all replicas.
 
-    `ns`: the longest of the last `remembered` delays to any replica; `in_use`: whether requests get deadlines.
+    `ns`: the longest of the last `remembered` delays to any replica.
     """
 
-    def __init__(self, replicas: int, remembered: int, *, in_use: bool) -> None:
+    def __init__(self, replicas: int, remembered: int) -> None:
         self.ns = _FIRST_BOUND_NS
-        self.in_use = in_use
         self._remembered = remembered
         self._to_ask = 0
         self._since_ns = 0
         self._delays_ns: list[deque[int]] = []
         self.follow(replicas)
-
-    def use(self, in_use: bool) -> None:
-        """Turn deadlines on or off. When they are turned on, the delays are measured anew."""
-        if in_use and not self.in_use:
-            self.follow(len(self._delays_ns))
-        self.in_use = in_use
 
     def date(self, request: Request, time_ns: int) -> DatedRequest:
         """The request with its deadline. `time_ns`: the median of the wall clocks."""
@@ -79,7 +72,7 @@ class Bound:
 
     def probes(self, request: Request) -> bool:
         """Whether to multicast this request although others go only to the leader. The answers show whether deadlines would work."""
-        return self.in_use and request.number % _PROBES_EVERY == 0
+        return request.number % _PROBES_EVERY == 0
 
     def follow(self, replicas: int) -> None:
         """There are `replicas` now: learn anew how long requests take to each."""
@@ -102,7 +95,7 @@ class Bound:
 
     def snapshot(self) -> list[Any]:
         """The fields as canonical plain data."""
-        return [self.ns, self.in_use, self._to_ask, [list(delays) for delays in self._delays_ns]]
+        return [self.ns, self._to_ask, [list(delays) for delays in self._delays_ns]]
 
 
 class _Held(NamedTuple):

@@ -194,15 +194,14 @@ def test_the_worst_rate_counts_of_those_that_it_is_held_to() -> None:
 
 
 def test_deadlines_are_judged_where_they_are_worst() -> None:
-    medians = {0: (100, 140, 110), 20: (200, 160, 160), 200: (400, 420, 400)}
+    medians = {0: (100, 140), 20: (200, 160), 200: (400, 420)}
     rows = [
         {"part": "networks", "protocol": "adaptive", "order": order, "network": f"{jitter} us", "jitter_us": jitter}
         | {"latency_us.p50": median, "fast_path_share": share}
         for jitter, of_orders in medians.items()
-        for order, median, share in zip(("arrival", "deadline", "auto"), of_orders, (0.1, 0.95, 0.95), strict=True)
+        for order, median, share in zip(("arrival", "deadline"), of_orders, (0.1, 0.95), strict=True)
     ]
     assert find(deadlines, "deadlines-median", rows).value == pytest.approx(1.05)  # without jitter there is nothing to gain
-    assert find(deadlines, "deadlines-auto-median", rows).value == pytest.approx(1.1)  # but `auto` must not lose there either
     assert find(deadlines, "deadlines-fast", rows).value == pytest.approx(0.95)
     with pytest.raises(Missing):
         find(deadlines, "deadlines-clocks", rows)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import adaptive
+from stretto.lab.mutants.hunters import adaptive, scenario
 from stretto.lab.mutants.mutant import Mutant
 
 _CLIENT = "stretto.protocols.adaptive.client"
 _LOG = "stretto.replication.leader_log"
 _MERGE = "stretto.replication.merging"
 _PIPELINE = "stretto.replication.pipeline"
+_SLOW_PATH = "stretto.protocols.adaptive.slow_path"
 _STATE = "stretto.replication.state"
 
 MUTANTS = (
@@ -94,5 +95,21 @@ MUTANTS = (
         "            self.persist(request)\n",
         "            pass\n",
         adaptive(3, "disk"),
+    ),
+    Mutant(
+        "adaptive-mended-at-any-cost",
+        "The leader enters the slow path when more than a fifth of the requests need mending",
+        "stretto.protocols.adaptive.mending",
+        "        self.slow_path.on_mended(mended)\n",
+        "        pass\n",
+        scenario("test_path_choice.py::test_slow_path_starts_above_a_fifth_of_a_window"),
+    ),
+    Mutant(
+        "adaptive-slow-path-outlasts-the-load",
+        "The slow path ends within a second after the load has fallen",
+        _SLOW_PATH,
+        "        self._reordering.check_load(self.port.now_ns)\n",
+        "        pass\n",
+        scenario("test_path_choice.py::test_slow_path_ends_within_a_second_after_the_load_falls"),
     ),
 )

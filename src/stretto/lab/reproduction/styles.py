@@ -48,7 +48,6 @@ _DESIGNS = {
 _ORDERS = {
     "arrival": Style("order of arrival", *_RED, "s"),
     "deadline": Style("order by deadlines", *_BLUE, "o"),
-    "auto": Style("auto", *_BLACK, "P", "--"),
 }
 
 

@@ -5,7 +5,7 @@
     late at a follower          r1 ---Late(where it belongs)---> r0 (leader) ---Prepare(from there)---> r1
 
 The last two are for requests with deadlines. The clients of the requests that were sent are answered as on the slow path. So a difference
-costs a round trip. In that time no call completes on the fast path: if mending takes a large share of the time, the slow path is faster.
+costs a round trip. If many requests need mending, the slow path is faster; see `stretto.protocols.adaptive.reordering`.
 """
 
 from __future__ import annotations
@@ -18,14 +18,6 @@ from stretto.protocols.adaptive.messages import Conflict, Late
 from stretto.protocols.adaptive.slow_path import SlowPath
 from stretto.replication.leader_log import LeaderLog
 from stretto.replication.part import Part, Shared
-from stretto.replication.quorums import reached_by
-
-_MOST_PERCENT = 40
-"""The share of time, in percent, that mending may take before the slow path is faster. At about this share both are equally fast, whatever
-the numbers of replicas and callers and the speed of machines, since nothing else completes meanwhile."""
-
-_MOST_EXCESS_NS = 2_000_000
-"""The nanoseconds that mending may take beyond that share before the leader enters the slow path: differences come in groups."""
 
 _SOON_NS = 200_000
 """The nanoseconds that a leader waits for requests that a follower has already, and a follower for an order that is on its way."""
@@ -35,8 +27,7 @@ class Mending(Part):
     """The part of a replica that keeps logs from differing for long.
 
     - `first`: the position from which the order is to be mended when the timer fires; None if there is nothing to mend;
-    - `sent`: the last position that the leader has sent for mending; `entries`: how many entries had another order elsewhere;
-    - `excess_ns`: how much longer mending has taken lately than its share of time.
+    - `sent`: the last position that the leader has sent for mending; `entries`: how many entries had another order elsewhere.
     """
 
     def __init__(self, shared: Shared, leader_log: LeaderLog, slow_path: SlowPath) -> None:
@@ -46,16 +37,13 @@ class Mending(Part):
         self.first: int | None = None
         self.sent = 0
         self.entries = 0
-        self.excess_ns = 0
-        self._began_ns: int | None = None  # when mending began; None once enough followers have acknowledged it
-        self._ended_ns = 0
         self.handlers = {Late: self.on_late, Conflict: self.on_conflict}
         self.timers = {"mend": self.on_timer}
 
     def leave_view(self) -> None:
         """See `Part`."""
-        self.first = self._began_ns = None
-        self.sent = self.excess_ns = 0
+        self.first = None
+        self.sent = 0
         self.port.cancel_timer("mend")
 
     def mend(self, first: int, wait_ns: int = 0) -> None:
@@ -101,27 +89,12 @@ class Mending(Part):
         last = self.state.log.last
         if first > last:
             return
-        self.entries += max(0, last - max(differing - 1, self.sent))
+        mended = max(0, last - max(differing - 1, self.sent))
+        self.entries += mended
         self.sent = last
-        if self._began_ns is None:
-            self._began_ns = self.port.now_ns
         for follower in followers:
             self.leader_log.send_log(follower, first)
-
-    def on_acknowledged(self) -> None:
-        """Once a superquorum has acknowledged the mended entries, count how long that took. Too long leads to the slow path."""
-        if self._began_ns is None or self._reached() < self.sent:
-            return
-        now = self.port.now_ns
-        allowed_ns = (now - self._ended_ns) * _MOST_PERCENT // 100
-        self.excess_ns = max(0, self.excess_ns + now - self._began_ns - allowed_ns)
-        self._began_ns, self._ended_ns = None, now
-        if self.excess_ns > _MOST_EXCESS_NS:
-            self.excess_ns = 0
-            self.slow_path.on_disorder()
-
-    def _reached(self) -> int:
-        return reached_by(self.group.quorums.superquorum - 1, self.leader_log.acknowledged.values())
+        self.slow_path.on_mended(mended)
 
     # Watching
 
@@ -131,5 +104,4 @@ class Mending(Part):
 
     def snapshot(self) -> Any:
         """See `Part`."""
-        now = self.port.now_ns
-        return [self.first, self.sent, self.excess_ns, self._began_ns and now - self._began_ns, now - self._ended_ns]
+        return [self.first, self.sent]

@@ -29,7 +29,6 @@ class AdaptiveReply(Message, frozen=True, array_like=True, tag=32, gc=False):
     - `results`: None if the replicas do not have the session;
     - `level`: SPECULATIVE, MATCHED or COMMITTED;
     - `leader_only`, set only by the leader: it is on the slow path, so send requests only to it;
-    - `disorder`, set only by the leader: replicas receive requests in different orders, so give them deadlines;
     - `oldest_use`, if the replicas do not have the session: see `SessionTable.oldest_use`.
     """
 
@@ -41,7 +40,6 @@ class AdaptiveReply(Message, frozen=True, array_like=True, tag=32, gc=False):
     results: Results | None
     level: Annotated[int, Meta(ge=SPECULATIVE, le=COMMITTED)]
     leader_only: bool
-    disorder: bool = False
     oldest_use: Position = 0
 
 

@@ -55,7 +55,7 @@ class AdaptiveReplica(SpeculatingReplica):
 
     def __init__(self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start) -> None:
         super().__init__(port, config, index, machine, start)
-        events = LogEvents(self.on_committed, self.on_matched, self.on_acknowledged, self.on_log_requested, self.on_differs)
+        events = LogEvents(self.on_committed, self.on_matched, log_requested=self.on_log_requested, differs=self.on_differs)
         self.leader_log = self.add(
             LeaderLog(
                 self.shared,
@@ -86,13 +86,12 @@ class AdaptiveReplica(SpeculatingReplica):
             if not self.group.is_leader:
                 return self.keep(request)  # wait for the leader's order: our own would be rolled back
             state.append(request)
-            return self.slow_path.on_appended()
+            return self.slow_path.on_appended(request.client)
         results = state.append(request)
         log, slow_path = state.log, self.slow_path
         view, session, number = self.group.view, request.session, request.number
-        leader_only, disorder = slow_path.leader_only, slow_path.disorder
         oldest_use = state.sessions.oldest_use() if results is None else 0
-        reply = AdaptiveReply(view, log.last, log.last_hash, session, number, results, SPECULATIVE, leader_only, disorder, oldest_use)
+        reply = AdaptiveReply(view, log.last, log.last_hash, session, number, results, SPECULATIVE, slow_path.leader_only, oldest_use)
         self.port.send(request.client, reply)
         if log.last >= slow_path.next_sync_position:
             slow_path.on_sync_position()
@@ -103,7 +102,7 @@ class AdaptiveReplica(SpeculatingReplica):
         if self.leader_log.slow_path:
             return None
         slow_path = self.slow_path
-        return Answering(AdaptiveReply, (SPECULATIVE, slow_path.leader_only, slow_path.disorder), slow_path.next_sync_position)
+        return Answering(AdaptiveReply, (SPECULATIVE, slow_path.leader_only), slow_path.next_sync_position)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
         """Answer again. A retransmission suggests that the fast path fails, unless our announcement of the view has prompted it."""
@@ -116,9 +115,8 @@ class AdaptiveReplica(SpeculatingReplica):
         level = COMMITTED if position <= self.state.agreed else MATCHED if position <= self.matched_in_last_view() else SPECULATIVE
         summary = self.state.log.hash_at(position) if position >= self.state.log.start else b""
         view, session, number, slow_path = self.group.view, request.session, request.number, self.slow_path
-        leader_only, disorder = slow_path.leader_only, slow_path.disorder
         oldest_use = self.state.sessions.oldest_use() if results is None else 0
-        reply = AdaptiveReply(view, position, summary, session, number, results, level, leader_only, disorder, oldest_use)
+        reply = AdaptiveReply(view, position, summary, session, number, results, level, slow_path.leader_only, oldest_use)
         self.port.send(request.client, reply)
 
     def on_matched(self, first: int, last: int, is_awaited: bool) -> None:
@@ -149,14 +147,10 @@ class AdaptiveReplica(SpeculatingReplica):
         """A follower's log differs from ours, or lacks entries."""
         self.slow_path.on_log_requested()
 
-    def on_acknowledged(self, diverged: bool) -> None:
-        """A follower has our log. It may have had another order before, which was mended."""
-        self.mending.on_acknowledged()
-
     # Views
 
     def _announcement(self) -> AdaptiveReply:
-        return AdaptiveReply(self.group.view, 0, b"", ANNOUNCEMENT, 0, None, SPECULATIVE, self.slow_path.leader_only, False)
+        return AdaptiveReply(self.group.view, 0, b"", ANNOUNCEMENT, 0, None, SPECULATIVE, self.slow_path.leader_only)
 
     def on_placed(self, first: int, last: int) -> None:
         """Answer: a replica that enters a view has matched the log with which it starts."""

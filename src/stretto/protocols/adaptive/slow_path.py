@@ -4,9 +4,8 @@
     on the slow path    clients send only to the leader; it sends a Prepare for each burst of requests, a few of them in flight
 
 The leader enters the slow path if a client sends a request again, a follower asks for the log, too few followers answer for a
-superquorum, or replicas receive requests in different orders so often that mending their logs (`Mending`) costs more. It returns to
-the fast path when the slow path has not been needed for a quiet interval. That interval grows each time the slow path is needed again soon
-after the return.
+superquorum, or too many requests need mending (`ReorderingMonitor`). It returns to the fast path when the slow path has not been needed
+for a quiet interval. That interval grows each time the slow path is needed again soon after the return.
 """
 
 from __future__ import annotations
@@ -15,6 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from stretto.core.node import Address
+from stretto.protocols.adaptive.reordering import ReorderingMonitor
 from stretto.replication.deadlines import Deadlines
 from stretto.replication.failure_detector import FailureDetector
 from stretto.replication.leader_log import LeaderLog
@@ -34,17 +34,12 @@ DRAIN = 2
 """The drain interval: for how many sync intervals the leader still sends its log after it has stopped setting `leader_only`. A client
 obeys that flag for one interval after it has seen it last."""
 
-_CHOICE_NS = 60_000_000_000
-"""The nanoseconds for which a leader keeps its choice to ask for deadlines, or not. Then the order of arrival is tried again. If the
-network still is as it was, that costs some tens of milliseconds on the slow path."""
-
 
 class SlowPath(Part):
     """The part of a leader that chooses between the two paths.
 
     - `next_sync_position`: when an append reaches this position, `on_sync_position` is called.
-    - `leader_only`: whether our answers ask clients to send requests only to us;
-    - `disorder`: whether they ask for deadlines, as replicas often receive requests in different orders.
+    - `leader_only`: whether our answers ask clients to send requests only to us.
 
     Parameters: `answer_range` answers the clients of a range of entries.
     """
@@ -68,7 +63,6 @@ class SlowPath(Part):
         self.deadlines = deadlines
         self.next_sync_position = NEVER
         self.leader_only = False
-        self.disorder = False
         self.activations = 0
         self.requests = 0
         self._answer_range = answer_range
@@ -78,8 +72,7 @@ class SlowPath(Part):
         # The host of a busy follower says so within half of leader_timeout, and from then on all the time.
         self._silence_ns = max(2 * self._interval_ns, 3 * config.timeouts.ns("leader_timeout") // 4)
         self._operations = config.limits.sync_operations
-        self._chooses = config.order == "auto"
-        self._next_choice_ns = 0
+        self._reordering = ReorderingMonitor()
         self._unanswered = NEVER  # the first position that was appended on the slow path in this burst
         self.timers = {"path": self.on_timer, "answer": self._send_and_answer}
 
@@ -102,7 +95,7 @@ class SlowPath(Part):
     def leave_view(self) -> None:
         """See `Part`."""
         self._end()
-        self.disorder = False
+        self._reordering = ReorderingMonitor()
         self.next_sync_position = NEVER
         self._unanswered = NEVER
         self.port.cancel_timer("path")
@@ -127,9 +120,10 @@ class SlowPath(Part):
         else:
             self.next_sync_position = self.leader_log.prepared + self._operations
 
-    def on_appended(self) -> None:
+    def on_appended(self, client: Address) -> None:
         """The leader has appended a request on the slow path. It is sent and answered at the end of its burst."""
         self.requests += 1
+        self._reordering.on_ordered(client, previous_is_committed=self.state.committed >= self.state.log.last - 1)
         if self._unanswered == NEVER:
             self._unanswered = self.state.log.last
             self.port.set_timer("answer", 0)
@@ -203,23 +197,23 @@ class SlowPath(Part):
         if not (self.active and self.deadlines.in_use):
             self.need()
 
-    def on_disorder(self) -> None:
-        """Replicas differ so often that mending their logs costs more than the slow path.
+    def on_mended(self, count: int) -> None:
+        """The leader has mended the order of `count` more requests."""
+        self._reordering.on_mended(count, self.state.log.last, self.port.now_ns)
+        self._need_if_reordered()
 
-        Only this, after a short-lived fast path, makes us ask for deadlines. Lost messages and silent replicas need the slow path too, and
-        where replicas seldom differ, it costs less than deadlines.
-        """
-        self.need()
-        if self._chooses and not self.deadlines.in_use and self._quiet > SHORTEST_QUIET and self.port.now_ns >= self._next_choice_ns:
-            self.disorder = True
-            self._next_choice_ns = self.port.now_ns + _CHOICE_NS
+    def _need_if_reordered(self) -> None:
+        if self._reordering.needs_slow_path(self.state.log.last):
+            self.need()
+            self._quiet = SHORTEST_QUIET  # the monitor decides how long to stay; back-off would only delay the return
 
     def on_timer(self) -> None:
         """Note which followers are silent, and return to the fast path after a quiet interval."""
         self.port.set_timer("path", self._interval_ns)
         self.detector.give_up_waiting_for_silent(self.port.now_ns - self._silence_ns)
+        self._reordering.check_load(self.port.now_ns)
+        self._need_if_reordered()
         costs_more = self.deadlines.in_use and not self.deadlines.pays
-        self.disorder = self.disorder and self.port.now_ns < self._next_choice_ns and not costs_more
         if not self.detector.has_superquorum or costs_more:
             self.need()
         elif self.active:
@@ -250,7 +244,7 @@ class SlowPath(Part):
         intervals = (self._quiet, self._quiet + DRAIN, 2 * self._quiet + DRAIN)
         return {
             "leader_only": self.leader_only,
-            "disorder": [self.disorder, self.port.now_ns < self._next_choice_ns],
+            "reordering": self._reordering.snapshot(self.state.log.last, self.port.now_ns),
             "next_sync_position": self.next_sync_position,
             "unanswered": self._unanswered,
             "quiet": [self._quiet, *(self._has_been_quiet(interval) for interval in intervals)],

@@ -38,9 +38,6 @@ _NETWORKS, _WAYS, _CLOCKS, _NEZHA, _REAL = "networks", "ways", "clocks", "nezha"
 _JITTERS_US, _TAILS_US = (0, 5, 20, 50, 100, 200), (20, 100)
 """By how much copies of a multicast arrive apart: at most, or in the mean where there is no most."""
 
-_SWITCHING = 6_000
-"""The number of operations after which `auto` has chosen."""
-
 _JITTER_US, _LOAD, _CALLERS, _MANY = 50, 0.3, 4, 64
 """Of wrong clocks and of Nezha's claims: the jitter. Of multicast designs: the other traffic. Of wrong clocks: how many client machines.
 Of Nezha's claims: the number of client machines that load all protocols fully."""
@@ -64,7 +61,7 @@ _QUICK_FAULTS = (
     *(_RIGHT, "leader ahead, later", "leader behind, from the beginning", "follower ahead, from the beginning", "follower behind, later"),
     *("client ahead, later", "client behind, from the beginning", "leader ahead, for 0.3 s", "all drift by up to 20 ppm"),
 )
-_ORDERS: tuple[Order, ...] = get_args(Order)
+_ORDERS: tuple[Order, ...] = ("arrival", "deadline")
 
 
 def _points(scope: Scope) -> Iterator[AnyPoint]:
@@ -80,7 +77,7 @@ def _points(scope: Scope) -> Iterator[AnyPoint]:
         clients = int(str(factors.get("clients", _CLIENTS)))
         operations = scope.sized(700, 2_500) if part == _WAYS else scope.sized(4_000, 12_000)
         spec = on_machines(scope.spec(protocol, _REPLICAS, clients, operations, seed=seed, **settings))
-        warm_up = _SWITCHING if order == "auto" else 700 if part == _WAYS else None
+        warm_up = 700 if part == _WAYS else None
         return Simulated({"part": part, "protocol": protocol, "order": order, "seed": seed, **factors}, spec, warm_up)
 
     def with_clocks(fault: str, order: str, seed: int, queries: float) -> ClockFault:
@@ -130,17 +127,15 @@ def _up_to(jitter_us: int) -> Delay:
 # From rows to numbers
 
 
-def _worst_ratio(
-    column: str, worst: Callable[[list[float]], float], part: str, factor: str, of: Order = "deadline"
-) -> Callable[[Rows], Finding]:
-    """A column with the order `of` divided by that with the order of arrival, for the value of `factor` at which it is worst."""
+def _worst_ratio(column: str, worst: Callable[[list[float]], float], part: str, factor: str) -> Callable[[Rows], Finding]:
+    """A column with deadlines divided by that with the order of arrival, for the value of `factor` at which it is worst."""
 
     def find(rows: Rows) -> Finding:
         mine = rows.where(part=part, protocol=_ADAPTIVE)
         ratios = {}
         for value in mine.values(factor):
             if value != 0:  # without jitter there is one order anyway
-                ours, arrival = (mine.where(order=order, **{factor: value}).median(column) for order in (of, "arrival"))
+                ours, arrival = (mine.where(order=order, **{factor: value}).median(column) for order in ("deadline", "arrival"))
                 ratios[value] = ours / arrival
         if not ratios:
             raise Missing(column)
@@ -200,7 +195,7 @@ def _against_baselines(column: str, clients: int, baselines: tuple[str, ...], *,
 
 
 def _choice(rows: Rows, note: str) -> Chart | None:
-    """The median latency of each order by network, divided by that of the better one of the two that do not choose."""
+    """The median latency of each order by network, divided by that of the better one."""
     names = rows.values("network")
     lines = []
     for order in _ORDERS:
@@ -321,14 +316,6 @@ def _nezha(
 
 
 _CLAIMS = (
-    _claim(
-        "auto", "auto, throughput", "On no network is the throughput of `auto` lower than in the order of arrival.",
-        "at least as much", AtLeast(1, even=0.8, slack=0.02), _worst_ratio("throughput_ops_s", min, _NETWORKS, "network", "auto"),
-    ),
-    _claim(
-        "auto-median", "auto, median latency", "On no network is the median latency of `auto` higher than in the order of arrival.",
-        "at most as much", AtMost(1, even=1.2, slack=0.02), _worst_ratio("latency_us.p50", max, _NETWORKS, "network", "auto"),
-    ),
     _claim(
         "fast", "share of the fast path", "With deadlines, 90% of the requests need no slow path, at each jitter up to 200 us.",
         "90%", AtLeast(0.9, even=0.45, slack=0), _fast,
