@@ -7,7 +7,7 @@ from acting import MS, open_sessions
 
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive import ADAPTIVE, reordering
-from stretto.protocols.adaptive.messages import Conflict
+from stretto.protocols.adaptive.messages import Conflict, Late
 from stretto.protocols.adaptive.reordering import WINDOW, ReorderingMonitor
 from stretto.replication.messages import PrepareOk, Request
 from stretto.testing.stage import CLIENT_BASE, Stage
@@ -40,6 +40,19 @@ def test_slow_path_starts_above_a_fifth_of_a_window():
         leader.on_message(CLIENT_BASE, Conflict(0, leader.state.log.last))
         stage.settle(lambda flight: not isinstance(flight.message, PrepareOk))
     assert leader.slow_path.active
+
+
+def test_a_difference_found_by_a_heartbeat_does_not_count_completed_requests():
+    """With five replicas, calls complete on the fast path while one follower differs. It asks for all of them after a heartbeat."""
+    stage = Stage(ADAPTIVE, 5, NullMachine)
+    clients, leader = open_sessions(stage, 1), stage.replicas[0]
+    first = leader.state.log.last + 1
+    for _ in range(TOLERATED + 1):
+        stage.call(clients[0], b"x")
+        stage.settle()
+    leader.hasten()
+    leader.on_message(4, Late(leader.group.incarnations, 0, first))
+    assert (leader.metrics()["mended_requests"], leader.slow_path.active) == (0, False)
 
 
 @pytest.mark.parametrize(("distance", "is_slow"), [(WINDOW - 1, True), (WINDOW, False)])

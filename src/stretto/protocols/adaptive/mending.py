@@ -82,7 +82,8 @@ class Mending(Part):
         if message.first > self.state.log.last:
             self.mend(message.first, _SOON_NS)
         elif not self.leader_log.slow_path:
-            self._send(message.first, (source,), message.first)
+            # After a heartbeat, a follower asks for all entries since the previous one. Those calls have completed without it.
+            self._send(message.first, (source,), max(message.first, self.leader_log.prepared + 1))
 
     def _send(self, first: int, followers: Sequence[Address], differing: int) -> None:
         """Send our log from `first` on. The clients of the entries from `differing` on may wait for that."""
