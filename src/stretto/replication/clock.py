@@ -192,12 +192,15 @@ class ClusterClock(Part):
             self.port.set_timer("clock", _SOON_NS)
         self._answered_ns[source] = now_ns
         self._unheard.discard(source)
+        was_stale = self._is_stale()
         was_kept = self.keeper.quality(now_ns) is TimeQuality.KEPT
         if message.confirms:
             self.keeper.hear(source, message, now_ns)
         self._update()
         if not was_kept and self.keeper.quality(now_ns) is TimeQuality.KEPT:
             self.group.send_to_peers(GetTime(now_ns))  # followers that lack the time ask in return
+        elif was_stale and not self._is_stale() and not self.keeper.is_shared(now_ns):
+            self.group.send_to_peers(GetTime(now_ns))  # clients wait until we know that f others have this time too
         is_off = abs(self._own_offset_ns()) > self._skew_ns
         if is_off != self._is_off:
             self._is_off = is_off
