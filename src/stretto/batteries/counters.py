@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+from weakref import WeakValueDictionary
 
-from stretto.batteries.renewing import life_of, life_of_async
+from stretto.batteries.renewing import Origin, origin_of, origin_of_async
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError
@@ -103,7 +104,7 @@ class Ids:
         self._name = name
         self._block = block
         self._left = iter(range(0))
-        self._known = 0, 0  # the cluster's `life` and `resets` when it gave the block
+        self._known = Origin(), 0  # with the cluster's `resets` when it gave the block
         self._process = os.getpid()
         self._lock = threading.Lock()
 
@@ -111,13 +112,13 @@ class Ids:
         return self
 
     def __next__(self) -> int:
-        if self._process != os.getpid():  # the process that forked this one has the same block, and may have held the lock just then
-            self._left, self._lock, self._process = iter(range(0)), threading.Lock(), os.getpid()
+        if self._process != os.getpid():  # the process that forked this one may have held the lock just then
+            self._lock, self._process = threading.Lock(), os.getpid()
         with self._lock:
-            life, resets = life_of(self._cluster), self._cluster.resets
-            if self._known != (life, resets) or (number := next(self._left, None)) is None:
+            origin, resets = origin_of(self._cluster), self._cluster.resets
+            if self._known != (origin, resets) or (number := next(self._left, None)) is None:
                 number = self._cluster.call(Counters.take_ids, self._name, self._block)
-                self._left, self._known = iter(range(number + 1, number + self._block)), (life, resets)
+                self._left, self._known = iter(range(number + 1, number + self._block)), (origin, resets)
             return number
 
 
@@ -129,19 +130,16 @@ class AsyncIds:
         self._name = name
         self._block = block
         self._left = iter(range(0))
-        self._known = 0, 0  # the cluster's `life` and `resets` when it gave the block
-        self._process = os.getpid()
-        self._lock = asyncio.Lock()
+        self._known = Origin(), 0  # with the cluster's `resets` when it gave the block
+        self._locks = WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Lock]()  # a lock serves one loop
 
     def __aiter__(self) -> AsyncIds:
         return self
 
     async def __anext__(self) -> int:
-        if self._process != os.getpid():  # see `Ids.__next__`
-            self._left, self._lock, self._process = iter(range(0)), asyncio.Lock(), os.getpid()
-        async with self._lock:
-            life, resets = await life_of_async(self._cluster), self._cluster.resets
-            if self._known != (life, resets) or (number := next(self._left, None)) is None:
+        async with self._locks.setdefault(asyncio.get_running_loop(), asyncio.Lock()):
+            origin, resets = await origin_of_async(self._cluster), self._cluster.resets
+            if self._known != (origin, resets) or (number := next(self._left, None)) is None:
                 number = await self._cluster.call(Counters.take_ids, self._name, self._block)
-                self._left, self._known = iter(range(number + 1, number + self._block)), (life, resets)
+                self._left, self._known = iter(range(number + 1, number + self._block)), (origin, resets)
             return number

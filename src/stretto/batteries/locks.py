@@ -30,7 +30,7 @@ from time import CLOCK_BOOTTIME, clock_gettime
 import msgspec
 
 from stretto.batteries.blocks import block
-from stretto.batteries.renewing import grantor, life_of, life_of_async, milliseconds, renewing, renewing_async
+from stretto.batteries.renewing import Origin, grantor, milliseconds, origin_of, origin_of_async, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.sweeping import EVERY, sweep
 from stretto.batteries.waiting import Expiry
@@ -198,8 +198,8 @@ class HeldLock:
         self._until = until if self._until else 0
 
 
-_Granted = tuple[HeldLock, int]
-"""A lock, and the life of the cluster that has granted it."""
+_Granted = tuple[HeldLock, Origin]
+"""A lock, and the origin of its lease."""
 
 
 @block
@@ -215,12 +215,12 @@ def hold(
     raises. After OutcomeUnknown, the lock may be taken until `ttl` has passed.
     """
     _check_ttl(milliseconds(ttl))
-    lock, life = _acquire(cluster, name, ttl, timeout, places, value)
+    lock, origin = _acquire(cluster, name, ttl, timeout, places, value)
 
     def renew() -> bool:
         began = _now()
         try:
-            is_held = lock.is_held and grantor(cluster, life).call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
+            is_held = lock.is_held and grantor(cluster, origin).call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
         except ClusterReset:
             is_held = False  # the lease is gone with the state
         lock.renewed(began + reliable_s(ttl) if is_held else 0)
@@ -234,8 +234,8 @@ def hold(
         until, is_gone = _now() + lock.left_s, False
         lock.renewed(0)
         with suppress(StrettoError):  # then the lease ends by itself
-            is_gone = not grantor(cluster, life).call(Locks.release_lock, name, lock.token)
-    _check_end(name, has_begun_again=cluster.life != life, ended_early=is_gone and _now() < until)
+            is_gone = not grantor(cluster, origin).call(Locks.release_lock, name, lock.token)
+    _check_end(name, has_begun_again=cluster.life != origin.life, ended_early=is_gone and _now() < until)
 
 
 def _check_end(name: str, has_begun_again: bool, ended_early: bool) -> None:
@@ -267,24 +267,24 @@ def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, pla
 
 def _try(cluster: Cluster, name: str, ttl: float, places: int, value: str) -> tuple[_Granted | None, float]:
     """Ask for the lock once. Returns it, or None and the seconds after which to ask again at the latest."""
-    life, until = life_of(cluster), _now() + reliable_s(ttl)
+    origin, until = origin_of(cluster), _now() + reliable_s(ttl)
     token, taken_ms = cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), places, value)
     if token and _now() >= until:  # the answer took longer than the lease, so another client may have the lock by now
-        grantor(cluster, life).call(Locks.release_lock, name, token)
+        grantor(cluster, origin).call(Locks.release_lock, name, token)
         return None, _AGAIN_S
-    return ((HeldLock(name, token, until), life) if token else None), taken_ms / 1_000
+    return ((HeldLock(name, token, until), origin) if token else None), taken_ms / 1_000
 
 
 async def _try_async(cluster: AsyncCluster, name: str, ttl: float, places: int, value: str) -> tuple[_Granted | None, float]:
-    life, until = await life_of_async(cluster), _now() + reliable_s(ttl)
+    origin, until = await origin_of_async(cluster), _now() + reliable_s(ttl)
     token, taken_ms = await unless_cancelled(
         cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), places, value),
-        lambda taken: grantor(cluster, life).call(Locks.release_lock, name, taken[0]),
+        lambda taken: grantor(cluster, origin).call(Locks.release_lock, name, taken[0]),
     )
     if token and _now() >= until:
-        await grantor(cluster, life).call(Locks.release_lock, name, token)
+        await grantor(cluster, origin).call(Locks.release_lock, name, token)
         return None, _AGAIN_S
-    return ((HeldLock(name, token, until), life) if token else None), taken_ms / 1_000
+    return ((HeldLock(name, token, until), origin) if token else None), taken_ms / 1_000
 
 
 @asynccontextmanager
@@ -293,12 +293,12 @@ async def hold_async(
 ) -> AsyncIterator[HeldLock]:
     """`hold` for asyncio: `async with hold_async(cluster, "report") as lock`."""
     _check_ttl(milliseconds(ttl))
-    lock, life = await _acquire_async(cluster, name, ttl, timeout, places, value)
+    lock, origin = await _acquire_async(cluster, name, ttl, timeout, places, value)
 
     async def renew() -> bool:
         began = _now()
         try:
-            is_held = lock.is_held and await grantor(cluster, life).call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
+            is_held = lock.is_held and await grantor(cluster, origin).call(Locks.renew_lock, name, lock.token, round(ttl * 1_000))
         except ClusterReset:
             is_held = False  # the lease is gone with the state
         lock.renewed(began + reliable_s(ttl) if is_held else 0)
@@ -312,8 +312,8 @@ async def hold_async(
         until, is_gone = _now() + lock.left_s, False
         lock.renewed(0)
         with suppress(StrettoError):
-            is_gone = not await grantor(cluster, life).call(Locks.release_lock, name, lock.token)
-    _check_end(name, has_begun_again=cluster.life != life, ended_early=is_gone and _now() < until)
+            is_gone = not await grantor(cluster, origin).call(Locks.release_lock, name, lock.token)
+    _check_end(name, has_begun_again=cluster.life != origin.life, ended_early=is_gone and _now() < until)
 
 
 async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> _Granted:

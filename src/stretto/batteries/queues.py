@@ -21,7 +21,7 @@ from typing import ClassVar
 import msgspec
 
 from stretto.batteries.blocks import block
-from stretto.batteries.renewing import grantor, life_of, life_of_async, milliseconds, renewing, renewing_async
+from stretto.batteries.renewing import Origin, grantor, milliseconds, origin_of, origin_of_async, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.waiting import Expiry
 from stretto.client.async_cluster import AsyncCluster
@@ -226,12 +226,12 @@ def take(
     _check_time(milliseconds(lease))
     _check_time(milliseconds(retry) or 1)
     waiting = _Waiting(queue, timeout)
-    end, life = Expiry(lease), 0
+    end, origin = Expiry(lease), Origin()
 
     def ask() -> Job | int:
-        nonlocal end, life
-        life, end = life_of(cluster), Expiry(lease)
-        return _take(cluster, queue, end, life)
+        nonlocal end, origin
+        origin, end = origin_of(cluster), Expiry(lease)
+        return _take(cluster, queue, end, origin)
 
     job = ask()
     while not isinstance(job, Job):
@@ -241,19 +241,19 @@ def take(
     number, attempt, last = job.number, job.attempt, monotonic() + longest
 
     def renew() -> bool:
-        return monotonic() < last and grantor(cluster, life).call(Queues.return_job, number, attempt, round(lease * 1_000))
+        return monotonic() < last and grantor(cluster, origin).call(Queues.return_job, number, attempt, round(lease * 1_000))
 
     has_failed = True
     try:
         with renewing(renew, lease, end.passed_s()):
             yield job
             has_failed = False
-            if not grantor(cluster, life).call(Queues.finish_job, number, attempt):
+            if not grantor(cluster, origin).call(Queues.finish_job, number, attempt):
                 raise _lost(job)
     finally:
         if has_failed:
             with suppress(StrettoError):  # then its lease ends by itself
-                grantor(cluster, life).call(Queues.return_job, number, attempt, round(retry * 1_000))
+                grantor(cluster, origin).call(Queues.return_job, number, attempt, round(retry * 1_000))
 
 
 @asynccontextmanager
@@ -264,12 +264,12 @@ async def take_async(
     _check_time(milliseconds(lease))
     _check_time(milliseconds(retry) or 1)
     waiting = _Waiting(queue, timeout)
-    end, life = Expiry(lease), 0
+    end, origin = Expiry(lease), Origin()
 
     async def ask() -> Job | int:
-        nonlocal end, life
-        life, end = await life_of_async(cluster), Expiry(lease)
-        return await _take_async(cluster, queue, end, life)
+        nonlocal end, origin
+        origin, end = await origin_of_async(cluster), Expiry(lease)
+        return await _take_async(cluster, queue, end, origin)
 
     job: Job | int = 0
     while not isinstance(job, Job):
@@ -281,44 +281,44 @@ async def take_async(
     number, attempt, last = job.number, job.attempt, monotonic() + longest
 
     async def renew() -> bool:
-        return monotonic() < last and await grantor(cluster, life).call(Queues.return_job, number, attempt, round(lease * 1_000))
+        return monotonic() < last and await grantor(cluster, origin).call(Queues.return_job, number, attempt, round(lease * 1_000))
 
     has_failed = True
     try:
         async with renewing_async(renew, lease, end.passed_s()):
             yield job
             has_failed = False
-            if not await grantor(cluster, life).call(Queues.finish_job, number, attempt):
+            if not await grantor(cluster, origin).call(Queues.finish_job, number, attempt):
                 raise _lost(job)
     finally:
         if has_failed:
             with suppress(StrettoError):
-                await grantor(cluster, life).call(Queues.return_job, number, attempt, round(retry * 1_000))
+                await grantor(cluster, origin).call(Queues.return_job, number, attempt, round(retry * 1_000))
 
 
 def _lost(job: Job) -> JobLost:
     return JobLost(f"the lease of job {job.number} of the queue {job.queue!r} ended before it was done; another worker may do it again")
 
 
-def _take(cluster: Cluster, queue: str, end: Expiry, life: int) -> Job | int:
+def _take(cluster: Cluster, queue: str, end: Expiry, origin: Origin) -> Job | int:
     """Call `take_job`. If its answer comes after the lease's `end`, another worker may have the job by now; a renewal shows that."""
     lease_ms = round(end.seconds * 1_000)
     job = cluster.call(Queues.take_job, queue, lease_ms)
     if not isinstance(job, Job) or not end.has_come:
         return job
-    return job if grantor(cluster, life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
+    return job if grantor(cluster, origin).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
 
 
-async def _take_async(cluster: AsyncCluster, queue: str, end: Expiry, life: int) -> Job | int:
+async def _take_async(cluster: AsyncCluster, queue: str, end: Expiry, origin: Origin) -> Job | int:
     async def ask() -> Job | int:
         lease_ms = round(end.seconds * 1_000)
         job = await cluster.call(Queues.take_job, queue, lease_ms)
         if not isinstance(job, Job) or not end.has_come:
             return job
-        return job if await grantor(cluster, life).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
+        return job if await grantor(cluster, origin).call(Queues.return_job, job.number, job.attempt, lease_ms) else 1
 
     async def give_back(job: Job | int) -> None:
         if isinstance(job, Job):
-            await grantor(cluster, life).call(Queues.return_job, job.number, job.attempt)
+            await grantor(cluster, origin).call(Queues.return_job, job.number, job.attempt)
 
     return await unless_cancelled(ask(), give_back)

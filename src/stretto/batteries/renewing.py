@@ -13,16 +13,15 @@ from functools import cache
 from math import inf
 from queue import Empty, SimpleQueue
 from threading import RLock
-from typing import TypeVar, cast
+from typing import NamedTuple, TypeVar, cast
 
 from stretto.batteries.waiting import Expiry
 from stretto.client.async_cluster import AsyncCluster
-from stretto.client.calls import Calls
 from stretto.client.cluster import Cluster
-from stretto.core.errors import ClusterReset, StrettoError
+from stretto.core.errors import ClusterClosed, ClusterReset, StrettoError
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 
-C = TypeVar("C", bound=Calls)
+C = TypeVar("C", bound=Cluster | AsyncCluster)
 
 logger = logging.getLogger("stretto.client")
 
@@ -51,28 +50,37 @@ def _warn_of_short_leases() -> None:
     logger.warning("a lease of less than %g s has no margin: it may end while its holder still counts on it", SHORTEST_SAFE_S)
 
 
-def life_of(cluster: Cluster) -> int:
-    """The life to note before asking for a lease. Afterwards is too late: another call may find a new one before the caller wakes."""
+class Origin(NamedTuple):
+    """The `life` of the cluster that has granted a lease, and the process that holds it."""
+
+    life: int = 0
+    pid: int = 0
+
+
+def origin_of(cluster: Cluster) -> Origin:
+    """What to note before asking for a lease. Afterwards is too late: another call may find a new life before the caller wakes."""
     if not cluster.life:
         cluster.execute(b"")  # changes nothing
-    return cluster.life
+    return Origin(cluster.life, os.getpid())
 
 
-async def life_of_async(cluster: AsyncCluster) -> int:
-    """`life_of` for asyncio."""
+async def origin_of_async(cluster: AsyncCluster) -> Origin:
+    """`origin_of` for asyncio."""
     if not cluster.life:
         await cluster.execute(b"")
-    return cluster.life
+    return Origin(cluster.life, os.getpid())
 
 
-def grantor(cluster: C, life: int) -> C:
-    """Return the cluster for calls about a lease that it has granted in this `life`. Raises ClusterReset if it has another one now.
+def grantor(cluster: C, origin: Origin) -> C:
+    """Return the cluster for calls about a lease of this `origin`. Raises ClusterClosed in a forked child, ClusterReset in a new life.
 
     A new life gives out the same tokens and job numbers again, so a call about the old lease would end the lease of another client.
     """
-    if cluster.life != life:
+    if origin.pid != os.getpid():
+        raise ClusterClosed("this lease belongs to the parent process, so a forked child cannot renew or end it")
+    if cluster.life != origin.life:
         raise ClusterReset("the cluster was started anew since it granted this lease")
-    return cast(C, cluster.in_life(life)) if isinstance(cluster, Cluster) else cluster
+    return cast(C, cluster.in_life(origin.life)) if isinstance(cluster, Cluster) else cluster
 
 
 @contextmanager

@@ -104,9 +104,9 @@ class AsyncStore:
         return {"attempts": self._coordinator.attempts, "aborts": self._coordinator.aborts}
 
     async def close(self) -> None:
-        """Wait until all transactions are finished at all groups."""
-        while self._background:
-            await asyncio.wait(self._background)  # unlike `gather`, it lets the loop run even if all are done
+        """Wait until all transactions of this event loop are finished at all groups."""
+        while tasks := [task for task in self._background.copy() if task.get_loop() is asyncio.get_running_loop()]:
+            await asyncio.wait(tasks)  # unlike `gather`, it lets the loop run even if all are done
 
     async def __aenter__(self) -> AsyncStore:
         return self

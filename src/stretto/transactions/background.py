@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import atexit
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
 from threading import Thread
 from weakref import WeakSet
+
+_Queue = SimpleQueue[Callable[[], object] | None]
 
 _FINISHING = 8
 """The most transactions that are finished at the same time."""
@@ -20,17 +23,23 @@ class Background:
     """
 
     def __init__(self) -> None:
-        self._work: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
-        self._threads: list[Thread] = []
         _all.add(self)
+        self._start()
+
+    def _start(self) -> None:
+        queue: _Queue = SimpleQueue()
+        threads: list[Thread] = []
+        self._work, self._threads, self._pid = queue, threads, os.getpid()
         with suppress(RuntimeError):  # the system gives no more threads
             for _ in range(_FINISHING):
-                thread = Thread(target=self._run, name="transactions", daemon=True)
+                thread = Thread(target=self._run, args=(queue,), name="transactions", daemon=True)
                 thread.start()
-                self._threads.append(thread)
+                threads.append(thread)
 
     def add(self, work: Callable[[], object]) -> None:
         """Let a thread call `work`, unless `close` was called."""
+        if self._threads and self._pid != os.getpid():  # a forked child lacks the threads, and leaves the queued work to its parent
+            self._start()
         if self._threads:
             self._work.put(work)
 
@@ -46,8 +55,8 @@ class Background:
             thread.join()
         self._threads = []
 
-    def _run(self) -> None:
-        while (work := self._work.get()) is not None:
+    def _run(self, queue: _Queue) -> None:
+        while (work := queue.get()) is not None:
             with suppress(Exception):
                 work()
             del work  # it refers to the store, which the program may have forgotten

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 
-from stretto.core.errors import OutcomeUnknown, StrettoError
+from stretto.core.errors import ClusterClosed, OutcomeUnknown, StrettoError
 from stretto.core.state_machine import encode
 from stretto.services.values import fill_dataclasses
 from stretto.transactions.coordinator import Coordinator
@@ -34,6 +35,7 @@ class Draft:
         self._lives, self._maps = coordinator.lives(), coordinator.maps
         self._at_once: list[bool] = []  # for each read, of whichever thread: whether it saw one instant
         self._is_over = False
+        self._pid = os.getpid()
 
     def __setitem__(self, key: str, value: Any) -> None:
         """Write a value at the end of the transaction. Raises BadTransaction if it cannot be stored."""
@@ -85,12 +87,16 @@ class Draft:
     def _abandon(self, error: Exception) -> Steps[None]:
         """End the transaction without its writes. Raises Conflict if inconsistent reads may have caused the error."""
         self._is_over = True
+        if self._pid != os.getpid():  # a Conflict would let a forked child run the transaction again
+            return
         if not isinstance(error, Conflict | GroupUnavailable | OutcomeUnknown):  # these say nothing about values
             yield from self._check_reads()
 
     def _end(self) -> Steps[None]:
         """Commit the transaction, or only check its reads if it has no writes."""
         self._is_over = True
+        if self._pid != os.getpid():
+            raise ClusterClosed("this transaction belongs to the parent process; begin another one in the child")
         if self._writes:
             yield from self._coordinator.commit(self._reads, self._writes, self._lives, self._maps)
         else:
