@@ -1,4 +1,4 @@
-"""The client library against real replicas: outcomes, threads, asyncio, fork, the end."""
+"""The client library against real replicas: outcomes, threads, asyncio, the end."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from stretto.core.errors import (
     RequestTooLarge,
 )
 from stretto.protocols.adaptive.client import AdaptiveClient
-from stretto.runtime.client_host import ClientHost
+from stretto.replication.client import SessionClient
 from stretto.services.service import ServiceMachine
 from stretto.testing import RecordingPort
 
@@ -147,8 +147,8 @@ def test_a_started_call_cannot_be_cancelled_and_its_callback_cannot_wait(process
     assert sorted(future.result() for future in futures) == [1, 2, 3]
     while not runs_later(client.start(KeyValueStore.increment, b"n", 1), ended):
         pass
-    client._thread.join(60)
-    assert not client._thread.is_alive()
+    client._connection._network.join(60)
+    assert not client._connection._network.is_alive()
     assert len(seen) == 5
     assert all("start, or another thread" in str(error) for error in seen)
 
@@ -294,48 +294,19 @@ def test_after_close_calls_are_refused_and_outstanding_ones_end() -> None:
     assert not [thread for thread in threading.enumerate() if thread.name == "stretto"]
 
 
-def test_an_asynchronous_cluster_after_close_and_in_another_loop() -> None:
-    async def main() -> stretto.AsyncCluster:
+def test_an_asynchronous_cluster_after_close() -> None:
+    async def main() -> None:
         client = stretto.connect_async(down())
         call = asyncio.ensure_future(client.execute(b""))
         await asyncio.sleep(0)
         await client.close()
         await client.close()
-        with pytest.raises(OutcomeUnknown, match="outstanding when the cluster was closed"):
+        with pytest.raises(OutcomeUnknown, match=r"outstanding when .*it was closed"):
             await call
         with pytest.raises(ClusterClosed, match="it was closed; connect again"):
             await client.execute(b"")
-        return stretto.connect_async(down())
 
-    with asyncio.Runner() as first:
-        client = first.run(main())
-        with asyncio.Runner() as second, pytest.raises(ClusterClosed, match="another event loop"):
-            second.run(client.execute(b""))
-        first.run(client.close())
-
-
-def test_use_after_fork_is_refused_and_the_parent_goes_on(processes: Start) -> None:
-    config = single()
-    processes(config)
-    with stretto.connect(config) as client, client.subscribe() as events:
-        store = client.service(KeyValueStore)
-        store.put(b"key", b"parent")
-        child = os.fork()
-        if child == 0:
-            status = 1
-            try:
-                for use in (lambda: store.put(b"key", b"child"), client.metrics, lambda: client.execute(b""), lambda: next(events)):
-                    with pytest.raises(ClusterClosed, match="opened before fork; connect again in the child"):
-                        use()
-                events.close()
-                client.close()
-                with stretto.connect(config) as own:
-                    assert own.service(KeyValueStore).get(b"key") == b"parent"
-                status = 0
-            finally:
-                os._exit(status)
-        assert os.waitpid(child, 0)[1] == 0
-        assert store.get(b"key") == b"parent"
+    asyncio.run(main())
 
 
 def test_a_bug_in_the_client_ends_its_calls(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -344,7 +315,7 @@ def test_a_bug_in_the_client_ends_its_calls(monkeypatch: pytest.MonkeyPatch) -> 
     def broken(name: str) -> None:
         raise AssertionError("this contradicts itself")
 
-    monkeypatch.setattr(client._host.node, "on_timer", broken)
+    monkeypatch.setattr(client._connection._client.node, "on_timer", broken)
     with pytest.raises(OutcomeUnknown, match="this contradicts itself"):
         client.execute(b"")
     with pytest.raises(ClusterClosed, match="this contradicts itself"):
@@ -447,7 +418,7 @@ class Adding(stretto.Service):
 def test_a_method_is_called_by_its_name_in_the_class(monkeypatch: pytest.MonkeyPatch) -> None:
     """The functions of both methods have the name `add`."""
     machine = ServiceMachine(Adding)
-    monkeypatch.setattr(ClientHost, "call", lambda host, operation, done, *_, **__: done(machine.execute(operation, 0, 0)[0]))
+    monkeypatch.setattr(SessionClient, "call", lambda host, operation, done, *_, **__: done(machine.execute(operation, 0, 0)[0]))
     opening = catalog.protocol("unreplicated"), single(), lambda: Adding
 
     async def in_asyncio() -> list[int]:

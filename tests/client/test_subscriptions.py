@@ -19,6 +19,8 @@ from stretto import ApplicationError, ClusterClosed, Event, EventsMissed, Operat
 from stretto.client.subscription import Subscription
 from stretto.core.config import ClusterConfig, Timeouts
 from stretto.replication import events as events_module
+from stretto.runtime.client_host import ClientHost
+from stretto.runtime.shared_loop import SharedLoop
 
 Start = Callable[..., Processes]
 SERVICE = "publishing_services:Shop"
@@ -155,7 +157,7 @@ async def first(count: int, events: Any) -> Any:
 
 def test_a_full_subscription_gives_all_its_events_after_its_cluster_was_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("stretto.client.subscription._MOST_WAITING", 0)
-    loop, event = asyncio.new_event_loop(), Event("orders", None, 1, 0, b"")
+    loop, event = SharedLoop(), Event("orders", None, 1, 0, b"")
     events = Subscription(loop, lambda begun, take, fail: Mock(wants_more=take([event])), lambda: None)
     loop.run_until_complete(asyncio.sleep(0))
     events.end(ClusterClosed("it was closed"))
@@ -189,11 +191,11 @@ def test_a_call_that_waits_for_a_subscription_does_not_reach_a_new_life(monkeypa
 
     async def main():
         async with stretto.connect_async(config_of()) as cluster:
-            monkeypatch.setattr(type(cluster), "life", 1)
+            monkeypatch.setattr(ClientHost, "life", 1)
             orders = cluster.subscribe("orders")
             call = asyncio.create_task(cluster.within(5_000).call(Shop.order, "tea"))
             await asyncio.sleep(0)
-            monkeypatch.setattr(type(cluster), "life", 2)
+            monkeypatch.setattr(ClientHost, "life", 2)
             orders.has_begun.set()
             with pytest.raises(stretto.ClusterReset, match="not sent"):
                 await call
@@ -225,7 +227,7 @@ def test_a_subscription_is_closed_if_its_caller_is_cancelled_before_the_block() 
 
 
 def test_a_wait_for_an_event_may_be_infinite() -> None:
-    loop, event = asyncio.new_event_loop(), Event("orders", None, 1, 0, b"")
+    loop, event = SharedLoop(), Event("orders", None, 1, 0, b"")
     events = Subscription(loop, lambda begun, take, fail: Mock(wants_more=take([event])), lambda: None)
     later = threading.Timer(0.05, loop.run_until_complete, [asyncio.sleep(0)])
     later.start()

@@ -35,6 +35,11 @@ TAKES_AS_MUCH = {
 }
 """Types of options that have taken the place of others, by the former one."""
 
+REMOVED_INTERNALS = {
+    f"stretto.replication.client.LeaderClient.{method}" for method in ("doubt", "lend", "plain_results", "resume", "take_back")
+}
+"""Undocumented methods that only the client library called, to borrow a session from its node."""
+
 
 def is_kept(promised, default):
     """Whether a default is still the same. A structure may have more fields now."""
@@ -73,6 +78,8 @@ def missing_names(promised):
             yield f"{name}: {error}"
             continue
         for method, parameters in methods.items():
+            if f"{name}.{method}" in REMOVED_INTERNALS:
+                continue
             if method not in now:
                 yield f"{name}.{method} is gone"
             else:

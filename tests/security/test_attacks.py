@@ -86,7 +86,7 @@ def sealed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sealed]:
 def recording(sealed: Sealed, monkeypatch: pytest.MonkeyPatch) -> None:
     """Record what clients send from now on."""
     sealed.sent.clear()
-    monkeypatch.setattr("stretto.client.cluster.ClientHost", partial(ClientHost, send=sealed.record))
+    monkeypatch.setattr(ClientHost, "open", partial(ClientHost.open, send=sealed.record))
 
 
 def count(cluster: stretto.Cluster) -> int:
@@ -108,7 +108,7 @@ def stranger() -> socket.socket:
 def test_recorded_requests_are_not_executed_again(sealed: Sealed) -> None:
     """From another place, from the same one after its client has ended, changed, and cut; also after a replica has started anew."""
     with stretto.connect(sealed.config_of("recorded")) as cluster:
-        place = endpoint_of(cluster._host.host.sockets.endpoint)
+        place = endpoint_of(cluster._connection._client.host.sockets.endpoint)
         before = [count(cluster) for _ in range(20)][-1]
     rng = random.Random(1)
     recorded = list(sealed.sent)
@@ -263,7 +263,7 @@ def test_keys_are_replaced_and_revoked_while_clients_call(sealed: Sealed, monkey
 
 
 def generation_of(cluster: stretto.Cluster) -> int:
-    sealing = cluster._host.host.sealing
+    sealing = cluster._connection._client.host.sealing
     assert sealing is not None
     return sealing.keys.generation
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from collections.abc import Callable, Coroutine
 from functools import cached_property, partial
 from typing import Any
 
-from stretto.core.errors import ClusterClosed, ClusterReset, OperationFailed, OutcomeUnknown
+import msgspec
+
+from stretto.core.errors import ClusterReset, OperationFailed, OutcomeUnknown
 from stretto.core.state_machine import FAILURE
-from stretto.runtime.client_host import ClientHost
 from stretto.services.service import Service, ServiceCodec
 from stretto.services.signatures import Method
 
@@ -29,24 +28,11 @@ def _qualified_names(service: type, name: str) -> list[str]:
 
 
 class Calls:
-    """The calls of one service from one process. `load_service` is called at the first call."""
-
-    _host: ClientHost
+    """Encodes the calls of one service, and decodes their results. `load_service` is called at the first call."""
 
     def __init__(self, load_service: ServiceLoader) -> None:
         self._load_service = load_service
-        self._pid = os.getpid()
         self._methods: dict[Callable[..., Any], Method] = {}  # the methods called so far, by function
-
-    @property
-    def life(self) -> int:
-        """A number that changes when a call finds that the cluster was started anew, empty or from a backup. 0 while it is not known."""
-        return self._host.life
-
-    @property
-    def resets(self) -> int:
-        """How often a subscription or `in_life` has raised ClusterReset. That alone does not change `life`."""
-        return self._host.resets
 
     @cached_property
     def _service(self) -> type[Service]:
@@ -56,12 +42,16 @@ class Calls:
     def _codec(self) -> ServiceCodec:
         return ServiceCodec(self._service)
 
-    def _decode(self, name: str, result: bytes) -> Any:
-        """Return what a call of the method `name` has returned, or raise its error."""
+    def _decode(self, method: Method, result: bytes) -> Any:
+        """Return what a call of `method` has returned, or raise its error."""
         try:
-            return self._codec.decode(name, result)
+            return method.decode_result(result)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):  # a failure is not valid MessagePack; the codec knows all cases
+            pass
+        try:
+            return self._codec.decode(method.name, result)
         except OperationFailed as error:
-            if result.startswith(FAILURE) or self._codec.method(name).is_query:
+            if result.startswith(FAILURE) or method.is_query:
                 raise
             raise OutcomeUnknown(f"the operation has happened, but this client has other code than the replicas: {error}") from None
 
@@ -82,12 +72,6 @@ class Calls:
         if method is own:
             self._methods[method] = known
         return known
-
-    def _check_process(self) -> None:
-        if os.getpid() != self._pid:
-            raise ClusterClosed("this cluster was opened before fork; connect again in the child")
-        if sys.is_finalizing():  # the network thread has ended, so no answer would come
-            raise ClusterClosed("the program ends, so nothing can be called any more")
 
 
 class ServiceProxy:

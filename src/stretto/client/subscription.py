@@ -6,7 +6,6 @@ import asyncio
 import os
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
 
@@ -24,6 +23,7 @@ from stretto.replication.messages import MadeEvents
 from stretto.replication.subscribing import Subscriber
 from stretto.runtime.client_host import ClientHost
 from stretto.runtime.host import NodeHost
+from stretto.runtime.shared_loop import SharedLoop
 from stretto.runtime.sockets import NodeSockets
 from stretto.services.threads import on_own_stack
 
@@ -189,7 +189,7 @@ class Subscription:
     `check_may_wait` raises in that last case: in the network thread, and in the child of a fork.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, make: MakeFeed, check_may_wait: Callable[[], None]) -> None:
+    def __init__(self, loop: SharedLoop, make: MakeFeed, check_may_wait: Callable[[], None]) -> None:
         self._loop = loop
         self._check_may_wait = check_may_wait
         self._pid = os.getpid()
@@ -198,10 +198,10 @@ class Subscription:
         self._error: StrettoError | None = None
         self.is_closed = self._is_full = self._has_begun = False
         self._feed: Feed | None = None
-        loop.call_soon_threadsafe(self._begin, make)
+        loop.post(self._begin, make)
 
     def _begin(self, make: Callable[..., Feed]) -> None:
-        if not self.is_closed:
+        if not self.has_ended:
             self._feed = make(self._begun, self._take, self.fail)
 
     def _begun(self) -> None:
@@ -227,6 +227,11 @@ class Subscription:
             self._is_full = False
             assert self._feed is not None
             self._feed.go_on()
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether no more events will arrive, because the subscription is closed or has failed."""
+        return self.is_closed or self._error is not None
 
     def fail(self, error: StrettoError) -> None:
         """Make iteration raise `error` after the queued events."""
@@ -256,19 +261,15 @@ class Subscription:
             if error is not None:
                 raise error
             if self._is_full:
-                self._soon(self._go_on)
+                self._loop.post(self._go_on)
         return None
-
-    def _soon(self, callback: Callable[[], None]) -> None:
-        with suppress(RuntimeError):  # the loop has ended, and the feed with it
-            self._loop.call_soon_threadsafe(callback)
 
     def close(self) -> None:
         """End the subscription. A thread that waits for an event ends its iteration. In the child of a fork, this does nothing."""
         if os.getpid() == self._pid and not self.is_closed:
             self.is_closed = True
             self._changes.tell()
-            self._soon(self._end)
+            self._loop.post(self._end)
 
     def end(self, error: StrettoError) -> None:
         """Fail the subscription and close its feed, because the event loop is ending."""
@@ -306,6 +307,11 @@ class AsyncSubscription:
         self._changed.set()
         return not self._is_full
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether no more events will arrive, because the subscription is closed or has failed."""
+        return self.is_closed or self._error is not None
+
     def fail(self, error: StrettoError) -> None:
         """Make iteration raise `error` after the queued events."""
         self._error = error
@@ -333,9 +339,9 @@ class AsyncSubscription:
         """End the subscription."""
         if not self.is_closed:
             self.is_closed = True
+            self._feed.close()
             self.has_begun.set()
             self._changed.set()
-            self._feed.close()
 
     async def __aenter__(self) -> AsyncSubscription:
         """Wait until the subscription is sure to deliver all later commits."""

@@ -105,7 +105,7 @@ class RequestTooLarge(StrettoError):
 
 
 class ClusterClosed(StrettoError):
-    """The cluster object was closed, was opened before a fork or in another event loop, or cannot wait here. The operation was not sent."""
+    """The cluster object was closed or cannot wait here, or a forked child has used what is its parent's. The operation was not sent."""
 
 
 class OutcomeUnknown(StrettoError):

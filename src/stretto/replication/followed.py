@@ -32,6 +32,12 @@ class Followed:
         """This life is over."""
         self._epochs[life] = _ALL_EPOCHS
 
+    def copy(self) -> Followed:
+        """An independent copy."""
+        other = Followed()
+        other._epochs = self._epochs.copy()
+        return other
+
     def snapshot(self) -> Any:
         """The epochs as canonical plain data."""
         return sorted(self._epochs.items())

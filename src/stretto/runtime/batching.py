@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 
 from stretto.runtime.addresses import endpoint_of, endpoint_to_int
+from stretto.runtime.failures import is_own
 
 Datagram: TypeAlias = tuple[int, bytes]
 Send: TypeAlias = Callable[[socket.socket, list[Datagram]], int]
@@ -51,7 +52,9 @@ def plain_send_many(sock: socket.socket, datagrams: list[Datagram]) -> int:
         try:
             sock.sendto(data, socket.MSG_DONTWAIT, endpoint_of(destination))
             taken += 1
-        except (OSError, ValueError, OverflowError):
+        except (OSError, ValueError, OverflowError) as error:
+            if not is_own(error):
+                raise
             if sock.fileno() < 0:
                 raise ValueError("the socket is closed") from None
     return taken

@@ -16,10 +16,16 @@ import logging
 from asyncio import AbstractEventLoop
 from collections import Counter
 from time import monotonic_ns
+from traceback import walk_tb
 from typing import Any
 
 _WARNINGS_NS = 60_000_000_000
 """The shortest time between two warnings of one kind, in nanoseconds."""
+
+
+def is_own(error: BaseException) -> bool:
+    """Whether a caught exception has passed only through Stretto's code. If not, a program's signal handler may have raised it."""
+    return all(frame.f_globals.get("__name__", "").startswith("stretto.") for frame, _ in walk_tb(error.__traceback__))
 
 
 class Failures:

@@ -23,6 +23,9 @@ class Inherited(Protocol):
 inherited = WeakSet[Inherited]()
 """What each child disowns before it goes on."""
 
+_disowned: list[Inherited] = []
+"""Kept for the life of the child. Their finalizers would unregister descriptors from an epoll that the parent shares."""
+
 
 def sever(descriptors: Iterable[int]) -> None:
     """Point these descriptors at /dev/null; -1 stands for a closed one.
@@ -38,6 +41,7 @@ def sever(descriptors: Iterable[int]) -> None:
 def _disown_all() -> None:
     for each in list(inherited):
         each._disown()
+        _disowned.append(each)
     inherited.clear()  # a daemon closes all descriptors and forks again, so the numbers may be of other files by then
 
 

@@ -113,12 +113,16 @@ def _open_member_sockets(config: ClusterConfig, address: int, names: Names) -> N
         raise
 
 
-def open_client_sockets(config: ClusterConfig) -> NodeSockets:
+def open_client_sockets(config: ClusterConfig, known: Names | None = None) -> NodeSockets:
     """Open the sockets of a client, at a free port of the local address that reaches the replicas. Raises ConfigurationError.
 
-    The members' names are looked up, but only one replica's has to be found.
+    The members' names are looked up, but only one replica's has to be found. If one is `known`, nothing waits for the lookups.
     """
-    return _open_client_sockets(config, _looked_up(Names(config), range(config.n)))
+    names = Names(config, former=known)
+    names.look_up()
+    if known is None or names.known().keys().isdisjoint(range(config.n)):
+        names.wait(range(config.n))
+    return _open_client_sockets(config, names)
 
 
 def _open_client_sockets(config: ClusterConfig, names: Names) -> NodeSockets:

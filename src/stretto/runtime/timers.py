@@ -14,6 +14,8 @@ _SHORT_NS = 1_000_000
 """The shortest delay left to the loop's own timers, in nanoseconds: they may be that late. Shorter precise timers use the kernel's."""
 _LATE_NS = 2_000_000
 """The lateness of a timer beyond which waiting input is handled before it fires, in nanoseconds."""
+NEVER = 1 << 63
+"""The deadline of no timer."""
 
 
 class _Timer:
@@ -122,3 +124,40 @@ class Timers:
             return
         timer.deadline_ns = None
         self._fire(name)
+
+
+class PolledTimers:
+    """`Timers` without an event loop: whichever thread runs the node calls `fire`. No timer is due before `due_ns`."""
+
+    late_ns = 0
+
+    def __init__(self) -> None:
+        self.due_ns = NEVER
+        self._deadlines: dict[str, int] = {}
+
+    def set(self, name: str, delay_ns: int) -> None:
+        """Let `name` become due after `delay_ns` nanoseconds. Replaces a timer of that name."""
+        self._deadlines[name] = deadline_ns = monotonic_ns() + delay_ns
+        if deadline_ns < self.due_ns:
+            self.due_ns = deadline_ns
+
+    def cancel(self, name: str) -> None:
+        """Cancel the timer `name`, if it is set."""
+        self._deadlines.pop(name, None)
+
+    def fire(self, on_timer: Callable[[str], None]) -> None:
+        """Call `on_timer(name)` for each timer that is due."""
+        now_ns, deadlines = monotonic_ns(), self._deadlines
+        for name in tuple(deadlines):
+            if deadlines.get(name, NEVER) <= now_ns:
+                del deadlines[name]
+                on_timer(name)
+        self.due_ns = min(deadlines.values()) if deadlines else NEVER
+
+    def descriptors(self) -> list[int]:
+        """None: these timers do not use the kernel's."""
+        return []
+
+    def close(self) -> None:
+        """Cancel all timers."""
+        self._deadlines.clear()

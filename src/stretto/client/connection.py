@@ -1,0 +1,103 @@
+"""What `Cluster` and `AsyncCluster` need of a connection.
+
+A handle knows the service: it encodes calls, decodes results, and picks the connection of the current process or event loop. A connection
+carries encoded operations. It keeps no reference to its handle, so a handle that the program drops can release it.
+
+In all methods, `timeout_ns=None` means the connection's default, `reads` is as in `Cluster.execute`, and `life` as in `Cluster.in_life`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
+
+from stretto.core.errors import ClusterClosed, OutcomeUnknown, StrettoError
+
+if TYPE_CHECKING:
+    from stretto.client.subscription import AsyncSubscription, Event, Subscription
+    from stretto.replication.messages import LateReply
+
+R = TypeVar("R")
+
+CLOSED = "it was closed"
+"""The reason that errors give after `close`."""
+UNUSED_CHECK_S = 0.25
+"""The interval at which a released connection checks whether its calls and subscriptions have ended, in seconds."""
+
+
+def closed_error(reason: str) -> ClusterClosed:
+    """The error of a call that is made after the connection has closed."""
+    return ClusterClosed(f"this cluster cannot be used any more: {reason}; connect again")
+
+
+def aborted_error(reason: str) -> OutcomeUnknown:
+    """The error of a call that is outstanding when the connection closes."""
+    return OutcomeUnknown(f"outstanding when the cluster could not be used any more ({reason}); the operation may have happened")
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """The event loop that runs in this thread, if any."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+class BaseConnection(Protocol):
+    """What blocking and asyncio connections share."""
+
+    @property
+    def life(self) -> int:
+        """The value of `Cluster.life`."""
+
+    @property
+    def resets(self) -> int:
+        """The value of `Cluster.resets`."""
+
+    def metrics(self) -> dict[str, Any]:
+        """Counters of calls."""
+
+    def reopen(self) -> Self:
+        """Open a connection to the same cluster for the current process and event loop. Takes no lock that a fork may have left held."""
+
+    def release(self) -> None:
+        """Close once all calls and subscriptions have ended. Never blocks, so the garbage collector may call it in any thread."""
+
+    def close(self) -> None:
+        """Close now; outstanding calls raise OutcomeUnknown. Any thread may call this. In a forked child it does not affect the parent."""
+
+
+class Connection(BaseConnection, Protocol):
+    """A connection that the threads of the process `pid` share."""
+
+    pid: int
+
+    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> bytes:
+        """Replicate an operation and wait for its result."""
+
+    def start(self, operation: bytes, reads: bool, life: int, decode: Callable[[bytes], R]) -> Future[R]:
+        """Replicate an operation without waiting. The future gets what `decode` returns or raises for the result."""
+
+    def execute_all(self, operations: Sequence[bytes]) -> list[bytes | StrettoError]:
+        """Replicate operations in order, and wait for all outcomes."""
+
+    def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
+        """Let an observer answer a query."""
+
+    def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> Subscription:
+        """Subscribe, and wait until the subscription has begun."""
+
+
+class AsyncConnection(BaseConnection, Protocol):
+    """A connection that the tasks of one event loop share."""
+
+    async def execute(self, operation: bytes, timeout_ns: int | None, reads: bool) -> bytes:
+        """Replicate an operation and return its result."""
+
+    async def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
+        """Let an observer answer a query."""
+
+    def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> AsyncSubscription:
+        """Subscribe without waiting."""
