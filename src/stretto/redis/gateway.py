@@ -48,6 +48,8 @@ PATIENCE_MS = 86_000_000
 _BACKLOG = 511
 _CALL_BYTES = 64
 """What a call has besides its commands."""
+_MIN_EARLY_TURNS = 24
+"""The fewest turns that are worth a request of their own before the loop iteration ends."""
 _TICK_SECONDS = 1.0
 _MEASURING_SECONDS = 10
 """The time between two questions for the memory of the replicas, in seconds."""
@@ -199,6 +201,9 @@ class Gateway:
         if self.waiting.count and call[0] == "run" and (waiters := self.waiting.next_for(call[1], call[3][-1])):
             size = len(_encode(call)) + sum(waiter.size for waiter in waiters)
             return self.liveness.when_alive(size, partial(self._bring, call[1:], done))
+        if together.count >= _MIN_EARLY_TURNS and 2 * together.count >= len(self.clients) and self._host.may_flush:
+            together.send()
+            self._host.flush()  # the replicas execute the commands of one half of the clients while this process reads the other's
         return together.add(call[1:], done)
 
     def _bring(self, turn: Sequence[Any], done: Callable[[bytes | StrettoError], None]) -> None:

@@ -36,6 +36,11 @@ class Together:
         self._bytes = 0
         self._turns: list[tuple[msgspec.Raw, Done]] = []
 
+    @property
+    def count(self) -> int:
+        """The number of turns that have not been sent."""
+        return len(self._turns)
+
     def add(self, turn: Sequence[Any], done: Done) -> None:
         """Let the store take this turn. `done` is called with its answer."""
         encoded = _encode(turn)
