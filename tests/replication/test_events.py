@@ -260,7 +260,8 @@ def test_what_somebody_waits_for_is_hastened_after_the_first_event() -> None:
     due = dict(log.port.timers)
     log.port.advance(1)
     log.order("salt")
-    assert log.port.timers == due != {}
+    assert "events" in due
+    assert log.port.timers == due
 
 
 def test_a_subscriber_that_stood_still_asks_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -332,7 +333,7 @@ def test_who_waits_where_a_checkpoint_arrives_is_sent_elsewhere() -> None:
     log.ask(1)
     log.events.forget(5)
     assert log.heard_by_subscriber().last is None
-    assert log.events.subscribers == {}
+    assert not log.events.subscribers
 
 
 def test_who_waits_beyond_a_checkpoint_gets_the_events_that_are_committed_with_its_arrival():
@@ -497,3 +498,49 @@ def test_a_follower_that_hears_the_leader_but_cannot_catch_up_stops_saying_that_
     assert answers_after(1, lambda flight: 2 not in (flight.source, flight.destination))
     assert not answers_after(14, lambda flight: flight.source != 2)
     assert answers_after(4, lambda flight: True)
+
+
+class Unsearchable(list):
+    def __getitem__(self, index):
+        pytest.fail("the history was searched")
+
+
+def test_a_subscriber_of_another_topic_causes_no_search_and_no_early_commit() -> None:
+    log = Teller()
+    log.ask(1, "remarks")
+    log.events.history = Unsearchable()
+    log.order("tea")
+    log.commit(2)
+    assert "events" not in log.port.timers
+    assert log.ask(1, "remarks").last == 2
+
+
+def test_subscribing_hastens_the_commit_of_events_that_were_published_before() -> None:
+    log = Teller()
+    log.ask(1, "remarks")
+    log.order("tea")
+    log.ask(1, "orders")
+    assert "events" in log.port.timers
+
+
+def test_each_subscriber_of_a_topic_gets_its_events_once() -> None:
+    log = Teller()
+    for subscriber, topics in enumerate([("orders",), (), ("remarks",), ("orders", "remarks", "orders")]):
+        log.events.on_subscribe(subscriber, Subscribe(1, 1, topics))
+    log.port.take_sent()
+    for position in (2, 3):
+        log.order("tea")
+        log.commit(position)
+    assert sorted((subscriber, reply.last) for subscriber, reply in log.port.take_sent()) == [(0, 2), (1, 2), (3, 2)]
+
+
+def test_a_replica_forgets_subscribers_that_stop_asking() -> None:
+    stage = Stage(protocol("adaptive"), 3, lambda: ServiceMachine(Shop))
+    for address in (FIRST_CLIENT, FIRST_CLIENT + 1):
+        stage.nodes[address] = Subscriber(stage._port(address), stage.config, ("remarks",), None, b"", list, bool, pytest.fail)
+    stage.run(1_000_000_000)
+    for leaving, left in ((FIRST_CLIENT, [FIRST_CLIENT + 1]), (FIRST_CLIENT + 1, [])):
+        stage.crash(leaving)
+        stage.run(4_100_000_000)
+        assert [list(replica.events.subscribers) for replica in stage.replicas] == [left] * 3
+    assert "subscribers" not in stage.ports[0].timers

@@ -6,13 +6,15 @@
 Committed entries never change, so one replica is enough. Each replica keeps the events of the entries that it has executed lately, outside
 the replicated state. A subscriber that asks for older ones is told so, and asks another replica.
 
+Subscribers and history are indexed by topic, so an event costs nothing for subscribers of other topics.
+
 A replica that is cut off cannot know whether there is news. After `request_timeout_ms` it stops saying that there is none.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Any
 
@@ -33,6 +35,64 @@ _MESSAGE_BYTES = 65_536
 
 _MOST_SUBSCRIBERS = 1_024
 
+_EXPIRY = 100
+"""The interval at which silent subscribers are dropped, as a multiple of `client_retransmit_ms`. A live one asks ten times as often."""
+
+
+class Subscribers:
+    """The subscribers that wait for events, each with its request. Dropping a live one only delays its events until it asks again."""
+
+    def __init__(self) -> None:
+        self._requests: dict[Address, Subscribe] = {}  # oldest first
+        self._by_topic: dict[str | None, set[Address]] = {}  # under None, the subscribers of all topics
+        self._silent: set[Address] = set()  # since the last `expire`
+
+    def __iter__(self) -> Iterator[Address]:
+        return iter(self._requests)
+
+    def __len__(self) -> int:
+        return len(self._requests)
+
+    def __getitem__(self, subscriber: Address) -> Subscribe:
+        return self._requests[subscriber]
+
+    def add(self, subscriber: Address, request: Subscribe) -> None:
+        """Add a subscriber that is not waiting yet. If there are too many, drop the oldest."""
+        if len(self._requests) >= _MOST_SUBSCRIBERS:
+            self.discard(next(iter(self._requests)))
+        self._requests[subscriber] = request
+        for topic in request.topics or (None,):
+            self._by_topic.setdefault(topic, set()).add(subscriber)
+
+    def discard(self, subscriber: Address) -> None:
+        """Remove a subscriber, if it is waiting."""
+        request = self._requests.pop(subscriber, None)
+        if request is None:
+            return
+        self._silent.discard(subscriber)
+        for topic in set(request.topics) or (None,):
+            self._by_topic[topic].remove(subscriber)
+            if not self._by_topic[topic]:
+                del self._by_topic[topic]
+
+    def of_topics(self, topics: Iterable[str]) -> list[Address]:
+        """The subscribers of any of these topics."""
+        return sorted({subscriber for topic in (None, *topics) for subscriber in self._by_topic.get(topic, ())})
+
+    def want_any(self, events: MadeEvents) -> bool:
+        """Whether a subscriber waits for one of these events."""
+        return None in self._by_topic or any(topic in self._by_topic for _, topic, _ in events)
+
+    def expire(self) -> None:
+        """Drop the subscribers that have not asked since the last call."""
+        for subscriber in list(self._silent):
+            self.discard(subscriber)
+        self._silent = set(self._requests)
+
+    def snapshot(self) -> Any:
+        """The fields as canonical plain data."""
+        return [list(self._requests.items()), sorted(self._silent)]
+
 
 class Events(Part):
     """The part of a replica that keeps events and sends them to subscribers.
@@ -40,7 +100,7 @@ class Events(Part):
     - `start`: all events after this position are known. `history`: the committed events, by position.
     - `subscribers`: the waiting clients, each with its subscription.
 
-    Parameters: `hasten` asks the leader's protocol to commit the log soon. It is called after a short interval if there are subscribers and
+    Parameters: `hasten` asks the leader's protocol to commit the log soon. It is called after a short interval if a subscriber waits for
     uncommitted events. `cut_off_ns` returns for how long this node has been out of touch with the cluster.
     """
 
@@ -48,20 +108,23 @@ class Events(Part):
         super().__init__(shared)
         self.start = self.state.committed  # a new member brings the state that it had as an observer, but no events
         self.history: list[tuple[int, MadeEvents]] = []
-        self.subscribers: dict[Address, Subscribe] = {}
+        self.subscribers = Subscribers()
+        self._latest: dict[str, int] = {}  # by topic, the position of its last event in the history
+        self._unwanted: tuple[int, MadeEvents] | None = None  # no subscriber waits for the uncommitted events up to these
         self._bytes = 0
         self._hasten = hasten
         self._hastens = False
         self._cut_off_ns = cut_off_ns
         self._timeout_ns = shared.config.timeouts.ns("request_timeout")
         self._interval_ns = shared.config.timeouts.ns("conflict_interval")
+        self._expiry_ns = _EXPIRY * shared.config.timeouts.ns("client_retransmit")
         self.handlers = {Subscribe: self.on_subscribe}
-        self.timers = {"events": self.on_timer}
+        self.timers = {"events": self.on_timer, "subscribers": self._expire_subscribers}
         self.state.keeps_events = True
 
     def take_over(self, former: Events) -> None:
         """See `Part`. Subscribers go on where they were."""
-        self.start, self.history, self._bytes = former.start, former.history, former._bytes
+        self.start, self.history, self._latest, self._bytes = former.start, former.history, former._latest, former._bytes
 
     def replay(self, record: Message) -> None:
         """Restore the events that were stored at an orderly stop."""
@@ -73,14 +136,30 @@ class Events(Part):
         return EventHistory(self.start, tuple(self.history))
 
     def tell(self, news: News) -> None:
-        """Keep and send newly committed events. If there are subscribers, hasten the commit of the other events."""
+        """Keep and send newly committed events, and hasten the commit of those that a subscriber waits for."""
         if news.installed:
             self.forget(news.installed, news.events)
         elif news.events:
             self.take(news.events)
-        if self.state.events and self.subscribers and not self._hastens:
-            self._hastens = True
-            self.port.set_timer("events", self._interval_ns)
+        self._hasten_if_wanted()
+
+    def _hasten_if_wanted(self) -> None:
+        uncommitted = self.state.events
+        if self._hastens or not uncommitted or not self.subscribers:
+            return
+        for made in reversed(uncommitted):
+            if made is self._unwanted:
+                break
+            if self.subscribers.want_any(made[1]):
+                self._hastens = True
+                self.port.set_timer("events", self._interval_ns)
+                return
+        self._unwanted = uncommitted[-1]
+
+    def _expire_subscribers(self) -> None:
+        self.subscribers.expire()
+        if self.subscribers:
+            self.port.set_timer("subscribers", self._expiry_ns)
 
     def on_timer(self) -> None:
         """Ask for a commit, since subscribers wait for uncommitted events."""
@@ -91,8 +170,11 @@ class Events(Part):
         """Keep newly committed events, and send them to the waiting subscribers."""
         self.history += events
         self._bytes += sum(map(_size, events))
-        for subscriber, wanted in list(self.subscribers.items()):
-            self._tell(subscriber, wanted)
+        latest = {topic: position for position, made in events for _, topic, _ in made}
+        self._latest |= latest
+        for subscriber in self.subscribers.of_topics(latest) if self.subscribers else ():
+            if self._tell(subscriber, self.subscribers[subscriber]):
+                self.subscribers.discard(subscriber)
         if self._bytes > _KEPT_BYTES:
             self._drop_oldest()
 
@@ -104,16 +186,19 @@ class Events(Part):
             dropped += 1
         self.start = self.history[dropped - 1][0]
         del self.history[:dropped]
+        self._latest = {topic: position for topic, position in self._latest.items() if position > self.start}
 
     def forget(self, position: int, later: Sequence[tuple[int, MadeEvents]] = ()) -> None:
         """The state up to `position` came as a checkpoint, which has no events. A subscriber that needs them has to ask another replica.
 
         `later`: the events that were committed since. They come first, since an answer covers all that is committed.
         """
-        waiting = list(self.subscribers.items())
-        self.subscribers.clear()
+        waiting = [(subscriber, self.subscribers[subscriber]) for subscriber in self.subscribers]
+        for subscriber, _ in waiting:
+            self.subscribers.discard(subscriber)
         self.start = position
         self.history = []
+        self._latest = {}
         self._bytes = 0
         self.take(later)
         for subscriber, wanted in waiting:
@@ -123,23 +208,29 @@ class Events(Part):
         """Send the events after a position. If there are none yet, say so, and send them when they are committed."""
         if self.group.successor is not None:
             return self.group.redirect(source)
-        self.subscribers.pop(source, None)
-        if len(self.subscribers) >= _MOST_SUBSCRIBERS:
-            del self.subscribers[next(iter(self.subscribers))]  # the oldest subscriber; it will ask again
+        self.subscribers.discard(source)
         after = self.state.committed if message.after is None else message.after
         if after < self.start:
             return self.port.send(source, Published(message.number, self.group.life, self.group.leader, None, ()))
-        self.subscribers[source] = wanted = Subscribe(message.number, after, message.topics)
-        if not self._tell(source, wanted):
+        if not self._tell(source, Subscribe(message.number, after, message.topics)):
             last = max(after, self.state.committed)  # the subscriber has missed nothing up to here
-            self.subscribers[source] = Subscribe(message.number, last, message.topics)
+            self._add_subscriber(source, Subscribe(message.number, last, message.topics))
             if self._cut_off_ns() < self._timeout_ns:
                 self.port.send(source, Published(message.number, self.group.life, self.group.leader, last, ()))
         return None
 
+    def _add_subscriber(self, subscriber: Address, wanted: Subscribe) -> None:
+        if not self.subscribers:
+            self.port.set_timer("subscribers", self._expiry_ns)
+        self.subscribers.add(subscriber, wanted)
+        self._unwanted = None
+        self._hasten_if_wanted()
+
     def _tell(self, subscriber: Address, wanted: Subscribe) -> bool:
         """Send a subscriber the events that it wants. Returns whether there are any; then it has to ask for the next."""
         assert wanted.after is not None
+        if wanted.topics and all(self._latest.get(topic, 0) <= wanted.after for topic in wanted.topics):
+            return False
         found: list[tuple[int, MadeEvents]] = []
         size, last = 0, self.state.committed
         for place in range(bisect_right(self.history, wanted.after, key=itemgetter(0)), len(self.history)):
@@ -153,7 +244,6 @@ class Events(Part):
                     break
         if not found:
             return False
-        del self.subscribers[subscriber]
         self.port.send(subscriber, Published(wanted.number, self.group.life, self.group.leader, last, tuple(found)))
         return True
 
@@ -163,7 +253,7 @@ class Events(Part):
 
     def snapshot(self) -> Any:
         """See `Part`."""
-        return [self.start, self.history, list(self.subscribers.items()), self._hastens]
+        return [self.start, self.history, self.subscribers.snapshot(), self._hastens]
 
 
 def _size(made: tuple[int, MadeEvents]) -> int:
