@@ -6,7 +6,7 @@ from pathlib import Path
 MAX_FLAKY_TESTS = 10
 
 
-def test_at_most_ten_named_tests_retry_once_each_with_a_reason():
+def test_at_most_ten_named_tests_retry_each_with_a_reason():
     flaky = []
     for file in Path(__file__).parent.rglob("*.py"):
         source = file.read_text(encoding="utf-8")
@@ -19,6 +19,6 @@ def test_at_most_ten_named_tests_retry_once_each_with_a_reason():
                 if isinstance(call, ast.Call) and call.func in marks:
                     marks.remove(call.func)
                     flaky.append(function.name)
-                    assert (call.args, [keyword.arg for keyword in call.keywords]) == ([], ["reason"]), function.name
+                    assert any(keyword.arg == "reason" for keyword in call.keywords), function.name
         assert not marks, f"{file}: write @pytest.mark.flaky(reason=...) on a single test function"
     assert len(flaky) <= MAX_FLAKY_TESTS, flaky

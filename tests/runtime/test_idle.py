@@ -33,6 +33,7 @@ def wake_ups_a_second(pids):
 @pytest.mark.parametrize(
     ("name", "durability"), [("adaptive", "memory"), ("adaptive", "disk"), ("nopaxos", "memory"), ("unreplicated", "memory")]
 )
+@pytest.mark.flaky(reason="a replica that a busy machine keeps waiting wakes the others", reruns=2)
 def test_an_idle_replica_wakes_at_most_twenty_times_a_second(tmp_path, name, durability):
     definition = protocol(name)
     size = {"replicas": definition.max_replicas or 3, "sequencers": definition.usual_sequencers}
@@ -44,11 +45,8 @@ def test_an_idle_replica_wakes_at_most_twenty_times_a_second(tmp_path, name, dur
             store = client.service(KeyValueStore)
             store.put(b"key", b"value")
             time.sleep(1)
-            for _ in range(3):  # a replica that a busy machine keeps waiting wakes the others
-                rates = wake_ups_a_second([pid_file.pid() for pid_file in cluster.pid_files])
-                print(f"{name}, {durability}: {rates} wake-ups a second")
-                if max(rates) <= MOST_A_SECOND:
-                    break
+            rates = wake_ups_a_second([pid_file.pid() for pid_file in cluster.pid_files])
+            print(f"{name}, {durability}: {rates} wake-ups a second")
             assert max(rates) <= MOST_A_SECOND
             assert store.get(b"key") == b"value"
     finally:

@@ -45,25 +45,22 @@ def views_known(cluster: LocalCluster) -> list[int]:
         *[("adaptive", "compute"), ("speculative", "wait"), ("multipaxos", "compute")],
     ),
 )
+@pytest.mark.flaky(reason="a busy machine can starve the leader, which changes the view too", reruns=2)
 def test_a_long_operation_changes_no_view(clusters: list[LocalCluster], tmp_path: Path, protocol: str, method: str) -> None:
     cluster = cluster_of(tmp_path, protocol, "memory", TIMEOUTS)
     clusters.append(cluster)
     cluster.start()
     with stretto.connect(cluster.file) as client:
         service = client.service(Slow)
-        for _ in range(3):  # on a busy machine a view may change for other reasons
-            first, before = service.add(1), views(cluster)
-            others: list[int] = []
-            thread = threading.Thread(target=lambda: others.extend(service.add(1) for _ in range(20)))  # noqa: B023
-            thread.start()
-            getattr(service, method)(2_000)
-            thread.join()
-            assert others == list(range(first + 1, first + 21))
-            assert service.add(1) == first + 21
-            if views(cluster) == before:
-                break
-        else:
-            pytest.fail("\n".join(file.read_text() for file in cluster.logs))
+        first, before = service.add(1), views(cluster)
+        others: list[int] = []
+        thread = threading.Thread(target=lambda: others.extend(service.add(1) for _ in range(20)))
+        thread.start()
+        getattr(service, method)(2_000)
+        thread.join()
+        assert others == list(range(first + 1, first + 21))
+        assert service.add(1) == first + 21
+        assert views(cluster) == before, "\n".join(file.read_text() for file in cluster.logs)
     busy = [line for log in cluster.logs for line in log.read_text().splitlines() if "busy for long" in line]
     assert len(busy) >= 3
     assert all(method in line for line in busy), busy
@@ -92,6 +89,7 @@ def slower(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.thorough
+@pytest.mark.flaky(reason="a busy machine can starve the leader, which changes the view too", reruns=4)
 def test_a_disk_that_is_slow_changes_no_view(clusters: list[LocalCluster], tmp_path: Path, slower: Path) -> None:
     """Every sync takes longer than a leader may be silent."""
     slower.write_text("0.3")
@@ -101,14 +99,10 @@ def test_a_disk_that_is_slow_changes_no_view(clusters: list[LocalCluster], tmp_p
     cluster.start()
     with stretto.connect(cluster.file) as client:
         service = client.service(Slow)
-        for _ in range(5):  # on a busy machine a view may change for other reasons
-            before = views(cluster)
-            first = service.add(1)
-            assert [service.add(1) for _ in range(4)] == [first + 1, first + 2, first + 3, first + 4]
-            if views(cluster) == before:
-                break
-        else:
-            pytest.fail("\n".join(file.read_text() for file in cluster.logs))
+        before = views(cluster)
+        first = service.add(1)
+        assert [service.add(1) for _ in range(4)] == [first + 1, first + 2, first + 3, first + 4]
+        assert views(cluster) == before, "\n".join(file.read_text() for file in cluster.logs)
 
 
 @pytest.mark.thorough

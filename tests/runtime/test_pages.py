@@ -273,6 +273,7 @@ def test_without_them_a_replica_does_not_start(
 
 
 @pytest.mark.thorough
+@pytest.mark.flaky(reason="a busy machine can starve the leader, which changes the view too", reruns=4)
 def test_many_who_ask_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
 
     def views() -> list[int]:
@@ -282,15 +283,12 @@ def test_many_who_ask_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
         return sum(get(cluster.config, index, "/metrics")[0] == 200 for _ in range(50))
 
     with ThreadPoolExecutor(6) as asking, stretto.connect(cluster.config) as connected:
-        for _ in range(5):  # on a busy machine a view may change for other reasons
-            before = views()
-            answers = [asking.submit(ask, index) for index in [0, 1, 2] * 2]
-            while not all(answer.done() for answer in answers):
-                connected.within(60_000).call(KeyValueStore.put, b"key", b"value")
-            assert min(answer.result() for answer in answers) > 0
-            if views() == before:
-                return
-    pytest.fail("the view changes whenever they ask")
+        before = views()
+        answers = [asking.submit(ask, index) for index in [0, 1, 2] * 2]
+        while not all(answer.done() for answer in answers):
+            connected.within(60_000).call(KeyValueStore.put, b"key", b"value")
+        assert min(answer.result() for answer in answers) > 0
+        assert views() == before
 
 
 @pytest.mark.parametrize(("age_s", "is_named", "status"), [(1.5, False, 200), (40.0, False, 503), (1.5, True, 503)])

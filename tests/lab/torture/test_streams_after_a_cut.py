@@ -64,6 +64,7 @@ async def until(owner: Owner, frames: int, sender: Streams, endpoint: int, withi
     return monotonic() - began
 
 
+@pytest.mark.flaky(reason="it asserts a real duration", reruns=4)
 def test_a_peer_that_was_cut_off_is_reached_again_at_once(network: Network) -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
@@ -72,15 +73,11 @@ def test_a_peer_that_was_cut_off_is_reached_again_at_once(network: Network) -> N
         sender = Streams(loop, listener(network, 0), (frame_prefix(CLUSTER),), 1 << 28, Owner())
         endpoint = endpoint_to_int((host_address(1), 7000))
         await until(owner, 3, sender, endpoint, 60)
-        for _ in range(5):  # on a busy machine one may take longer
-            network.cut("test", [f'oifname "{replica_port(1)}"'])
-            send(sender, endpoint)
-            await asyncio.sleep(1.6)  # TCP by itself tries after 0.2, 0.6, 1.4 and 3 s
-            network.mend("test")
-            if await until(owner, owner.frames + 1, sender, endpoint, 60) < 1:
-                break
-        else:
-            pytest.fail("never reached again at once")
+        network.cut("test", [f'oifname "{replica_port(1)}"'])
+        send(sender, endpoint)
+        await asyncio.sleep(1.6)  # TCP by itself tries after 0.2, 0.6, 1.4 and 3 s
+        network.mend("test")
+        assert await until(owner, owner.frames + 1, sender, endpoint, 60) < 1
         sender.close()
         receiver.close()
         await asyncio.sleep(0)
