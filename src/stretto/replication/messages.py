@@ -497,12 +497,12 @@ class GetTime(Message, frozen=True, array_like=True, tag=64, gc=False):
 class TimeQuality(IntEnum):
     """How reliable a replica's cluster time is; see `stretto.replication.timekeeping`.
 
-    - WALL_ONLY: the sender keeps no cluster time. It is a sequencer, or a replica of a protocol that does not use the shared core;
+    - MEDIAN: the sender keeps no cluster time, as in a protocol without the shared core. Clients take the median of the wall clocks;
     - STALE: the replica has no time, or has not heard the leader's time for seconds;
     - FRESH: it is the leader's; KEPT: the replica is the leader.
     """
 
-    WALL_ONLY = 0
+    MEDIAN = 0
     STALE = 1
     FRESH = 2
     KEPT = 3
@@ -525,7 +525,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     sent_ns: Nanoseconds
     wall_ns: Nanoseconds
     cluster_ns: Nanoseconds = 0
-    quality: TimeQuality = TimeQuality.WALL_ONLY
+    quality: TimeQuality = TimeQuality.MEDIAN
     median_ns: Nanoseconds = 0
     life: bytes = b""
     committed: Position = 0
@@ -533,7 +533,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     age_ns: Nanoseconds = 0
     replicas: int = 0
     confirms: bool = True
-    view: View = 0
+    view: View | None = None
     slack_ns: Nanoseconds = 0
     was_shared: bool = False
 

@@ -474,8 +474,11 @@ class ReplicatedState:
         if end > log.start:
             self.effects.compact_to(end)
 
-    def receive(self, piece: StoredChunk) -> None:
-        """Take the next piece of another replica's checkpoint; a first piece starts anew. Raises msgspec.DecodeError if it is malformed."""
+    def receive(self, piece: StoredChunk, source: int | None = None) -> None:
+        """Take the next piece of another replica's checkpoint; a first piece starts anew. Raises msgspec.DecodeError if it is malformed.
+
+        `source` has no effect. Users' protocols may pass it.
+        """
         if not piece.place or self.arrival is None:
             self.arrival = Arrival(self.machine)
         self.arrival.add(piece.data, piece.following)
