@@ -13,6 +13,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -217,7 +218,7 @@ def test_an_observer_that_is_slow_is_given_more_time(monkeypatch: pytest.MonkeyP
             """It has no sockets."""
 
     async def run() -> None:
-        observers, slow = Observers(asyncio.get_running_loop(), protocol("adaptive"), cast(Any, None), list), Slow()
+        observers, slow = Observers(asyncio.get_running_loop(), protocol("adaptive"), Mock(life=0), list), Slow()
 
         async def find() -> Any:
             observers._asked = cast(Any, (("127.0.0.1", 1), slow, slow))
