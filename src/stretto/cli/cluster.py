@@ -12,7 +12,7 @@ import click
 
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.options import durability_option, json_option, multicast_option, protocol_option, service_option
-from stretto.cli.output import echo
+from stretto.cli.output import echo, progress_line
 from stretto.cli.status import show, watch_option
 from stretto.core.config import FILE_NAME, Durability
 from stretto.core.errors import IN_TURN, ConfigurationError
@@ -129,7 +129,8 @@ def down(directory: Path) -> None:
     from stretto.runtime.local_cluster import LocalCluster
 
     cluster = LocalCluster(directory)
-    ended = cluster.stop()
+    with progress_line(start="waiting for the replicas to stop"):
+        ended = cluster.stop()
     others = [member["problem"] for member in cluster.status() if "problem" in member]
     echo(f"{_count(ended)} ended" if ended else "no replica was ended" if others else "no replica was running")
     for line in others:
