@@ -34,8 +34,11 @@ class Batching:
 
         A call stays while a call of its order is `outstanding`, or if it has begun after `latest_ns`.
         """
+        may_all_leave = latest_ns is None and not self.has_order
+        if may_all_leave and len(waiting) == 1:
+            return [waiting.pop()]
         room, most = self._datagram_room, max(1, min(self._max_operations, self._result_room // (self._result_bytes + OPERATION_BYTES)))
-        if latest_ns is None and not self.has_order and (len(waiting) == 1 or (len(waiting) <= most and size_of_calls(waiting) <= room)):
+        if may_all_leave and len(waiting) <= most and size_of_calls(waiting) <= room:
             calls = list(waiting)
             waiting.clear()
             return calls
@@ -58,7 +61,9 @@ class Batching:
 
     def note_results(self, results: Results) -> None:
         """Estimate the size of the next results from these."""
-        self._result_bytes = max(sum(map(len, results)) // len(results), self._result_bytes * 7 // 8)
+        mean = len(results[0]) if len(results) == 1 else sum(map(len, results)) // len(results)
+        if mean != self._result_bytes:
+            self._result_bytes = max(mean, self._result_bytes * 7 // 8)
 
     def note_fetched(self, size: int) -> None:
         """A result of `size` bytes must be fetched. Unless it is large by itself, too many calls have travelled together."""
