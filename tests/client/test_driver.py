@@ -85,6 +85,16 @@ def test_a_lone_caller_receives_its_own_replies(processes, monkeypatch, protocol
         assert finishers.count(threading.current_thread()) > 20, "only the first call, and those that take long, are handed over"
 
 
+def test_prompt_calls_still_let_the_timers_fire(processes):
+    """Otherwise the client's time would expire, and a call would have to wait for it."""
+    processes(config := local_config(1, protocol="adaptive"))
+    with stretto.connect(config) as cluster:
+        driver, firers = cluster._connection._network.driver, []
+        driver._grace_ns, fire = 60 * 10**9, driver._timers.fire  # so that each call is prompt
+        driver._timers.fire = lambda on_timer: (firers.append(threading.current_thread()), fire(on_timer))
+        wait_for(lambda: cluster.call(KeyValueStore.increment, b"n") and threading.current_thread() in firers, "the caller fires a timer")
+
+
 def test_the_network_thread_takes_the_socket_back_when_nobody_calls(client):
     call_until_driven(client)
     wait_for(lambda: client._connection._network.driver._socket is None, "the network thread reads the socket")

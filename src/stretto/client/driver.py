@@ -29,6 +29,10 @@ _CHECK_S = 0.5
 """The interval at which the network thread wakes while callers drive, in seconds."""
 _MAX_DRIVE_NS = 100_000_000
 """How long a caller drives one call, in nanoseconds. Then the network thread takes over, and its checks look for the cause."""
+_MAX_GRACE_NS = 5_000_000
+"""How long a caller waits for replies before it fires timers, in nanoseconds; less if `client_retransmit_ms` is short."""
+_MAX_OVERDUE_NS = 100_000_000
+"""How long prompt calls may put off a timer, in nanoseconds. Such calls need no retransmission, but the node must ask for the time."""
 _REQUEST_OVERHEAD_BYTES = 96
 """An upper bound for the size of a request's datagram, less its operation."""
 
@@ -70,6 +74,7 @@ class Driver:
         self._loop = loop
         self._lock = loop.lock
         self._timers = PolledTimers()
+        self._grace_ns = min(_MAX_GRACE_NS, state.config.timeouts.ns("client_retransmit") // 4)
         self._failures = failures = _StepFailures(loop, on_bug)
         failures.take_from(loop)
         self._wakeup: Wakeup | None = Wakeup()  # ends a caller's wait; None after `close`
@@ -107,11 +112,11 @@ class Driver:
                     self._take_socket(wakeup)
                 client.call_now(operation, outcome.put, timeout_ns, reads)
                 failures.in_step = False
-            now_ns = monotonic_ns()
-            until_ns = now_ns + _MAX_DRIVE_NS
-            while outcome.empty() and now_ns < until_ns:
-                wait_ns = (timers.due_ns if timers.due_ns < until_ns else until_ns) - now_ns
-                ready = self._poll.poll(wait_ns / 1e6 if wait_ns > 0 else 0)
+            now_ns = began_ns = monotonic_ns()
+            due_ns = now_ns + self._grace_ns if now_ns - timers.due_ns < _MAX_OVERDUE_NS else now_ns
+            while outcome.empty():
+                is_due = now_ns >= due_ns
+                ready = self._poll.poll(0 if is_due else (due_ns - now_ns) / 1e6)
                 with self._lock:
                     if self._socket is None:
                         return True
@@ -121,11 +126,14 @@ class Driver:
                             wakeup.clear()
                         else:
                             wire.turn()
-                    if wait_ns <= 0:
+                    if is_due:
                         client.host.bursts.call_as_turn(timers.fire, node.on_timer)
+                        due_ns = min(timers.due_ns, now_ns + self._grace_ns)  # a reply may set an earlier timer
                     failures.in_step = False
+                if is_due and now_ns - began_ns >= _MAX_DRIVE_NS:
+                    break
                 now_ns = monotonic_ns()
-            if now_ns >= until_ns or node.awaits_time():  # a time reply that is read late would make timestamps lag
+            if outcome.empty() or node.awaits_time():  # a time reply that is read late would make timestamps lag
                 self._loop.post(self.take_over)
         except BaseException:
             self._is_abandoned = True
