@@ -29,7 +29,8 @@ class Pauses:
 
     def has_stepped(self) -> bool:
         """Whether there is a step that `notice` has not seen yet."""
-        return abs(self._read_offset_ns() - self.offset_ns) > STEP_NS
+        wall_ns = self._port.wall_ns
+        return wall_ns is not None and abs(wall_ns - self._port.boot_ns - self.offset_ns) > STEP_NS
 
     def notice(self) -> bool:
         """Return True once for each step."""

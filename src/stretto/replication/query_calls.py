@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import countOf
 from typing import Any
 
 import msgspec
@@ -109,6 +110,8 @@ class QueryCalls:
     def _next(self) -> list[Call]:
         """Take the first waiting calls: as many as fit one datagram, if their results are likely to fit one too."""
         waiting, room = self._waiting, self._room
+        if len(waiting) == 1:
+            return [waiting.pop()]
         count, most = 0, max(1, min(self._most_operations, room // (self._result_bytes + RESULT_BYTES)))
         for call in waiting[:most]:
             room -= len(call.operation) + RESULT_BYTES
@@ -128,7 +131,7 @@ class QueryCalls:
         answers = sent.answers
         answers[source] = reply
         leader = reply.view % self._n
-        votes = sum(answer == reply for answer in answers.values())
+        votes = countOf(answers.values(), reply)
         if self._completes(votes, answers.get(leader) == reply):
             self._finish(sent, reply)
         elif votes < len(answers) and not self._can_complete(answers):

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
-from functools import partial
+from functools import cached_property, partial
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any
 
@@ -232,20 +232,25 @@ class Upkeep:
 
     # What the paths carry
 
+    @cached_property
+    def _client(self) -> RepeatingClient | None:
+        """The node, if it is a client that retransmits. Cached: this `isinstance` costs more than the rest of a check."""
+        return self._host.node if isinstance(self._host.node, RepeatingClient) else None
+
     def _round_ns(self, is_wrong: bool) -> int:
         """The time between two rounds of probes."""
         if any(path.is_in_doubt for path in self.probing.paths.values()):
             return 0
         if self._host.rests:
             return _AGAIN_NS
-        node = self._host.node
-        repeats = isinstance(node, RepeatingClient) and node.retransmissions != self._repeated
+        node = self._client
+        repeats = node is not None and node.retransmissions != self._repeated
         return _PROBES_NS if repeats or self._member is not None else _AGAIN_NS if is_wrong else _CLIENT_PROBES_NS
 
     def _probe(self) -> None:
-        node, largest = self._host.node, self._host.largest_datagram
+        node, largest = self._client, self._host.largest_datagram
         self.probing.begin_round()
-        if isinstance(node, RepeatingClient):
+        if node is not None:
             if self._host.largest_datagram < largest:
                 self._host.call_node(node.send_again)  # oversize requests go over a stream now
             self._repeated = node.retransmissions
