@@ -15,7 +15,7 @@ from msgspec.structs import replace
 import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Timeouts
-from stretto.runtime.local_cluster import loopback_config
+from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.supervisor import ANSWERS_S
 from stretto.security.keys import new_ring, write_keys
@@ -159,3 +159,20 @@ def test_a_client_logs_that_the_replicas_run_another_release(cluster, old, caplo
     with stretto.connect(cluster.config) as client:
         client.start(KeyValueStore.increment, b"calls")
         wait_for(lambda: MISMATCH in caplog.text, "the client logs the mismatch")
+
+
+def test_cluster_up_and_status_name_the_release_of_running_replicas(cluster, old):
+    """A report of hung replicas would invite `cluster down`, which loses a state in memory."""
+    local = LocalCluster(cluster.directory)
+    try:
+        assert cluster.run(old, "-m", "stretto", "cluster", "up").returncode == 0
+        local.end(2)
+        status = cluster.run(ROOT, "-m", "stretto", "cluster", "status")
+        assert MISMATCH in status.stdout
+        assert "may still serve" in status.stdout
+        up = cluster.run(ROOT, "-m", "stretto", "cluster", "up")
+        assert up.returncode == 1
+        assert MISMATCH in up.stderr
+        assert local.state(2) != "running"
+    finally:
+        local.stop()

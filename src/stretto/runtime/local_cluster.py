@@ -36,7 +36,8 @@ from stretto.runtime.disk import has_records, is_damaged
 from stretto.runtime.epochs import EPOCH
 from stretto.runtime.identity import IDENTITY
 from stretto.runtime.local_members import any_member_runs, file_names, is_of_removed_member, outdated, with_latest_members
-from stretto.runtime.metrics import metrics_or_none, spoken_name
+from stretto.runtime.message_versions import is_version_mismatch
+from stretto.runtime.metrics import fetch_metrics, metrics_or_none, spoken_name
 from stretto.runtime.permissions import open_private
 from stretto.runtime.pid_file import PidFile
 from stretto.runtime.ports import free_ports, user_of
@@ -196,9 +197,11 @@ class LocalCluster:
         Raises ConfigurationError, before anything is started, if a port is taken. If a process ends instead of serving, raises
         ConfigurationError or ClusterFailure once the others serve. Whatever was started in vain is ended: if too few are left to serve, or
         at an interrupt. A new cluster in memory runs on if it may have answered calls, so call `stop` also after an error.
-        Also raises ClusterFailure if more than f of 2f+1 replicas have lost their state, or would by a repair.
+        Also raises ClusterFailure if more than f of 2f+1 replicas have lost their state, or would by a repair; or if a running
+        process uses another message version.
         """
         with self._locked():
+            self._refuse_other_versions()
             members = range(len(self.config.members))
             addresses = [address for address in members if self.state(address) != "running" and self._metrics_of_joined(address) is None]
             dead = [address for address in addresses if address < self.config.n]
@@ -378,6 +381,8 @@ class LocalCluster:
         if state == "running":
             metrics = self._metrics(address)
             state = state if metrics is not None else "silent"
+            if metrics is None and (mismatch := self._version_mismatch(address)):
+                problem = {"problem": mismatch}
         elif (metrics := self._metrics_of_joined(address)) is not None:
             state = "running"
         elif state == "stopped" and (metrics := metrics_or_none(self.config, address, PROBE_SECONDS)) is not None:
@@ -396,6 +401,15 @@ class LocalCluster:
         """The metrics of the process started here. A process of another cluster at the same address does not count."""
         metrics = metrics_or_none(self.config, address, PROBE_SECONDS)
         return metrics if metrics is not None and metrics.get("pid") == self.pid_files[address].pid() else None
+
+    def _version_mismatch(self, address: int) -> str | None:
+        """The error text if a process uses another message version; else None."""
+        try:
+            fetch_metrics(self.config, address, PROBE_SECONDS)
+        except StrettoError as error:
+            if is_version_mismatch(str(error)):
+                return str(error)
+        return None
 
     def _metrics_of_joined(self, address: int) -> dict[str, Any] | None:
         """The metrics of a member that joined the cluster later, and was not started here; None if there is none."""
@@ -494,6 +508,12 @@ class LocalCluster:
         reasons += [f"running: {', '.join(running)}"] if running else []
         is_wrong = starts[first].process.returncode == 2
         return (ConfigurationError if is_wrong else ClusterFailure)("; ".join(reasons))
+
+    def _refuse_other_versions(self) -> None:
+        """Raise ClusterFailure if a running process uses another message version. New replicas would wait for it for ever."""
+        for address in range(len(self.config.members)):
+            if self.state(address) == "running" and (mismatch := self._version_mismatch(address)):
+                raise ClusterFailure(mismatch)
 
     def _refuse_if_replaced(self, dead: list[int], present: ClusterConfig) -> None:
         """Raise ConfigurationError or ClusterFailure if replicas would wait for ever, because others are the members now."""

@@ -13,6 +13,7 @@ from stretto.core.framing import VERSION
 _RECENT_S = 3.0
 """The time for which a replica with another version counts as running after its last datagram. It sends several each second."""
 
+_USES_VERSION = "uses message version"
 _PROCEDURE = (
     "To upgrade, stop all processes, and start them with the new release. A cluster in memory must first change to durability"
     ' "disk", by a rolling restart with the old release; see "Upgrade Stretto" in the manual'
@@ -22,7 +23,12 @@ _BLOCKED = "This replica has no state, and will neither bootstrap nor recover un
 
 def version_mismatch(peer: str, version: int) -> str:
     """The error text for a peer with this message version."""
-    return f"{peer} uses message version {version}, and this release uses version {VERSION}. {_PROCEDURE}"
+    return f"{peer} {_USES_VERSION} {version}, and this release uses version {VERSION}. {_PROCEDURE}"
+
+
+def is_version_mismatch(text: str) -> bool:
+    """Whether an error text comes from `version_mismatch`."""
+    return _USES_VERSION in text
 
 
 class VersionGuard:

@@ -19,6 +19,7 @@ from stretto.core.leases import STEERING
 from stretto.core.state_machine import mutable_attribute_warning
 from stretto.runtime.inquiry import members_in, other_life
 from stretto.runtime.inspection import WAITING_FOR_DISK, WAITING_FOR_ROOM
+from stretto.runtime.message_versions import is_version_mismatch
 from stretto.runtime.metrics import is_normal, spoken_name
 from stretto.runtime.status import DOING, clocks_ms, heard_elsewhere, role_of
 
@@ -177,7 +178,12 @@ def no_majority(seen: Seen) -> Iterator[str]:
     serving = len(normal)
     if any(metrics.get("cut_off_s", 0.0) < _STANDSTILL_SECONDS for metrics in normal):
         serving += len(heard_elsewhere(seen.members[: seen.config.n]))
-    if serving < seen.replicas_needed:
+    if serving >= seen.replicas_needed:
+        return
+    others = sum(is_version_mismatch(member.get("problem", "")) for member in seen.members[: seen.config.n])
+    if others >= seen.replicas_needed:
+        yield f"no call completes with this release: {others} of {seen.config.n} replicas run another, and may still serve its clients"
+    else:
         yield f"no call completes: {serving} of {seen.config.n} replicas serve, and {seen.replicas_needed} must"
 
 
