@@ -161,6 +161,39 @@ def test_a_dropped_async_handle_closes_after_its_subscriptions(config):
     asyncio.run(asyncio.wait_for(main(), 120))
 
 
+class Owner:
+    """Part of a reference cycle. When it is collected, it passes its cluster to `on_collected`."""
+
+    def __init__(self, cluster, on_collected):
+        self.cluster, self.on_collected, self.cycle = cluster, on_collected, self
+
+    def __del__(self):
+        self.on_collected(self.cluster)
+
+
+def test_a_handle_stays_open_for_the_finalizer_of_its_owner(config):
+    before, clusters = resources(), []
+    Owner(stretto.connect(config), clusters.append)
+    gc.collect()
+    clusters[0]._connection._network.loop.post((has_run := threading.Event()).set)  # after a release, if there was one
+    assert has_run.wait(20)
+    assert clusters.pop().call(KeyValueStore.increment, b"n") == 1
+    wait_until_freed(before)
+
+
+def test_an_async_handle_stays_open_for_the_finalizer_of_its_owner(config):
+    async def main():
+        clusters = []
+        owner = Owner(stretto.connect_async(config), clusters.append)
+        await owner.cluster.call(KeyValueStore.increment, b"n")
+        del owner
+        gc.collect()
+        async with clusters.pop() as cluster:
+            assert await cluster.call(KeyValueStore.increment, b"n") == 2
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("size", [1, pytest.param(30_000, marks=pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"))])
 def test_an_async_handle_serves_one_loop_after_another_and_keeps_only_the_last(config, run, size):

@@ -9,9 +9,12 @@ In all methods, `timeout_ns=None` means the connection's default, `reads` is as 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
+
+import msgspec
 
 from stretto.core.errors import ClusterClosed, OutcomeUnknown, StrettoError
 
@@ -43,6 +46,21 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return asyncio.get_running_loop()
     except RuntimeError:
         return None
+
+
+class Finalizer(msgspec.Struct, gc=False):
+    """Calls `callbacks` when the handle that holds it is freed, unless the interpreter exits. They must not refer to the handle.
+
+    In a reference cycle, `weakref.finalize` fires before the `__del__` of the handle's owner, which may still make calls. The garbage
+    collector does not track this object, so it is finalized only afterwards.
+    """
+
+    callbacks: list[Callable[[], None]]
+
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:  # the module may be gone when the interpreter exits
+        if not is_finalizing():
+            for callback in self.callbacks:
+                callback()
 
 
 class BaseConnection(Protocol):
