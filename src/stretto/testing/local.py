@@ -61,7 +61,7 @@ class Local:
             difference = self._determinism.check(operation, self._now_ns, entropy, result)
             setstate(random_state)
             if difference is not None:
-                warnings.warn(difference, stacklevel=2)
+                warnings.warn(f"{difference}. If a mock causes this, pass check_determinism=False to local", stacklevel=2)
         try:
             return self._codec.decode(name, result)
         except OperationFailed as failed:
