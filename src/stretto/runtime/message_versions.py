@@ -15,8 +15,8 @@ _RECENT_S = 3.0
 
 _USES_VERSION = "uses message version"
 _PROCEDURE = (
-    "To upgrade, stop all processes, and start them with the new release. A cluster in memory must first change to durability"
-    ' "disk", by a rolling restart with the old release; see "Upgrade Stretto" in the manual'
+    'To upgrade, first change a cluster in memory to durability "disk", by a rolling restart with the old release. Then stop all'
+    ' processes, and start them with the new release; see "Upgrade Stretto" in the manual'
 )
 _BLOCKED = "This replica has no state, and will neither bootstrap nor recover until it is restarted"
 
