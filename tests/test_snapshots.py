@@ -149,6 +149,10 @@ NOT_IN_SNAPSHOT = {
     "Batching.has_order": "whether to look at the orders of calls at all",
     "Batching._result_bytes": TOGETHER,
     "adaptive.AdaptiveClient._conflicts": STATISTIC,
+    **{
+        f"adaptive.ReorderingMonitor.{field}": "the snapshot has it after hundreds of mended requests, and until then it has no effect"
+        for field in ("_concurrent", "_interval_end_ns", "_previous_client", "_requests")
+    },
     "adaptive.SlowPath.activations": STATISTIC,
     "adaptive.SlowPath.requests": STATISTIC,
     "nopaxos.Ordering.no_ops": STATISTIC,

@@ -53,7 +53,7 @@ def test_a_data_directory_that_cannot_be_made(config: ClusterConfig, tmp_path: P
     (tmp_path / "file").touch()
     on_disk = msgspec.structs.replace(config, durability="disk")
     said = refusal(on_disk, tmp_path, capsys, "--index", "0", "--bootstrap", "--data", str(tmp_path / "file"))
-    assert said == f"stretto: {tmp_path / 'file'}: cannot be used for the replica's data: File exists\n"
+    assert said == f"stretto: {tmp_path / 'file'}: cannot be used for the replica's data: Not a directory\n"
 
 
 def test_a_port_in_use(config: ClusterConfig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -12,6 +12,7 @@ def test_all_that_the_protocols_name_is_found_without_getattr():
     machine = ServiceMachine(KeyValueStore)
     protocols = [each for each in vars(state_machine).values() if state_machine.StateMachine in getattr(each, "__bases__", ())]
     names = {name for each in protocols for name in (*vars(each), *vars(each).get("__annotations__", ())) if not name.startswith("_")}
+    names.remove("execute_all")  # it would bypass the wrapper's own `execute`
     assert {"query", "version"} < names
     assert [name for name in names if getattr_static(Wrapper(machine), name, None) is None] == []
 

@@ -25,6 +25,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.framing import Framing
+from stretto.core.membership import Membership
 from stretto.core.node import Message
 from stretto.core.protocol import ProtocolDefinition
 from stretto.protocols.unreplicated import UNREPLICATED
@@ -195,7 +196,8 @@ def test_a_replica_is_not_in_service_before_its_state_is_synced(play, synced, is
         with closing(disk_of(config, synced)) as disk:
             node, question = hosting.replica(0, disk), SimpleNamespace(seal=json.loads)
             if is_new_member:  # in service, without the beginning of its epoch
-                node.metrics, node.standing = lambda: {"in_service": True, "epoch": 1}, object()
+                members = msgspec.to_builtins(Membership(1, config.digest(), b"life", config.places, (1,), 0, 9, b""))
+                node.metrics, node.standing = lambda: {"in_service": True, "membership": members}, object()
             disk.persist(Note(1))
             node.port.bursts.sync()  # while it fetches the state
             node.metrics, node.standing = lambda: {"in_service": True}, object()

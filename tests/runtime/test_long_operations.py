@@ -74,6 +74,7 @@ def test_a_long_start_logs_its_progress(clusters: list[LocalCluster], tmp_path: 
     with stretto.connect(cluster.file, request_timeout_ms=60_000) as client:
         client.call(Slow.wait, 2_100)
         client.call(Slow.add, 1)
+    cluster.kill(0)  # an orderly stop would leave no calls to replay
     cluster.stop()
     cluster.start()
     lines = [json.loads(line) for line in cluster.logs[0].read_text().splitlines() if "replays its log" in line]

@@ -145,7 +145,7 @@ class ObservedWalk(Walk):
 @pytest.mark.parametrize("name", all_if_thorough(["adaptive", "speculative", "multipaxos"], "adaptive"))
 def test_what_an_observer_says_was_committed_and_is_as_new_as_it_says(name: str, plan: Sequence[Sequence[int]]) -> None:
     answers = 0
-    for seed in range(WALKS):
+    for seed in range(WALKS + 1):
         walk = ObservedWalk(name, plan, seed, durable=bool(seed % 2))
         try:
             walk.run()

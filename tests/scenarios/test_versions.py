@@ -777,8 +777,7 @@ def test_replicas_whose_code_fails_with_other_texts_have_equal_checkpoints():
     assert [cluster.stage.ports[index].stopped for index in range(3)] == [None] * 3
     checkpoint = cluster.replicas[0].state.checkpoint
     told = cluster.replicas[0].outcomes.told[checkpoint.position]
-    assert [(each.hash, each.digest) for each in told.values()] == [(told[0].hash, told[0].digest)] * 3
-    assert told[0].hash != checkpoint.hash, "an earlier release would compare it"
+    assert [(each.hash, each.digest) for each in told.values()] == [(checkpoint.hash, told[0].digest)] * 3
 
 
 class Doubling(First):
