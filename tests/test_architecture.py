@@ -223,12 +223,14 @@ def modules() -> list[Module]:
     return found
 
 
+@pytest.mark.thorough
 def test_every_import_is_allowed_and_the_pure_packages_are_pure() -> None:
     read = modules()
     assert len(read) > 20, "the source was not found"
     assert [problem for module in read for problem in problems(module)] == []
 
 
+@pytest.mark.thorough
 def test_no_circles_in_replication_and_protocols() -> None:
     """A part knows the parts it is built with, and none that is built with it: not even for the type checker."""
     known = {module.name: module for module in modules() if module.part in ("replication", "protocols")}
