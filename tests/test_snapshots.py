@@ -113,7 +113,6 @@ NOT_IN_SNAPSHOT = {
     "Deadlines._arrivals": "only tells copies of one request apart",
     "Deadlines._most": CONSTANT,
     "Deadlines.late": STATISTIC,
-    "Reconfiguration._subscribers": "those of `Events`",
     "adaptive.Mending.entries": STATISTIC,
     "Queries.answered": STATISTIC,
     "Queries.answering": "empty between two messages",
