@@ -64,6 +64,8 @@ def settings() -> str:
 
 
 def _default(field: msgspec.structs.FieldInfo) -> str:
+    if field.default is None:
+        return "optional"
     return "required" if field.required else f"default `{msgspec.json.encode(field.default).decode()}`"
 
 

@@ -18,6 +18,8 @@ CHANGED_DEFAULTS = {
     "security": "lets a file that was written before there were keys start, with a warning",
     "stretto.ClusterConfig: security": "the same",
     "stretto.core.config.ClusterConfig: security": "the same",
+    "limits.pipeline": "depends on the durability, and affects only speed",
+    "stretto.core.config.Limits: pipeline": "the same",
 }
 """Defaults that are other ones than they were, with the reason."""
 

@@ -178,7 +178,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `checkpoint_operations`: the smallest number of operations between two checkpoints of a replica. Each compacts the log before it.
     - `sync_operations`: after this number of requests the leader synchronises, even if the interval has not passed.
     - `batch_size`: the largest number of requests in one Prepare of `multipaxos-batched` or `adaptive`.
-    - `pipeline`: the largest number of rounds of Prepares in flight. A round is all that waits.
+    - `pipeline`: the largest number of rounds of Prepares in flight. A round is all that waits. If it is not set, it is 32 in memory
+      and 2 on disk, where each round costs the followers a sync.
     - `max_transfer_bytes`: the largest chunk of log in one message of a state transfer.
     - `max_stream_bytes`: the largest message that a stream may carry.
     """
@@ -193,7 +194,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sync_operations: int = 2_000
     checkpoint_operations: int = 20_000
     batch_size: int = 64
-    pipeline: int = 2
+    pipeline: int | None = None
     max_transfer_bytes: int = 1_048_576
     max_stream_bytes: int = 268_435_456
 
@@ -241,6 +242,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def n(self) -> int:
         """The number of replicas."""
         return len(self.replicas)
+
+    @property
+    def pipeline_depth(self) -> int:
+        """`limits.pipeline`, or its default for this durability."""
+        return self.limits.pipeline or (2 if self.durability == "disk" else 32)
 
     @property
     def places(self) -> tuple[Place, ...]:
@@ -338,6 +344,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ConfigurationError(reason, key=f"timeouts.{name}")
         for name in self.limits.__struct_fields__:
             value = getattr(self.limits, name)
+            if value is None:
+                continue
             if value < 1:
                 raise ConfigurationError(f"{value} is too small; 1 or more", key=f"limits.{name}")
             if value > LARGEST_LIMIT:

@@ -28,7 +28,7 @@ class PreparePipeline(Part):
         self.leader_log = leader_log
         self.in_flight: list[int] = []
         self._batch_size = shared.config.limits.batch_size
-        self._depth = shared.config.limits.pipeline
+        self._depth = shared.config.pipeline_depth
         self.timers = {"batch": self.send}
 
     def send_at_burst_end(self) -> None:
