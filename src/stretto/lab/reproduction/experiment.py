@@ -17,11 +17,15 @@ from stretto.lab.reproduction.rows import Rows
 from stretto.lab.reproduction.styles import in_order
 from stretto.lab.simulation.network import Delay, Links
 from stretto.lab.simulation.spec import SimulationSpec
+from stretto.lab.simulation.world import Costs
 
 Value = TypeVar("Value")
 
 IN_ORDER = Links(transit=Delay("uniform", 20_000, 5_000), skew=Delay("constant"))
 """Multicasts reach all replicas in one order, as if one switch serialised them."""
+
+QUIET_MACHINE = Costs(1_500, 2_000, 5_000, 300, 1_500, 10_000)
+"""Fixed costs, for experiments whose figures should depend on the network alone."""
 
 _MOST_VIRTUAL_NS = 400_000_000
 """The longest a point may take in virtual time. A slow protocol completes fewer operations in it."""

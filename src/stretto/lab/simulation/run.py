@@ -16,6 +16,7 @@ from stretto.core.node import Address, Node, Port, Replica
 from stretto.core.protocol import BOOTSTRAP, Backup, ObserverDefinition, ProtocolDefinition, Start
 from stretto.core.state_machine import SKIPPED, NullMachine, StateMachine
 from stretto.core.trace import Tracer
+from stretto.lab.simulation.cloud import CloudNetwork
 from stretto.lab.simulation.coverage import Coverage
 from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.fabric import FabricNetwork
@@ -74,7 +75,8 @@ def _world_of(
 ) -> tuple[World, FaultyNetwork]:
     """A world without machines, for the multicast group and the other nodes at these addresses, and the network that faults act on."""
     fabric = FabricNetwork(spec.fabric, group, others, spec.seed) if spec.fabric.topology else None
-    plain: Network = fabric or DirectNetwork(spec.links, group, Random(f"{spec.seed}/network"))
+    cloud = CloudNetwork(spec.cloud, spec.seed) if spec.cloud else None
+    plain: Network = fabric or cloud or DirectNetwork(spec.links, group, Random(f"{spec.seed}/network"))
     if spec.links.disturbed:
         plain = DisturbedNetwork(plain, spec.links, Random(f"{spec.seed}/disturbance"))
     network = FaultyNetwork(plain)
@@ -85,6 +87,7 @@ def _world_of(
         from stretto.lab.simulation.sealed import SealedPost  # needs the library `cryptography`
 
         world.post = SealedPost(world, spec.replicas + spec.sequencers, Random(f"{spec.seed}/keys"))
+    world.has_multicast = cloud is None
     world.watchdog_ns = spec.timeouts.ns("leader_timeout") // 4
     if fabric is not None:
         fabric.at = world.at

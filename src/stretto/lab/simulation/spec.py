@@ -11,6 +11,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig, Limits, Member, Order, Timeouts
 from stretto.core.errors import ConfigurationError
+from stretto.lab.simulation.cloud import Cloud
 from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.fabric import Fabric
 from stretto.lab.simulation.faults import check_names, weather
@@ -28,7 +29,7 @@ WrongClock: TypeAlias = Literal[
 
 _SINGLE = (
     *("order", "clock_error_ns", "clock_drift_ppm", "wrong_clock", "wrong_from_ns", "wrong_for_ns"),
-    *("keys", "think_ns", "queries", "dead", "slow_ns", "fault_ns", "settle_ns", "identity_files"),
+    *("keys", "think_ns", "queries", "dead", "slow_ns", "fault_ns", "settle_ns", "identity_files", "cloud"),
 )
 _TABLES = ("timeouts", "limits", "links", "fabric", "costs", "client_costs", "sequencer_costs", "disk")
 
@@ -58,7 +59,8 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `checks`: observe every step. Messages are then encoded and decoded too, so that nodes share no object;
     - `timeouts`, `limits`: the configuration; `costs`, `client_costs`, `sequencer_costs`: the costs of replicas, clients and sequencers;
     - `disk`: the times of a replica's disk, if it has one;
-    - `links`: delays, loss and reordering; or `fabric`: a data-centre network instead of the delays, if it names a topology.
+    - `links`: delays, loss and reordering; or `fabric`: a data-centre network instead of the delays, if it names a topology;
+    - `cloud`: a network without multicast instead of the delays; see `stretto.lab.simulation.cloud`.
     """
 
     protocol: str
@@ -96,6 +98,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sequencer_costs: Costs = Costs()
     disk: DiskTimes = DiskTimes()
     identity_files: bool = False
+    cloud: Cloud = ""
 
     def config(self) -> ClusterConfig:
         """The configuration that the nodes see."""
@@ -133,6 +136,8 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             if min(self.strengths[name].frequency, self.strengths[name].duration) <= 0:
                 raise ConfigurationError("frequency and duration are more than 0", key=f"strengths.{name}")
         self.config().validate_each()
+        if self.cloud and self.fabric.topology:
+            raise ConfigurationError(f"{self.cloud} and the topology {self.fabric.topology} are two networks; choose one", key="cloud")
         self.fabric.validate()
         self.links.validate()
         for name, value in self._settings():

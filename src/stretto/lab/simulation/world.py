@@ -94,6 +94,7 @@ class World:
         self.on_crash: Callable[[Machine], None] | None = None
         self.tap: Callable[[Address, Address, list[Message]], None] | None = None
         self.watchdog_ns = 0
+        self.has_multicast = True  # if not, a machine sends a copy to each replica, and pays for each
         self.post: SealedPost | None = None
         self.members: Members | None = None
         self._network = network
@@ -357,7 +358,12 @@ class Machine:
 
     def multicast(self, message: Message) -> None:
         """See `stretto.core.node.Port`. The sender, if it is a replica, does not get its own."""
-        self.send(GROUP, message)
+        if self._world.has_multicast:
+            self.send(GROUP, message)
+            return
+        for replica in self._world.group:
+            if replica != self.address:
+                self.send(replica, message)
 
     def set_timer(self, name: str, delay_ns: int) -> None:
         """See `stretto.core.node.Port`."""

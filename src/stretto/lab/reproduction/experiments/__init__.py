@@ -8,7 +8,17 @@ from stretto.core.errors import ConfigurationError
 from stretto.lab.reproduction.experiment import Experiment
 
 NAMES = (
-    *("argument", "comparison", "load", "disorder", "adaptive", "deadlines", "messages", "fabric", "testbed", "reconciliation"),
+    "argument",
+    "comparison",
+    "load",
+    "disorder",
+    "adaptive",
+    "cloud",
+    "deadlines",
+    "messages",
+    "fabric",
+    "testbed",
+    "reconciliation",
     "transactions",
 )
 

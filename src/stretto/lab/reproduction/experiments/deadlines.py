@@ -14,14 +14,13 @@ import msgspec
 from stretto.core.config import Order
 from stretto.lab.reproduction.charts import Axis, Chart, Line, Table, chart_or_none, line
 from stretto.lab.reproduction.claims import STRETTO, VLDB23, AtLeast, AtMost, Claim, Finding, Rule
-from stretto.lab.reproduction.experiment import Experiment, Scope
+from stretto.lab.reproduction.experiment import QUIET_MACHINE, Experiment, Scope
 from stretto.lab.reproduction.points import AnyPoint, ClockFault, Real, Simulated
 from stretto.lab.reproduction.rows import Missing, Rows
 from stretto.lab.reproduction.styles import label_of
 from stretto.lab.simulation.fabric import Fabric
 from stretto.lab.simulation.network import Delay, Links
 from stretto.lab.simulation.spec import WRONG_NS, SimulationSpec, WrongClock
-from stretto.lab.simulation.world import Costs
 from stretto.multicast.designs import DESIGNS
 
 _ADAPTIVE, _SPECULATIVE, _NOPAXOS = "adaptive", "speculative", "nopaxos"
@@ -29,8 +28,6 @@ _REPLICAS, _CLIENTS, _PROCESSES = 3, 8, 4
 _TRANSIT_NS, _CLOCK_ERROR_NS = 20_000, 10_000
 _BASELINES = ("multipaxos", "fastpaxos", _NOPAXOS)
 """The protocols that Nezha was compared with and that are here."""
-_MACHINE = Costs(1_500, 2_000, 5_000, 300, 1_500, 10_000)
-"""What work takes on a quiet machine, so that figures are those of the network, wherever they are made."""
 
 _NETWORKS, _WAYS, _CLOCKS, _NEZHA, _REAL = "networks", "ways", "clocks", "nezha", "processes"
 """The parts of the experiment."""
@@ -70,7 +67,7 @@ def _points(scope: Scope) -> Iterator[AnyPoint]:
     compared = [(name, order) for name, order in scope.chosen(quick, quick + others) if name in scope.protocols]
 
     def on_machines(spec: SimulationSpec) -> SimulationSpec:
-        return msgspec.structs.replace(spec, costs=_MACHINE, client_costs=_MACHINE, sequencer_costs=_MACHINE)
+        return msgspec.structs.replace(spec, costs=QUIET_MACHINE, client_costs=QUIET_MACHINE, sequencer_costs=QUIET_MACHINE)
 
     def simulated(part: str, protocol: str, order: str, seed: int, skew: Delay, factors: dict[str, object], **more: object) -> Simulated:
         settings = {"links": Links(Delay("constant", _TRANSIT_NS), skew), "clock_error_ns": _CLOCK_ERROR_NS, "order": order, **more}
