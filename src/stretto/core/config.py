@@ -100,7 +100,9 @@ class Multicast(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `interface`: the address of the local interface for the group. If it is empty, a replica uses the interface with its own address,
       and a client the one that leads to replica 0;
     - `ttl`: the largest number of routers between sender and receivers, plus one;
-    - `loopback`: whether replicas on the sender's own machine receive its multicasts.
+    - `loopback`: whether replicas on the sender's own machine receive its multicasts;
+    - `dscp`: the Differentiated Services code point of every datagram that a node sends, replies included; 0 to 63. Switches choose a
+      queue by it; 46 is expedited forwarding. TCP connections, which carry state transfers, are not marked.
     """
 
     group: str
@@ -108,6 +110,7 @@ class Multicast(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     interface: str = ""
     ttl: int = 1
     loopback: bool = True
+    dscp: int = 0
 
 
 class Timeouts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -370,7 +373,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             for member in members:
                 lines += ["", f"[[{kind}]]", f"host = {_toml(member.host)}", f"port = {member.port}"]
         tables: list[tuple[str, msgspec.Struct | None, msgspec.Struct | None]] = [
-            ("multicast", self.multicast, None),
+            ("multicast", self.multicast, Multicast("", 0)),
             ("http", self.http, Http("")),
             ("epoch", self.epoch, None),
             ("timeouts", self.timeouts, Timeouts()),
@@ -490,6 +493,8 @@ def _check_multicast(config: ClusterConfig) -> None:
         raise ConfigurationError(f"{multicast.interface!r} is not the IPv4 address of a local interface", key="multicast.interface")
     if not 0 <= multicast.ttl <= 255:
         raise ConfigurationError(f"{multicast.ttl} is outside 0 to 255", key="multicast.ttl")
+    if not 0 <= multicast.dscp <= 63:
+        raise ConfigurationError(f"{multicast.dscp} is outside 0 to 63; expedited forwarding is 46", key="multicast.dscp")
 
 
 def is_ipv4(text: str) -> bool:

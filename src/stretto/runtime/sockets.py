@@ -279,6 +279,7 @@ def _send_multicast_from(sock: socket.socket, multicast: Multicast, host: str) -
         raise _no_interface(interface, error) from None
     sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, multicast.ttl)
     sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, multicast.loopback)
+    sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, multicast.dscp << 2)  # the two low bits are for ECN
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(interface))
