@@ -114,6 +114,7 @@ NOT_IN_SNAPSHOT = {
     "Deadlines._most": CONSTANT,
     "Deadlines.late": STATISTIC,
     "adaptive.Mending.entries": STATISTIC,
+    "adaptive.SlowPath.round_trips": STATISTIC,
     "Queries.answered": STATISTIC,
     "Queries.answering": "empty between two messages",
     "QueryCalls.completed": STATISTIC,

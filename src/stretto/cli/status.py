@@ -75,7 +75,7 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
 
 
 def _as_json(config_file: Path, config: ClusterConfig, members: Members) -> dict[str, Any]:
-    from stretto.runtime.status import ask_observers, described
+    from stretto.runtime.status import ask_observers, described, one_round_trip_share
     from stretto.runtime.warnings import completes_calls, observer_warnings, warned
 
     shown, found, observers = described(config, members), warned(config, members), ask_observers(config, members)
@@ -84,6 +84,7 @@ def _as_json(config_file: Path, config: ClusterConfig, members: Members) -> dict
         **{key: getattr(config, key) for key in ("protocol", "service", "durability")},
         "security": "keys" if config.keys else "none",
         "calls_complete": completes_calls(found),
+        "one_round_trip_share": one_round_trip_share(config, members),
         "warnings": [*(text for _, text in found), *observer_warnings(config, members, observers)],
         "replicas": shown[: config.n],
         "sequencers": shown[config.n :],
@@ -92,13 +93,13 @@ def _as_json(config_file: Path, config: ClusterConfig, members: Members) -> dict
 
 
 def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableType:
-    """A table of the members, and the warnings."""
+    """A table of the members, the share of requests that took one round trip, and the warnings."""
     from rich.console import Group
     from rich.table import Table
     from rich.text import Text
 
     from stretto.runtime.metrics import spoken_name
-    from stretto.runtime.status import ask_observers, described
+    from stretto.runtime.status import ask_observers, described, one_round_trip_share, round_trip_line
     from stretto.runtime.warnings import observer_warnings, warned
 
     table = Table(box=None, header_style="bold", pad_edge=False)
@@ -115,6 +116,8 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
         role = member["role"] or member["state"]
         figures = (member[key] for key in ("view", "committed", "lag", "clock_ms", "clock_error_ms", "durability", "version"))
         table.add_row(name, *map(_text, (member.get(where), role, *figures)))
+    if (share := one_round_trip_share(config, members)) is not None:
+        lines.insert(0, Text(round_trip_line(share)))
     return Group(table, *lines)
 
 

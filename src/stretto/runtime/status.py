@@ -144,6 +144,30 @@ def role_of(config: ClusterConfig, address: int, metrics: dict[str, Any]) -> str
     return "leader" if metrics.get("leader", address) == address else "follower"
 
 
+def leader_of(config: ClusterConfig, members: Sequence[dict[str, Any]]) -> int | None:
+    """The address of the replica that leads the latest view; None if none that answers does."""
+    leaders = [
+        (metrics.get("epoch", 0), metrics.get("view", 0), address)
+        for address, member in enumerate(members)
+        if (metrics := member["metrics"]) and role_of(config, address, metrics) == "leader"
+    ]
+    return max(leaders)[2] if leaders else None
+
+
+def one_round_trip_share(config: ClusterConfig, members: Sequence[dict[str, Any]]) -> float | None:
+    """The share of recent requests that took one round trip, from 0 to 1; see `stretto.protocols.adaptive.round_trips`.
+
+    None without a leader, without recent requests, or with a protocol that does not count them.
+    """
+    leader = leader_of(config, members)
+    return None if leader is None else members[leader]["metrics"].get("one_round_trip_share")
+
+
+def round_trip_line(share: float) -> str:
+    """The line in which commands print `one_round_trip_share`."""
+    return f"one round trip: {share:.0%} of recent requests"
+
+
 def clocks_ms(replicas: Sequence[dict[str, Any]]) -> dict[str, float]:
     """How far each replica's clock is ahead of the median, as reported by the replica that knows the most clocks."""
     return max(((replica["metrics"] or {}).get("clock_offsets_ms", {}) for replica in replicas), key=len, default={})

@@ -21,7 +21,7 @@ from stretto.runtime.inquiry import members_in, other_life
 from stretto.runtime.inspection import WAITING_FOR_DISK, WAITING_FOR_ROOM
 from stretto.runtime.message_versions import is_version_mismatch
 from stretto.runtime.metrics import is_normal, spoken_name
-from stretto.runtime.status import DOING, clocks_ms, heard_elsewhere, role_of
+from stretto.runtime.status import DOING, clocks_ms, heard_elsewhere, leader_of
 
 _NOTICED_SECONDS = 1.0
 """The shortest time, in seconds, for which a replica is busy before a warning says so."""
@@ -66,12 +66,7 @@ class Seen:
         }
         self.replicas = {address: metrics for address, metrics in self.answers.items() if address < config.n}
         self.replicas_needed = 0 if config.protocol == OBSERVER else config.n // 2 + 1
-        leaders = [
-            (metrics.get("epoch", 0), metrics.get("view", 0), address)
-            for address, metrics in self.replicas.items()
-            if role_of(config, address, metrics) == "leader"
-        ]
-        self.leader = max(leaders)[2] if leaders else None
+        self.leader = leader_of(config, members)
         behind = [address for address, metrics in self.replicas.items() if metrics.get("epoch", 0) < config.epoch_number]
         self.behind = behind if len(behind) < len(self.replicas) else []
         self.other_life = other_life(config, [self.replicas.get(address, {}) for address in range(config.n)])

@@ -60,6 +60,7 @@ class Mending(Part):
             return
         if group.is_leader:
             self._send(first, group.peers, first)
+            self._count_delayed(first, group.peers)
         elif (first := max(first, self.leader_log.matched + 1)) <= self.state.log.last:
             self.port.send(group.leader, Late(group.incarnations, group.view, first))
 
@@ -72,6 +73,9 @@ class Mending(Part):
             peers, silent = self.group.peers, self.slow_path.detector.unresponsive
             acknowledged = [self.leader_log.acknowledged.get(peer, 0) for peer in peers if peer not in silent]
             self._send(min(acknowledged, default=0) + 1, peers, message.position)
+        if message.first:
+            through = self.state.log.last if self.leader_log.slow_path else self.sent
+            self.slow_path.round_trips.on_delayed(message.first, through)
 
     def on_difference(self) -> None:
         """Mend soon, unless that is under way: our log has another order than the leader's, and perhaps no client has noticed."""
@@ -83,7 +87,9 @@ class Mending(Part):
             self.mend(message.first, _SOON_NS)
         elif not self.leader_log.slow_path:
             # After a heartbeat, a follower asks for all entries since the previous one. Those calls have completed without it.
-            self._send(message.first, (source,), max(message.first, self.leader_log.prepared + 1))
+            differing = max(message.first, self.leader_log.prepared + 1)
+            self._send(message.first, (source,), differing)
+            self._count_delayed(differing, (source,))
 
     def _send(self, first: int, followers: Sequence[Address], differing: int) -> None:
         """Send our log from `first` on. The clients of the entries from `differing` on may wait for that."""
@@ -98,6 +104,11 @@ class Mending(Part):
         self.slow_path.on_mended(mended)
 
     # Watching
+
+    def _count_delayed(self, first: int, differing: Sequence[Address]) -> None:
+        """Count the requests from position `first` on as delayed, unless a superquorum agrees without the `differing` followers."""
+        if self.group.n - len({*differing, *self.slow_path.detector.unresponsive}) < self.group.quorums.superquorum:
+            self.slow_path.round_trips.on_delayed(first, self.state.log.last)
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`."""

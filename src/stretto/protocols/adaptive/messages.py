@@ -48,6 +48,8 @@ class Conflict(Message, frozen=True, array_like=True, tag=33, gc=False):
 
     view: View
     position: Position
+    first: Position = 0
+    """For metrics only: the lowest position that any replica gave the request; 0 if a superquorum may yet agree on another reply."""
 
 
 class Late(ViewMessage, frozen=True, array_like=True, tag=34, gc=False):

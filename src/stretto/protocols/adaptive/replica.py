@@ -106,6 +106,7 @@ class AdaptiveReplica(SpeculatingReplica):
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
         """Answer again. A retransmission suggests that the fast path fails, unless our announcement of the view has prompted it."""
+        self.slow_path.round_trips.on_delayed(position, position)
         if not (self.announcing.is_recent and self.detector.has_superquorum):
             self.slow_path.suspect()
         self.answer(request, position, results)

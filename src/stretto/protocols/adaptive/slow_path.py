@@ -15,6 +15,7 @@ from typing import Any
 
 from stretto.core.node import Address
 from stretto.protocols.adaptive.reordering import ReorderingMonitor
+from stretto.protocols.adaptive.round_trips import RoundTripCounter
 from stretto.replication.deadlines import Deadlines
 from stretto.replication.failure_detector import FailureDetector
 from stretto.replication.leader_log import LeaderLog
@@ -65,6 +66,7 @@ class SlowPath(Part):
         self.leader_only = False
         self.activations = 0
         self.requests = 0
+        self.round_trips = RoundTripCounter()
         self._answer_range = answer_range
         self._quiet = SHORTEST_QUIET
         self._last_needed_ns = 0
@@ -80,6 +82,7 @@ class SlowPath(Part):
         """See `Part`. A view starts on the fast path, unless the members that still run are fewer than a superquorum."""
         self._end()
         if self.group.is_leader:
+            self.round_trips.start(self.state.log.last, self.port.now_ns)
             self.port.set_timer("path", self._interval_ns)
             self._need_without_superquorum()
 
@@ -100,6 +103,7 @@ class SlowPath(Part):
         self._unanswered = NEVER
         self.port.cancel_timer("path")
         self.port.cancel_timer("answer")
+        self.round_trips.stop()
 
     @property
     def active(self) -> bool:
@@ -137,6 +141,7 @@ class SlowPath(Part):
         if self.active:
             self.pipeline.send()
         self._answer_range(max(first, self.state.log.start + 1), self.state.log.last)
+        self.round_trips.on_delayed(first, self.state.log.last)
 
     def on_sync_position(self) -> None:
         """Let the followers learn of our log: by a Prepare at the end of the burst, or on the fast path by a Heartbeat."""
@@ -210,6 +215,7 @@ class SlowPath(Part):
     def on_timer(self) -> None:
         """Note which followers are silent, and return to the fast path after a quiet interval."""
         self.port.set_timer("path", self._interval_ns)
+        self.round_trips.sample(self.state.log.last, self.port.now_ns)
         self.detector.give_up_waiting_for_silent(self.port.now_ns - self._silence_ns)
         self._reordering.check_load(self.port.now_ns)
         self._need_if_reordered()
@@ -237,7 +243,8 @@ class SlowPath(Part):
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`. Whether the slow path is active, how often it was entered, and how many requests were appended on it."""
-        return {"slow_path": self.active, "slow_path_activations": self.activations, "slow_path_requests": self.requests}
+        own = {"slow_path": self.active, "slow_path_activations": self.activations, "slow_path_requests": self.requests}
+        return own | self.round_trips.metrics(self.state.log.last, self.port.now_ns)
 
     def snapshot(self) -> Any:
         """See `Part`."""
