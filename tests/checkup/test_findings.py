@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from stretto.checkup.findings import EXCHANGES, HERE, Finding, Link, Place, Spread, deadlines_pay, exchange_ms, findings, order_advice
-from stretto.core.config import ClusterConfig, Member, Multicast, Order, Timeouts
+from stretto.checkup.findings import EXCHANGES, HERE, Finding, Link, Place, Spread, exchange_ms, findings
+from stretto.core.config import ClusterConfig, Member, Multicast, Timeouts
 
 CONFIG = ClusterConfig(
     tuple(Member(f"10.0.0.{number}", 7000) for number in (1, 2, 3)), durability="disk", multicast=Multicast("239.1.2.3", 7100)
@@ -75,34 +75,3 @@ def test_a_member_that_does_not_answer_says_nothing_about_the_network() -> None:
 def test_every_time_that_waits_for_others_is_compared() -> None:
     """The others are a shortest time, and one that is no waiting."""
     assert set(Timeouts.__struct_fields__) - EXCHANGES.keys() == {"conflict_interval_ms", "max_clock_skew_ms"}
-
-
-@pytest.mark.parametrize(
-    ("p99_ms", "pay", "why"),
-    [(0.003, False, "in one order"), (0.04, True, "costs less"), (0.2, False, "costs more")],
-)
-def test_deadlines_pay_where_they_cost_less(p99_ms: float, pay: bool, why: str) -> None:
-    links = seen(way_ms=Spread(0.001, p99_ms))[HERE].links.values()
-    found, reason = deadlines_pay(links)
-    assert (found, why in reason) == (pay, True)
-
-
-def test_without_multicasts_it_is_not_known_whether_deadlines_pay() -> None:
-    assert deadlines_pay(seen()[HERE].links.values()) == (None, "no multicast was measured")
-
-
-@pytest.mark.parametrize(
-    ("order", "pay", "advice"),
-    [
-        ("auto", True, 'order = "deadline" may be faster than "auto"'),
-        ("auto", False, "needs no change"),
-        ("auto", None, "needs no change"),
-        ("arrival", True, 'order = "deadline" may be faster than "arrival"'),
-        ("arrival", False, 'order = "arrival" needs no change'),
-        ("deadline", True, 'order = "deadline" needs no change'),
-        ("deadline", False, 'order = "auto" may be faster than "deadline"'),
-        ("deadline", None, "needs no change"),
-    ],
-)
-def test_a_change_of_the_order_is_advised_where_it_helps(order: Order, pay: bool | None, advice: str) -> None:
-    assert order_advice(order, pay).endswith(advice)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from math import ceil
 
 import msgspec
 
-from stretto.core.config import ClusterConfig, Order
+from stretto.core.config import ClusterConfig
 
 
 class Spread(msgspec.Struct, frozen=True):
@@ -22,7 +22,7 @@ class Link(msgspec.Struct, frozen=True, kw_only=True):
 
     - `answered`: the share of questions that were answered; `multicast`: the same for questions to the group;
     - `round_trip_ms`: how long the answers took; `clock_ms`: how far the member's wall clock is ahead of the machine's;
-    - `way_ms`: the spread of the ways of multicasts to the member, beyond the shortest one;
+    - `way_ms`: always None; it remains for programs that read the JSON output;
     - `datagram_bytes`: the largest datagram that arrives, up to `max_datagram_bytes`.
     """
 
@@ -70,37 +70,6 @@ EXCHANGES = {
     "request_timeout_ms": (12, "a call must outlast the change to another leader"),
 }
 """How many exchanges each time must last at least, and why. An exchange is a question of one replica and the answer of another."""
-
-_ONE_ORDER_MS = 0.005
-"""The largest difference between the ways of multicasts, in milliseconds, with which replicas nearly always receive them in one order."""
-
-
-def deadlines_pay(links: Iterable[Link]) -> tuple[bool | None, str]:
-    """Whether order by deadlines is faster than the order of arrival, for these ways of multicasts to the replicas, and why.
-
-    None if no multicast was measured. A deadline holds a request until the slowest copies have come. That costs less than the order of a
-    leader if it takes less time than a message.
-    """
-    measured = [(link.way_ms, link.round_trip_ms) for link in links]
-    ways = [(way, times.p50 / 2) for way, times in measured if way is not None and times is not None]
-    if not ways:
-        return None, "no multicast was measured"
-    held_ms = max(way.p99 - way.p50 for way, _ in ways)
-    message_ms = max(message_ms for _, message_ms in ways)
-    late = f"some requests reach a replica {held_ms:.3g} ms later than usual"
-    if held_ms <= _ONE_ORDER_MS:
-        return False, "all replicas receive requests in one order anyway"
-    if held_ms <= message_ms:
-        return True, f"{late}, and to wait for them costs less than a leader's order, which takes {message_ms:.3g} ms"
-    return False, f"{late}, and to wait for them costs more than a leader's order, which takes {message_ms:.3g} ms"
-
-
-def order_advice(order: Order, pay: bool | None) -> str:
-    """What follows for the `order` of the configuration."""
-    if pay is None or pay == (order == "deadline"):
-        return f'order = "{order}" needs no change'
-    return f'order = "{"deadline" if pay else "auto"}" may be faster than "{order}"'
-
 
 _MOSTLY = 0.9
 """The smallest share of messages that may arrive, from 0 to 1."""

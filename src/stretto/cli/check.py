@@ -26,14 +26,16 @@ def command(config_file: Path, data: Path | None, serve: bool, as_json: bool) ->
 
     The cluster may be running. If not, first run this with --serve on the other machines; for the members of this one, it answers itself.
 
-    From here it measures round trips, clocks, the largest datagram, and whether multicasts arrive. From the replicas come their round trips
-    and the syncs of their disks. Exit status 1 if something must be changed.
+    From here it measures round trips, clocks, the largest datagram, and whether multicasts arrive. From the replicas come their round
+    trips, the syncs of their disks, and the share of recent requests that took one round trip. Exit status 1 if something must be
+    changed.
     """
     from stretto.catalog import protocol_for
     from stretto.checkup import check
-    from stretto.checkup.findings import HERE, deadlines_pay, exchange_ms, order_advice
+    from stretto.checkup.findings import exchange_ms
     from stretto.core.config import load_config
     from stretto.runtime.kernel_clock import clock_error_ms
+    from stretto.runtime.status import ask_members, one_round_trip_share, round_trip_line
 
     config = load_config(config_file) if serve else load_present(config_file, must_answer=False)
     protocol_for(config)
@@ -44,16 +46,16 @@ def command(config_file: Path, data: Path | None, serve: bool, as_json: bool) ->
             asyncio.run(check.serve(config, data, lambda line: echo(line, err=True)))
         except KeyboardInterrupt:
             return 0
+    share = one_round_trip_share(config, ask_members(config))
     places, findings = asyncio.run(check.check(config, data))
-    (pay, why), error_ms = deadlines_pay(places[HERE].links.values()), clock_error_ms()
+    error_ms = clock_error_ms()
     if as_json:
-        measured = {"exchange_ms": exchange_ms(places), "deadlines_pay": pay, "clock_error_ms": error_ms}
-        print_json({"config": str(config_file), "places": places, **measured, "findings": findings})
+        measured = {"exchange_ms": exchange_ms(places), "one_round_trip_share": share, "clock_error_ms": error_ms}
+        print_json({"config": str(config_file), "places": places, **measured, "findings": findings, "deadlines_pay": None})
     else:
         _print(config.durability, places, exchange_ms(places), findings)
-        if protocol_for(config).has_deadlines:
-            whether = "may pay" if pay is None else "pays" if pay else "does not pay"
-            echo(f"order by deadlines (docs/deadlines.md) {whether} here: {why}. {order_advice(config.order, pay)}")
+        if share is not None:
+            echo(round_trip_line(share))
         echo(
             "nothing synchronises this machine's clock, and Stretto does without"
             if error_ms is None
