@@ -13,7 +13,7 @@ from stretto.dashboard.server import data
 from stretto.runtime.local_cluster import loopback_config
 
 CONFIG = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
-COUNTS = {"operations": 0, "last_position": 0, "queries": 0, "slow_path_requests": 0, "rolled_back_operations": 0}
+COUNTS = {"operations": 0, "last_position": 0, "queries": 0, "rolled_back_operations": 0}
 
 
 def answers(*changes: dict[str, Any] | None, view: int = 0) -> list[dict[str, Any]]:
@@ -35,7 +35,7 @@ def test_rates() -> None:
         "operations": 500,
         "last_position": 100,
         "committed": 100,
-        "slow_path_requests": 25,
+        "one_round_trip_share": 0.75,
         "queries": 40,
         "rolled_back_operations": 4,
     }

@@ -26,9 +26,8 @@ def seconds(history: History) -> Iterator[None]:
     while True:
         time_s += 1
         count, view = int(time_s - 1e9) * 1_234, int(time_s) // 15
-        counts = dict.fromkeys(
-            ("operations", "last_position", "committed", "queries", "slow_path_requests", "rolled_back_operations"), count
-        )
+        counts = dict.fromkeys(("operations", "last_position", "committed", "queries", "rolled_back_operations"), count)
+        counts["one_round_trip_share"] = time_s % 13 / 13
         metrics = {"status": "normal", "in_service": True, "view": view, "leader": view % 3, "pid": 1, **counts}
         members = [{"index": index, "address": f"h:{index}", "state": "running", "metrics": metrics} for index in range(3)]
         history.add(time_s, CONFIG, members, 20, (time_s % 7 + 0.1, time_s % 11 + 7.1))

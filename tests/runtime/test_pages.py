@@ -52,8 +52,9 @@ DEPLOY = ROOT / "deploy"
 ELSEWHERE = {
     *("stretto_stamped_total", "stretto_busy_seconds", "stretto_age_seconds"),
     *("stretto_call_median_seconds", "stretto_call_p99_seconds", "stretto_failures_total"),
+    "stretto_one_round_trip_share",
 }
-"""What only a sequencer has, a replica that is busy, an observer, a dashboard, or a member beside which something has failed."""
+"""What only a sequencer has, a replica that is busy, an observer, a dashboard, a member with a failure, or a leader under load."""
 
 
 @pytest.fixture(scope="module")
@@ -100,6 +101,7 @@ def test_the_real_parser_reads_all_metrics(cluster: LocalCluster) -> None:
     for name in ("round_trip_p99", "messages_ignored"):
         wait_for(lambda name=name: name in get(cluster.config, 0, "/metrics")[1], f"there is {name}")
     families = {family.name: family for family in text_string_to_metric_families(get(cluster.config, 0, "/metrics")[1])}
+    families.pop("stretto_one_round_trip_share", None)  # the calls of the fixture may still be recent
     kinds = {metric.name.removesuffix("_total"): metric.kind for metric in METRICS if metric.name not in ELSEWHERE}
     assert {name: family.type for name, family in families.items()} == kinds
     assert all(sample.value == sample.value for family in families.values() for sample in family.samples)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from stretto.core.config import ClusterConfig
 from stretto.runtime.metrics import spoken_name
-from stretto.runtime.status import role_of
+from stretto.runtime.status import leader_of, one_round_trip_share
 
 MOST_ROWS = 3_600
 MOST_EVENTS = 200
@@ -22,7 +22,7 @@ class Row(NamedTuple):
 
     - `operations`, `queries`, `rolled_back`: how many a second; the last are requests, over all replicas;
     - `median_ms`, `p99_ms`: how long calls took that the dashboard made;
-    - `slow_share`: the share of requests that took the slow path, 0 to 1.
+    - `slow_share`: the share of recent requests that took more than one round trip: 1 - `one_round_trip_share`.
     """
 
     time_s: float
@@ -67,19 +67,18 @@ class History:
                 for member in members[: config.n]
                 if (metrics := member["metrics"]) and (before := former.get(member["address"])) and before["metrics"]
             ]
-            self.rows.append(Row(time_s, *_figures(pairs, time_s - self._asked_s, own_calls, latency_ms)))
+            operations, queries, rolled_back = _rates(pairs, time_s - self._asked_s, own_calls)
+            share = one_round_trip_share(config, members)
+            self.rows.append(Row(time_s, operations, queries, *latency_ms, None if share is None else 1 - share, rolled_back))
         self.state, self._asked_s = (config, members), time_s
 
     def _new_leader(self, time_s: float, config: ClusterConfig, members: Members) -> Iterator[Event]:
-        leaders = [
-            (metrics.get("epoch", 0), metrics["view"], address)
-            for address, member in enumerate(members[: config.n])
-            if (metrics := member["metrics"]) and role_of(config, address, metrics) == "leader"
-        ]
-        if leaders and max(leaders) != self._leader:
-            former, self._leader = self._leader, max(leaders)
-            if former is not None:
-                yield Event(time_s, "view", f"replica {self._leader[2]} leads view {self._leader[1]}")
+        address = leader_of(config, members)
+        if address is not None:
+            metrics = members[address]["metrics"]
+            former, self._leader = self._leader, (metrics.get("epoch", 0), metrics["view"], address)
+            if former not in (None, self._leader):
+                yield Event(time_s, "view", f"replica {address} leads view {metrics['view']}")
 
 
 def _changes(time_s: float, config: ClusterConfig, former: dict[str, dict[str, Any]], members: Members) -> Iterator[Event]:
@@ -96,13 +95,8 @@ def _changes(time_s: float, config: ClusterConfig, former: dict[str, dict[str, A
             yield Event(time_s, "back" if is_back else "lost", f"{spoken_name(config, address)} {what}")
 
 
-def _figures(
-    replicas: Sequence[tuple[dict[str, Any], dict[str, Any]]],
-    seconds: float,
-    own_calls: int,
-    latency_ms: tuple[float | None, float | None],
-) -> tuple[float | None, ...]:
-    """The figures of a row, without its time. `replicas`: the metrics of each that answered both times, then and now."""
+def _rates(replicas: Sequence[tuple[dict[str, Any], dict[str, Any]]], seconds: float, own_calls: int) -> tuple[float | None, ...]:
+    """Operations, queries and rollbacks per second. `replicas`: the metrics of each that answered both times, then and now."""
     same = [(former, metrics) for former, metrics in replicas if former["pid"] == metrics["pid"]]
 
     def grown(name: str) -> float | None:
@@ -114,14 +108,12 @@ def _figures(
         """By how much the count of each process has grown."""
         return [metrics[name] - former[name] for former, metrics in same if name in former and name in metrics]
 
-    operations, requests = grown("operations"), grown("last_position")
+    operations = grown("operations")
     if grown("committed") == 0:
         operations = 0.0  # they are in a log, and nobody has committed them
-    queries, slow, rolled_back = counted("queries"), counted("slow_path_requests"), counted("rolled_back_operations")
+    queries, rolled_back = counted("queries"), counted("rolled_back_operations")
     return (
         None if operations is None else max(0.0, operations - own_calls) / seconds,
         max(queries) / seconds if queries else None,
-        *latency_ms,
-        min(1.0, sum(slow) / requests) if slow and requests else None,
         sum(rolled_back) / seconds if rolled_back else None,
     )

@@ -1,10 +1,12 @@
 "use strict";
 // The page asks for new rows each second, and draws them. All texts are set as text, never as HTML.
 
+const oneRoundTrip = (slowShare) => (slowShare == null ? null : 100 - 100 * slowShare);
+
 const CHARTS = [
   { title: "Throughput", unit: "per second", series: [["operations", "operations", "--first"], ["queries", "queries", "--second"]] },
   { title: "Latency", unit: "ms, of calls from here", log: true, series: [["median", "median_ms", "--first"], ["p99", "p99_ms", "--second"]] },
-  { title: "Slow path", unit: "% of requests", scale: 100, most: 100, series: [["slow path", "slow_share", "--second"]] },
+  { title: "One round trip", unit: "% of recent requests", convert: oneRoundTrip, most: 100, series: [["one round trip", "slow_share", "--first"]] },
   { title: "Rolled back", unit: "requests per second", series: [["rolled back", "rolled_back", "--second"]] },
 ];
 const SPANS = [["5 min", 300], ["15 min", 900], ["1 hour", 3600]];
@@ -76,7 +78,7 @@ function options(chart, width) {
 function columnsOf(chart) {
   const first = Math.max(0, table[0].findIndex((time) => time >= table[0].at(-1) - span - 2));
   const column = (name) => table[columns.indexOf(name)].slice(first);
-  return [column("time_s"), ...chart.series.map(([, name]) => column(name).map((value) => (value == null ? null : value * (chart.scale ?? 1))))];
+  return [column("time_s"), ...chart.series.map(([, name]) => (chart.convert ? column(name).map(chart.convert) : column(name)))];
 }
 
 const isKnown = (name) => table[columns.indexOf(name)]?.some((value) => value != null);
@@ -121,7 +123,7 @@ function show(data) {
   byId("warnings").replaceChildren(...data.warnings.map((warning) => element("li", warning)));
   const figures = [
     ["Operations", short(last("operations")), "/ s"], ["Median latency", short(last("median_ms")), "ms"], ["p99 latency", short(last("p99_ms")), "ms"],
-    isKnown("slow_share") ? ["Fast path", short(last("slow_share") == null ? null : 100 - 100 * last("slow_share")), "%"] : ["Queries", short(last("queries")), "/ s"],
+    isKnown("slow_share") ? ["One round trip", short(oneRoundTrip(last("slow_share"))), "%"] : ["Queries", short(last("queries")), "/ s"],
   ];
   byId("figures").replaceChildren(...figures.map(([title, value, unit]) => {
     const card = element("div");
