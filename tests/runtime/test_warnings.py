@@ -166,6 +166,19 @@ def test_nobody_hears_multicasts(network, tmp_path, capsys):
 
 
 @pytest.mark.thorough
+def test_a_member_that_receives_no_tcp_is_told_apart_from_a_dead_one(network, tmp_path):
+    def said():
+        return "\n".join(text for _, text in warned(cluster.config, ask_members(cluster.config)))
+
+    with cluster_on(network, tmp_path, "adaptive") as cluster:
+        network.cut("tcp", [f"ip daddr {host_address(0)} tcp dport 7000"])
+        wait_for(lambda: f"let the firewall pass TCP to {host_address(0)}:7000" in said(), "it names the member and the remedy")
+        cluster.kill(0)
+        wait_for(lambda: "does not answer" in (text := said()) and "firewall" not in text, "a dead member is only silent")
+        network.mend("tcp")
+
+
+@pytest.mark.thorough
 @pytest.mark.parametrize("protocol", ["multipaxos", "speculative"])
 def test_operations_that_nobody_commits(network, tmp_path, capsys, protocol):
     """A firewall passes TCP between the replicas, and not UDP, so each serves as far as it knows.

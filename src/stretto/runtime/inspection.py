@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 WAITING_FOR_DISK, WAITING_FOR_ROOM = "waiting for the disk", "waiting for room on the disk, which is full"
 """What a node is busy with while its disk is slow, and while it is full."""
+_PROBE_REPLY_NS = 2_000_000_000
+"""For how long a reply to a probe shows that a peer's datagrams arrive. A quiescent member probes about once a second."""
 _SHOWN_BYTES = 48
 _COUNTERS = ("bursts", *(f"{unit}_{what}" for unit in ("datagrams", "messages") for what in ("received", "sent", "dropped")))
 
@@ -91,6 +93,7 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
         endpoint=text_of(host.sockets.endpoint),
         endpoints={str(member): text_of(host.endpoints[member]) for member in host.other_replicas},
         listed_endpoints={str(member): text_of(endpoint) for member, endpoint in host.sockets.names.known().items()},
+        datagram_peers=_datagram_peers(host),
         address=host.address,
         pid=os.getpid(),
         clock_error_ms=clock_error_ms(),
@@ -101,6 +104,13 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
         batched_sockets=BATCHED,
     )
     return metrics
+
+
+def _datagram_peers(host: NodeHost) -> list[int]:
+    """The members that have replied to a probe lately, and are not known to have exited since."""
+    exited = getattr(getattr(host.node, "group", None), "ended", ())
+    since_ns = monotonic_ns() - _PROBE_REPLY_NS
+    return sorted(peer for peer, replied_ns in host.upkeep.probing.answered_ns.items() if replied_ns >= since_ns and peer not in exited)
 
 
 def _described(operations: Sequence[bytes]) -> dict[str, Any]:

@@ -23,6 +23,10 @@ REFUSED = "refused the question"
 """What an error says of a process that runs, and does not answer for this configuration."""
 
 
+class ConnectFailed(ClusterUnavailable):
+    """No TCP connection to a member could be opened. A member that is merely slow or paused still accepts one."""
+
+
 def spoken_name(config: ClusterConfig, address: int) -> str:
     """The name of a member in messages."""
     if config.protocol == OBSERVER:
@@ -59,6 +63,7 @@ def ask(
         require_admin(config, "skip an operation")
     keys = keys_of(config)
     question, opened = questions_of(config.cluster_digest(), keys).ask(skipped)
+    connection = None
     try:
         with socket.create_connection(endpoint, timeout_s) as connection:
             connection.settimeout(timeout_s)
@@ -66,7 +71,8 @@ def ask(
             answer = b"".join(iter(lambda: connection.recv(65_536), b""))
     except OSError as error:
         reason = "no answer in time" if isinstance(error, TimeoutError) else error.strerror
-        raise ClusterUnavailable(f"{who} does not answer: {reason}") from None
+        failure = ConnectFailed if connection is None else ClusterUnavailable
+        raise failure(f"{who} does not answer: {reason}") from None
     try:
         metrics: dict[str, Any] = msgspec.json.decode(opened(answer[LENGTH_BYTES:]))
         if (version := metrics.get("message_version", UNSTATED_VERSION)) != VERSION:

@@ -9,7 +9,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import StrettoError
 from stretto.core.http import host_and_port
 from stretto.runtime.inquiry import members_to_follow
-from stretto.runtime.metrics import REFUSED, fetch_metrics, is_normal, metrics_or_none
+from stretto.runtime.metrics import REFUSED, ConnectFailed, fetch_metrics, is_normal, metrics_or_none
 from stretto.runtime.threads import side_by_side
 
 DOING = {
@@ -30,7 +30,8 @@ def ask_members(config: ClusterConfig, timeout_s: float = 1.0) -> list[dict[str,
     """Ask all replicas, then sequencers, at the same time.
 
     Each is a dictionary: `index` among those of its kind, `address`, `state`, and `metrics`. A member without an answer in `timeout_s` s
-    is `silent`, as is one for which another replica answers; its metrics are None, and `problem` says why.
+    is `silent`, as is one for which another replica answers; its metrics are None, and `problem` says why. It has `connect_failed` if
+    it accepted no TCP connection.
     """
 
     def ask(address: int) -> dict[str, Any]:
@@ -39,6 +40,8 @@ def ask_members(config: ClusterConfig, timeout_s: float = 1.0) -> list[dict[str,
         known = {"index": index, "address": f"{member.host}:{member.port}"}
         try:
             metrics = fetch_metrics(config, address, timeout_s)
+        except ConnectFailed as error:
+            return {**known, "state": "silent", "metrics": None, "problem": str(error), "connect_failed": True}
         except StrettoError as error:
             return {**known, "state": "silent", "metrics": None, "problem": _problem(config, address, str(error), timeout_s)}
         if metrics.get("epoch") == config.epoch_number and (other := metrics.get("address", address)) != address:

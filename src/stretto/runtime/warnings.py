@@ -265,7 +265,12 @@ def forgotten_members(seen: Seen) -> Iterator[str]:
 @_kind("warning", "1m", "a member does not answer. Of three replicas, one may be lost.")
 def replica_down(seen: Seen) -> Iterator[str]:
     for address, member in enumerate(seen.members):
-        if "problem" in member:
+        if member.get("connect_failed") and _datagrams_arrive(seen, address):
+            yield (
+                f"{member['problem']}. Its datagrams reach {seen.names(list(seen.replicas))}, but TCP to it fails, which large requests"
+                f" and state transfer need. If this lasts, let the firewall pass TCP to {member['address']}"
+            )
+        elif "problem" in member:
             yield member["problem"]
         elif member["state"] == "died":
             yield f"{seen.name(address)} has died; its log is {member['log']}"
@@ -475,6 +480,11 @@ def _has_beginning(metrics: dict[str, Any]) -> bool:
     """Whether a replica has the state with which its epoch began. True if its metrics name no members."""
     members = members_in(metrics)
     return members is None or metrics.get("committed", members.position) >= members.position
+
+
+def _datagrams_arrive(seen: Seen, address: int) -> bool:
+    """Whether all replicas that answer receive a member's datagrams. One is not enough: another may know that it has just exited."""
+    return bool(seen.replicas) and all(address in metrics.get("datagram_peers", ()) for metrics in seen.replicas.values())
 
 
 def _duration(seconds: float) -> str:
