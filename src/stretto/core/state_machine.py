@@ -175,6 +175,14 @@ class LargeMachine(StateMachine, Protocol):
         """Estimate the memory that the undo data of an operation takes, in bytes. This must be fast."""
 
 
+@runtime_checkable
+class SizedMachine(StateMachine, Protocol):
+    """A state machine that knows about how large it is, so that its replica frees deleted data without waiting for a checkpoint."""
+
+    def estimate_size(self) -> int:
+        """Estimate the bytes of the state. This is called up to once a second, and need not be deterministic."""
+
+
 class Copy:
     """A snapshot as a Past: for a machine that is no LargeMachine."""
 
@@ -329,6 +337,7 @@ _OPTIONAL = (
     "past",
     "refill",
     "weight",
+    "estimate_size",
     "interrupt",
     "query",
     "events",

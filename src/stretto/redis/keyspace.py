@@ -6,7 +6,7 @@ operation, and by the ticks of gateways.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -455,3 +455,6 @@ class Keyspace(Container):
 
     def past(self) -> ContainerPast:
         return KeyspacePast([database.contents() for database in self.databases])
+
+    def storage(self) -> Iterable[Collection[Any]]:
+        return [database.keys.items for database in self.databases]

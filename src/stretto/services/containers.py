@@ -14,7 +14,7 @@ change is recorded first, and its undo works at any such point of it, even after
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice, takewhile
 from operator import index as as_index
 from typing import Any, Generic, TypeVar, overload
@@ -162,6 +162,9 @@ class Map(Container, Generic[K, V]):
 
     def past(self) -> ContainerPast:
         return UnsortedPast(self, self._key_type.decode)
+
+    def storage(self) -> Iterable[Collection[Any]]:
+        return [self._items]
 
 
 def _first(pair: tuple[Any, Any]) -> Any:
@@ -384,6 +387,9 @@ class SortedSet(Container, Generic[K]):
     def past(self) -> ContainerPast:
         return SortedPast(self, self._type.decode, with_values=False)
 
+    def storage(self) -> Iterable[Collection[Any]]:
+        return [self._items]
+
 
 def _set_item(container: List[V], index: int, value: V) -> None:
     container._items[index] = value
@@ -493,6 +499,9 @@ class List(Container, Generic[V]):
     def past(self) -> ContainerPast:
         return ListPast(self)
 
+    def storage(self) -> Iterable[Collection[Any]]:
+        return [self._items]
+
 
 class Cell(Container, Generic[V]):
     """One immutable value, read and assigned as `cell.value`. It is made with its first value: `Cell[int](0)`."""
@@ -538,3 +547,6 @@ class Cell(Container, Generic[V]):
 
     def past(self) -> ContainerPast:
         return CellPast(self)
+
+    def storage(self) -> Iterable[Collection[Any]]:
+        return [[self._value]]

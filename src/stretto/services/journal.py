@@ -6,7 +6,7 @@ state before the operation bit for bit.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, NoReturn, TypeAlias, get_args
 
 Step: TypeAlias = tuple[Callable[..., object], Any, *tuple[Any, ...]]
@@ -96,6 +96,10 @@ class Container:
     def past(self) -> Any:
         """The present contents, to be read later; see `stretto.services.past`."""
         raise NotImplementedError
+
+    def storage(self) -> Iterable[Collection[Any]]:
+        """The dicts or lists that hold the contents; see `stretto.services.sizes`."""
+        return ()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._where}>"

@@ -41,6 +41,7 @@ from stretto.services.journal import Container, Journal, roll_back
 from stretto.services.pieces import ServicePast, ServiceRefill
 from stretto.services.pitfalls import warn_of_definition, warn_of_instance
 from stretto.services.signatures import Mark, Method, Runner, methods_of, restored_of
+from stretto.services.sizes import SizeEstimate
 from stretto.services.threads import on_own_stack, present_variables, with_reserve
 from stretto.services.values import type_name
 from stretto.services.versions import (
@@ -286,6 +287,7 @@ class ServiceMachine:
         self._decode = _call_decoder(methods)
         self._refusal = failure_of(ApplicationError(f"no call of the replicas' {service_class.__name__}: the caller has other code"), ())
         self._containers = dict(sorted(context.containers.items()))
+        self._size = SizeEstimate()
         fields = [(name, container.state_type() | msgspec.UnsetType, msgspec.UNSET) for name, container in self._containers.items()]
         state_type = msgspec.defstruct(service_class.__name__, fields, forbid_unknown_fields=True)
         self._decode_state = msgspec.msgpack.Decoder(state_type).decode
@@ -532,6 +534,10 @@ class ServiceMachine:
             return 0
         weighed = undo[:_WEIGHED]
         return len(undo) * sum(getsizeof(part) for step in weighed for part in step[2:]) // len(weighed)
+
+    def estimate_size(self) -> int:
+        """See SizedMachine."""
+        return self._size.update(self._containers.values())
 
     # Versions; see VersionedMachine
 

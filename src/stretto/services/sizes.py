@@ -1,0 +1,82 @@
+"""An estimate of the size of a service's state, from a few items of each container. No result may depend on it: replicas differ in it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from itertools import islice
+from sys import getsizeof
+from typing import Any
+
+import msgspec
+
+from stretto.services.journal import Container
+from stretto.services.parted import PartedDict
+
+_SAMPLED_ITEMS = 16
+"""The number of items of a collection that are measured."""
+
+_SAMPLED_ELEMENTS = 8
+"""The number of elements of a tuple or set that are measured. It halves with each level of nesting."""
+
+_MAX_DEPTH = 4
+"""The levels of nesting that are measured."""
+
+_STALE = 1 / 16
+"""The relative change in a collection's length after which it is sampled again."""
+
+
+class SizeEstimate:
+    """The size of some containers over time.
+
+    A sampled collection gets a lower estimate only when it has lost items. So sampling error does not look like deletion.
+    """
+
+    def __init__(self) -> None:
+        self._sampled: dict[tuple[int, int], tuple[int, int]] = {}  # the length and bytes of each collection at its last sample
+
+    def update(self, containers: Iterable[Container]) -> int:
+        """Return the present size in bytes. Each call must pass the same containers in the same order."""
+        return sum(
+            self._size((index, part), items) for index, container in enumerate(containers) for part, items in enumerate(container.storage())
+        )
+
+    def _size(self, key: tuple[int, int], items: Collection[Any]) -> int:
+        count = len(items)
+        previous_count, previous_size = self._sampled.get(key, (0, 0))
+        if count <= _SAMPLED_ITEMS or count < previous_count * (1 - _STALE):
+            size = _sampled_size(items)
+        elif count > previous_count * (1 + _STALE):
+            size = max(previous_size, _sampled_size(items))
+        else:
+            return previous_size * count // previous_count
+        self._sampled[key] = count, size
+        return size
+
+
+def _sampled_size(items: Collection[Any]) -> int:
+    if not items:
+        return 0
+    part = next(filter(None, items.parts())) if isinstance(items, PartedDict) else items  # hashing makes any part a fair sample
+    step = -(-len(part) // _SAMPLED_ITEMS)
+    if isinstance(part, dict):
+        sizes = [_deep_size(key) + _deep_size(part[key]) for key in islice(part, 0, None, step)]
+    else:
+        sizes = list(map(_deep_size, part[::step] if isinstance(part, list) else islice(part, 0, None, step)))
+    return len(items) * sum(sizes) // len(sizes)
+
+
+def _deep_size(value: Any, depth: int = 0) -> int:
+    size = getsizeof(value)
+    if depth == _MAX_DEPTH or isinstance(value, bytes | str | int | float):
+        return size
+    if type(value) in (tuple, frozenset) and value:
+        sizes = [_deep_size(element, depth + 1) for element in islice(value, max(2, _SAMPLED_ELEMENTS >> depth))]
+        return size + len(value) * sum(sizes) // len(sizes)
+    return size + sum(_deep_size(field, depth + 1) for field in _fields(value))
+
+
+def _fields(value: Any) -> Iterable[Any]:
+    """The values of a record's fields; none for anything else."""
+    if isinstance(value, msgspec.Struct):
+        return msgspec.structs.astuple(value)
+    return value if isinstance(value, tuple) else ()
