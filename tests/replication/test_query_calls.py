@@ -8,6 +8,7 @@ import pytest
 
 from stretto.core.config import ClusterConfig, Limits, Member
 from stretto.replication.calls import Call
+from stretto.replication.fanout import Fanout
 from stretto.replication.messages import Query, QueryReply
 from stretto.replication.query_calls import QueryCalls
 from stretto.testing import RecordingPort
@@ -31,7 +32,12 @@ class Reader:
         self.lives: list[int] = []
         self.needed = needed
         self.queries = QueryCalls(
-            self.port, config, lambda votes, has_leader: has_leader and votes >= self.needed, self.place, self.lives.append
+            self.port,
+            config,
+            Fanout(self.port, config),
+            lambda votes, has_leader: has_leader and votes >= self.needed,
+            self.place,
+            self.lives.append,
         )
 
     def place(self, calls: Sequence[Call]) -> None:

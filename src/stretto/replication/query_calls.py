@@ -11,6 +11,7 @@ import msgspec
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, OnAnswered, Port
 from stretto.replication.calls import Call
+from stretto.replication.fanout import Fanout
 from stretto.replication.messages import Query, QueryReply
 from stretto.replication.queries import REPLY_BYTES, RESULT_BYTES
 
@@ -47,6 +48,7 @@ class QueryCalls:
         self,
         port: Port,
         config: ClusterConfig,
+        fanout: Fanout,
         completes: Callable[[int, bool], bool],
         place: Callable[[Sequence[Call]], None],
         note_life: Callable[[int], None],
@@ -56,6 +58,7 @@ class QueryCalls:
         self.life = self.completed = 0
         self.timers = {"queries": self._send, "late queries": self._give_up_late}
         self._port = port
+        self._fanout = fanout
         self._n = config.n
         self._completes = completes
         self._place = place
@@ -105,7 +108,7 @@ class QueryCalls:
             if not self._sent:
                 self._port.set_timer("late queries", self._patience_ns)
             self._sent[query.number] = SentQuery(query, calls, self._port.now_ns + self._patience_ns)
-            self._port.multicast(query)
+            self._fanout.send(query)
 
     def _next(self) -> list[Call]:
         """Take the first waiting calls: as many as fit one datagram, if their results are likely to fit one too."""
@@ -179,6 +182,7 @@ class QueryCalls:
         """Give up the queries that no quorum has answered in time."""
         now_ns = self._port.now_ns
         if late := [sent for sent in self._sent.values() if now_ns >= sent.late_ns]:
+            self._fanout.check_multicast()
             self._fail(late)
         if self._sent:
             self._port.set_timer("late queries", min(sent.late_ns for sent in self._sent.values()) - now_ns)
