@@ -13,7 +13,7 @@ import msgspec
 
 from stretto.core.config import Limits, Timeouts
 from stretto.lab.simulation.disk import DiskTimes
-from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, OF_SECONDS, OLD_FILE, RESTORE, faults_for, weather
+from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, NO_MULTICAST, OF_SECONDS, OLD_FILE, RESTORE, faults_for, weather
 from stretto.lab.simulation.faults.base import Strength, log_uniform
 from stretto.lab.simulation.network import Delay, Links
 from stretto.lab.simulation.spec import SimulationSpec
@@ -80,7 +80,9 @@ def draw_spec(
     durability = fixed.durability or drawn
     possible = [name for name in faults_for(durability, sequencers) if not fixed.faults or name in fixed.faults]
     faults = tuple(
-        name for name in possible if name not in (MEMBER, OLD_FILE, RESTORE, *OF_SECONDS) and random.random() < _likelihood(fixed)
+        name
+        for name in possible
+        if name not in (MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS) and random.random() < _likelihood(fixed)
     )
     pace = between(0.05, 1)
     timeouts, links, costs = _draw_timeouts(random, pace), _draw_links(random), _draw_costs(random)
@@ -116,12 +118,14 @@ def draw_spec(
 
 
 def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixed: Fixed, *, has_deadlines: bool) -> SimulationSpec:
-    """Add what only some runs have: changes of members, another order, identity files, a crowd, faults of time, a restore."""
+    """Add what only some runs have: changes of members, no multicast, another order, identity files, a crowd, faults of time, a restore."""
     seed, likely = spec.seed, _likelihood(fixed)
     if MEMBER in possible and (strike := Random(f"{MEMBER}/{seed}")).random() < likely:
         spec = _with_fault(_without(spec, APART_FROM_MEMBER), MEMBER, strike, fixed)
         if OLD_FILE in possible and strike.random() < _SHARE_OF_OLD_FILES:
             spec = _with_fault(spec, OLD_FILE, strike, fixed)
+    if NO_MULTICAST in possible and (strike := Random(f"{NO_MULTICAST}/{seed}")).random() < (likely if fixed.faults else likely / 2):
+        spec = _with_fault(spec, NO_MULTICAST, strike, fixed)
     if has_deadlines and not fixed.faults:
         spec = msgspec.structs.replace(spec, order=Random(f"order/{seed}").choice(("arrival", "arrival", "deadline", "auto")))
     if spec.durability == "memory" and not fixed.faults:

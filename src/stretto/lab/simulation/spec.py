@@ -9,7 +9,7 @@ from typing import Any, Literal, TypeAlias
 
 import msgspec
 
-from stretto.core.config import ClusterConfig, Limits, Member, Order, Timeouts
+from stretto.core.config import ClusterConfig, Limits, Member, Multicast, Order, Timeouts
 from stretto.core.errors import ConfigurationError
 from stretto.lab.simulation.cloud import Cloud
 from stretto.lab.simulation.disk import DiskTimes
@@ -21,6 +21,9 @@ from stretto.lab.simulation.world import Costs
 
 WRONG_NS = 10_000_000
 """The nanoseconds by which a wrong clock is ahead or behind."""
+
+_GROUP = Multicast("239.0.0.1", 2)
+"""Nodes only ask whether there is a group; the simulated network does not use its address."""
 
 NULL_SERVICE = "stretto.core.state_machine:NullMachine"
 WrongClock: TypeAlias = Literal[
@@ -105,7 +108,9 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         members = tuple(Member(f"replica-{index}", 1) for index in range(self.replicas))
         sequencers = tuple(Member(f"sequencer-{index}", 1) for index in range(self.sequencers))
         shared = (self.protocol, self.service, self.durability)
-        return ClusterConfig(members, *shared, sequencers=sequencers, timeouts=self.timeouts, limits=self.limits, order=self.order)
+        return ClusterConfig(
+            members, *shared, multicast=_GROUP, sequencers=sequencers, timeouts=self.timeouts, limits=self.limits, order=self.order
+        )
 
     def strength_of(self, fault: str) -> Strength:
         """The strength of a fault."""

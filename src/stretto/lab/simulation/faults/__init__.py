@@ -1,6 +1,7 @@
 """Faults by name. Each strikes repeatedly until all are healed; its strength, duration and target are drawn from the seed.
 
 - `loss`, `duplication`, `reordering`, `partition`, `one_way_partition`: of the network;
+- `no_multicast`: all multicasts are lost, while unicast works;
 - `deaf`: a replica hears no client any more; this one is never healed;
 - `pause`, `slow`, `clock_drift`, `wrong_clock`: of machines and links that stay up;
 - `clocks_set`: all wall clocks step together; `sleep`: a machine is suspended; `paused_vm`: a replica's boot clock stands still too;
@@ -37,7 +38,17 @@ from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, L
 from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
 from stretto.lab.simulation.faults.epochs import NoNews, OldFile
 from stretto.lab.simulation.faults.machines import ClockDrift, DamagedState, Member, Pause, RollOut, Skip, SlowNode, WrongClock
-from stretto.lab.simulation.faults.network import Deaf, Duplication, Loss, OneWayPartition, Partition, Reordering, SlowLink, StalledLink
+from stretto.lab.simulation.faults.network import (
+    Deaf,
+    Duplication,
+    Loss,
+    NoMulticast,
+    OneWayPartition,
+    Partition,
+    Reordering,
+    SlowLink,
+    StalledLink,
+)
 from stretto.lab.simulation.faults.notices import Notice
 from stretto.lab.simulation.faults.restores import LateMessages
 
@@ -47,6 +58,8 @@ ATTACKER = "attacker"
 MEMBER, OLD_FILE = "member", "old_file"
 APART_FROM_MEMBER = (ATTACKER, "old_copy", "damaged_state")
 """The members do not change in runs with these faults."""
+
+NO_MULTICAST = "no_multicast"
 
 RESTORE = "restore"
 """A run with this fault has two lives of the cluster."""
@@ -61,6 +74,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     "partition": (Partition,),
     "one_way_partition": (OneWayPartition,),
     "deaf": (Deaf,),
+    NO_MULTICAST: (NoMulticast,),
     ATTACKER: (Attacker,),
     "crash": (Crash,),
     "pause": (Pause,),

@@ -12,7 +12,7 @@ import msgspec
 from stretto.core.node import Address
 from stretto.lab.simulation.lifecycle import Lifecycle
 from stretto.lab.simulation.members import Members
-from stretto.lab.simulation.network import Deliver, Network
+from stretto.lab.simulation.network import GROUP, Deliver, Network
 from stretto.lab.simulation.world import Machine, World
 
 Copies: TypeAlias = list[tuple[Address, int]]
@@ -35,11 +35,14 @@ class FaultyNetwork:
 
     def __init__(self, network: Network) -> None:
         self.tamperings: list[Tampering] = []
+        self.drops_multicasts = False
         self._network = network
         self.at_once = network.at_once
 
     def carry(self, leaves_ns: int, source: Address, destination: Address, size: int, deliver: Deliver) -> None:
         """See `stretto.lab.simulation.network.Network`."""
+        if self.drops_multicasts and destination == GROUP:
+            return
 
         def tamper(receiver: Address, arrives_ns: int) -> None:
             copies = [(receiver, arrives_ns)]

@@ -127,6 +127,21 @@ class Deaf(NetworkFault):
         return cut_off, {"mute": mute}
 
 
+class NoMulticast(Fault):
+    """All multicasts are lost, as when the root of their tree has failed. Unicast works."""
+
+    longest_ns = 1_000 * MILLISECOND
+
+    def begin(self) -> dict[str, Any] | None:
+        """Drop multicasts from now on."""
+        self.stricken.network.drops_multicasts = True
+        return {}
+
+    def end(self) -> None:
+        """Carry them again."""
+        self.stricken.network.drops_multicasts = False
+
+
 class SlowLink(NetworkFault):
     """All datagrams from one node to another are late."""
 
