@@ -88,6 +88,16 @@ def test_a_cancelled_call_counts_once_and_gives_its_result_to_no_other(config, c
     play(config, story)
 
 
+def test_calls_that_are_cancelled_before_they_are_sent_never_happen(config):
+    async def story(cluster, store):
+        tasks = [asyncio.create_task(store.increment(b"n", amount)) for amount in (1, 10, 100, 1_000)]
+        await asyncio.sleep(0)  # only the first has left
+        tasks.pop(2).cancel()
+        assert max(await asyncio.gather(*tasks)) == 1_011
+
+    play(config, story)
+
+
 def test_a_task_goes_on_as_itself_and_other_tasks_run(config):
     name = contextvars.ContextVar("name")
 

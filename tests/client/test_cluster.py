@@ -125,7 +125,7 @@ def runs_later(future, callback):
     return not early
 
 
-def test_a_started_call_cannot_be_cancelled_and_its_callback_cannot_wait(processes: Start) -> None:
+def test_a_started_call_happens_unless_cancel_succeeds_and_its_callback_cannot_wait(processes: Start) -> None:
     """Once, a cancelled future ended the client, and a callback that waited for a call kept all callers waiting for ever."""
     config = single()
     processes(config)
@@ -142,9 +142,12 @@ def test_a_started_call_cannot_be_cancelled_and_its_callback_cannot_wait(process
 
     client = stretto.connect(config)
     events = client.subscribe()
-    futures = [client.start(KeyValueStore.increment, b"n", 1) for _ in range(3)]
-    assert [future.cancel() for future in futures] == [False] * 3
-    assert sorted(future.result() for future in futures) == [1, 2, 3]
+    with client._connection._network.loop.lock:  # nothing is sent meanwhile
+        futures = [client.start(KeyValueStore.increment, b"n", 1) for _ in range(3)]
+        assert futures.pop(1).cancel()
+    assert sorted(future.result() for future in futures) == [1, 2]
+    assert not futures[0].cancel()
+    assert not client._connection._futures
     while not runs_later(client.start(KeyValueStore.increment, b"n", 1), ended):
         pass
     client._connection._network.join(60)

@@ -4,7 +4,7 @@ import gc
 import itertools
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed
 from contextlib import suppress
 from functools import partial
 from traceback import walk_stack
@@ -63,6 +63,17 @@ def test_an_interrupted_wait_for_a_started_call_raises_nothing_else_and_keeps_no
             assert network.submit(call.reserve, 0).result()
             network.submit(call.set_result, 7).result()
         assert (call.result(0), call.exception(0)) == (7, None)
+
+
+def test_a_started_call_is_either_cancelled_or_sent():
+    sent, cancelled, seen = StartedCall(), StartedCall(), []
+    assert (sent.close_cancellation(), sent.cancel(), sent.running()) == (False, False, True)
+    cancelled.add_done_callback(seen.append)
+    with ThreadPoolExecutor(2) as threads:
+        result, completed = threads.submit(cancelled.result, 60), threads.submit(list, as_completed([cancelled], 60))
+        assert (cancelled.cancel(), cancelled.cancel(), cancelled.close_cancellation(), cancelled.cancelled()) == (True,) * 4
+        assert isinstance(result.exception(), CancelledError)
+        assert completed.result() == seen == [cancelled]
 
 
 def test_an_interrupted_call_for_one_life_raises_nothing_else(processes):

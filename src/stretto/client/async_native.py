@@ -59,9 +59,9 @@ class AsyncNativeConnection(AsyncConnection):
             outstanding.add(future)
             if len(outstanding) == 1:
                 self._unsent = 0
-                client.call_now(operation, partial(_settle, future), timeout_ns, reads)
+                client.call_now(operation, partial(_settle, future), timeout_ns, reads, future.cancelled)
             else:
-                client.call(operation, partial(_settle, future), timeout_ns, 0, reads)
+                client.call(operation, partial(_settle, future), timeout_ns, 0, reads, future.cancelled)
                 self._unsent += 1
                 if self._unsent >= _MIN_EARLY_CALLS and 2 * self._unsent >= len(outstanding) and client.may_flush:
                     self._unsent = 0

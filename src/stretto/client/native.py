@@ -77,17 +77,20 @@ class NativeConnection(Connection):
         raise result
 
     def start(self, operation: bytes, reads: bool, life: int, decode: Callable[[bytes], R]) -> Future[R]:
-        future = StartedCall()
+        future = StartedCall(self._futures.discard)
         try:
             self._futures.add(future)
             self._check_open()
-            self._network.submit((NetworkThread.call, partial(self._resolve, future, decode), (operation, None, reads, life)))
+            arguments = operation, None, reads, life, future.close_cancellation
+            self._network.submit((NetworkThread.call, partial(self._resolve, future, decode), arguments))
         except BaseException:
             self._futures.discard(future)
             raise
         return future
 
     def _resolve(self, future: StartedCall, decode: Callable[[bytes], Any], outcome: bytes | StrettoError) -> None:
+        if future.close_cancellation():
+            return
         if not future.reserve(_LOCK_S):
             loop = self._network.loop
             loop.post(loop.call_later, _RETRY_S, self._resolve, future, decode, outcome)
@@ -237,5 +240,5 @@ class NativeConnection(Connection):
             outcome.put(aborted_error(reason))
         for future in self._futures.copy():
             self._futures.discard(future)
-            if future.reserve(_LAST_LOCK_S):
+            if not future.close_cancellation() and future.reserve(_LAST_LOCK_S):
                 future.set_exception(aborted_error(reason))

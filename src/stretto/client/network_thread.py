@@ -84,11 +84,13 @@ class NetworkThread(Thread):
 
     # Jobs
 
-    def call(self, done: Done, operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> None:
+    def call(
+        self, done: Done, operation: bytes, timeout_ns: int | None, reads: bool, life: int, is_cancelled: Callable[[], bool] | None = None
+    ) -> None:
         """Replicate an operation, unless it is meant for another `life` of the cluster."""
         client = self.client
         if not life or life == client.life:
-            client.call(operation, done, timeout_ns, 0, reads)
+            client.call(operation, done, timeout_ns, 0, reads, is_cancelled)
         elif client.life:  # no call may check this: it could take the ClusterReset that the program must get
             client.resets += 1
             done(other_life())
@@ -96,7 +98,7 @@ class NetworkThread(Thread):
 
             def retry(_: object) -> None:
                 if client.life:
-                    self.call(done, operation, timeout_ns, reads, life)
+                    self.call(done, operation, timeout_ns, reads, life, is_cancelled)
                 else:
                     done(ClusterUnavailable("the cluster has not named its life; the operation was not sent"))
 

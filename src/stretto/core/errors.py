@@ -11,7 +11,9 @@ rest belong to the packages that raise them.
     │   ├── ClusterClosed                the cluster object cannot be used: the operation was not sent, so it did not happen
     │   ├── OutcomeUnknown               the operation may have happened, may happen later, or never
     │   │   ├── RequestTimeout           the same: no quorum of replicas answered in time
+    │   │   │   └── ClusterOverloaded    see below: it has two bases
     │   │   ├── ClusterUnavailable       the same: no replica answered
+    │   │   │   └── ClusterOverloaded    the same: the cluster works, but gets more calls than it can execute
     │   │   └── SessionExpired           the operation may have happened before its session was dropped; it will not happen later
     │   │       └── ClusterReset         the same, in a cluster whose state is gone
     │   ├── EventsMissed                 the next events are not kept any more: the subscription has ended
@@ -121,6 +123,10 @@ class RequestTimeout(OutcomeUnknown):
 
 class ClusterUnavailable(OutcomeUnknown):
     """No replica answered."""
+
+
+class ClusterOverloaded(ClusterUnavailable, RequestTimeout):
+    """The call timed out in a queue, while the cluster executed other calls. A handler for either kind of timeout catches it."""
 
 
 class SessionExpired(OutcomeUnknown):

@@ -367,7 +367,7 @@ class Client(Node, Protocol):
     on_sent: OnSent | None
     on_answered: OnAnswered | None
 
-    def call(self, operation: bytes, done: Done, timeout_ns: int | None = None, order: int = 0, reads: bool = False) -> None:
+    def call(self, operation: bytes, done: Done, timeout_ns: int | None = None, order: int = 0, reads: bool = False) -> Any:
         """Replicate `operation`, and call `done` exactly once.
 
         `reads`: the operation probably changes nothing. Then it is answered without a place in the log, if that can be done; if it does
@@ -376,4 +376,6 @@ class Client(Node, Protocol):
         other's ends. If one of them times out, those after it may have happened all the same.
         `timeout_ns`: after this time without an answer, the call ends with an error; None for the configuration's `request_timeout_ms`.
         `done` may be called before this returns (if the operation is too large), and may itself call `call`.
+
+        Returns None, or a `stretto.replication.calls.Call` through which the host can cancel the call until it is sent.
         """

@@ -10,7 +10,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, OnAnswered, Port
-from stretto.replication.calls import Call
+from stretto.replication.calls import Call, without_cancelled
 from stretto.replication.fanout import Fanout
 from stretto.replication.messages import Query, QueryReply
 from stretto.replication.queries import REPLY_BYTES, RESULT_BYTES
@@ -102,7 +102,9 @@ class QueryCalls:
     def _send(self) -> None:
         """Send the waiting calls, up to the limit on outstanding queries."""
         while self._waiting and len(self._sent) < self._most_sent:
-            calls = self._next()
+            calls = without_cancelled(self._next())
+            if not calls:
+                continue
             self._number += 1
             query = Query(self._number, tuple([call.operation for call in calls]), self.life)
             if not self._sent:

@@ -70,6 +70,8 @@ class SentRequest(msgspec.Struct, eq=False):
     endless: bytes | None = None
     after: Progress = Progress()
     spans_lives: bool = False
+    sent_ns: int = 0
+    """When it was first sent, by the clock; ticks may be late."""
 
     def note_interrupted(self, operation: int) -> None:
         """Note in which operation a replica was interrupted. Only the first report counts: that operation ran for long."""
