@@ -12,7 +12,7 @@ import pytest
 
 from stretto.lab.torture import namespaces
 from stretto.lab.torture.faults import cut_rules
-from stretto.lab.torture.namespaces import CLIENTS, Network, host_address, replica_port
+from stretto.lab.torture.namespaces import ALL_MULTICAST, CLIENTS, Network, host_address, replica_port
 from stretto.lab.torture.schedule import Strike
 from stretto.runtime.namespaces import WHERE, NoNetwork
 from waiting import wait_for
@@ -108,6 +108,15 @@ def test_loss_drops_some_packets_from_and_to_one_replica_and_no_others(network: 
     arrived = hosts.heard(copies=50)
     for pair in EVERYONE:
         assert arrived[pair] == 50 if 1 not in pair else 0 < arrived[pair] < 50
+    hosts.close()
+
+
+def test_loss_of_all_multicast_leaves_unicast_working(network: Network, hosts: Hosts) -> None:
+    network.cut("multicast", [ALL_MULTICAST])
+    assert not hosts.heard(multicast=True)
+    assert hosts.reach(EVERYONE) == EVERYONE
+    network.mend("multicast")
+    assert hosts.reach(EVERYONE, multicast=True) == EVERYONE
     hosts.close()
 
 

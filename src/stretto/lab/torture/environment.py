@@ -16,7 +16,7 @@ from stretto.lab.torture.disk import NoDisk, SmallDisk
 from stretto.lab.torture.leftovers import own_directory
 from stretto.lab.torture.names import Names, own_names, replica_name
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
-from stretto.lab.torture.schedule import CLOCKS_SET, KINDS, PAUSED_VM, RESTORE, WEATHERS, Need
+from stretto.lab.torture.schedule import CLOCKS_SET, KINDS, NO_MULTICAST, PAUSED_VM, RESTORE, WEATHERS, Need
 from stretto.lab.torture.slow_syncs import slower_syncs
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.namespaces import NoNetwork
@@ -73,6 +73,8 @@ def environment(
     if not has_epochs:
         without = (kind for kind, need in needs.items() if need == "epochs")
         skipped |= dict.fromkeys(without, f"the members of a cluster with the protocol {protocol} cannot change")
+    if sequencers and NO_MULTICAST in kinds:
+        skipped[NO_MULTICAST] = f"the protocol {protocol} depends on multicast"
     if weather and RESTORE in kinds:
         skipped[RESTORE] = "the calls of the weather cannot pause"
 

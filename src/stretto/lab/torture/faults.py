@@ -5,23 +5,27 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import ExitStack, asynccontextmanager
 from time import monotonic_ns
 
 from stretto.lab.torture.clocks import Clocks
 from stretto.lab.torture.disk import SmallDisk
 from stretto.lab.torture.load import Load
-from stretto.lab.torture.namespaces import Network, replica_port
+from stretto.lab.torture.namespaces import ALL_MULTICAST, Network, replica_port
 from stretto.lab.torture.ordinary import ORDINARY
+from stretto.lab.torture.overload import Overload
 from stretto.lab.torture.restoring import restore, wipe
 from stretto.lab.torture.returning import metrics_of, until_all_run
 from stretto.lab.torture.schedule import (
+    BACKGROUND,
     BACKUP,
     CLOCKS_SET,
     FULL_DISK,
     KINDS,
     MEMBER,
+    NO_MULTICAST,
+    OVERLOAD,
     PAUSED_VM,
     POWER_CUT,
     RESET,
@@ -47,7 +51,7 @@ Note = Callable[..., None]
 
 
 class Faults:
-    """Inject faults into a cluster. `network`, `clocks` and `load` are None, and `disks` are empty, if no scheduled fault needs them.
+    """Inject faults into a cluster. `network`, `clocks`, `load` and `overload` are None, and `disks` are empty, if no fault needs them.
 
     `note(event, **details)` is called for each event: `begun` and `ended` for a fault, `back` when a restarted replica serves again, and
     `died` when a replica's process ends without a fault. Setting `over` ends the run early; it is also set when a replica dies.
@@ -62,6 +66,7 @@ class Faults:
         note: Note,
         clocks: Clocks | None = None,
         load: Load | None = None,
+        overload: Overload | None = None,
     ) -> None:
         self.counts: Counter[str] = Counter()
         self.recoveries_ns: list[int] = []
@@ -73,11 +78,14 @@ class Faults:
         self.causes: list[Cause] = []
         """When each fault lasted. A power cut lasts until all processes have started and read their data."""
         self.impaired = Impaired(cluster.config.n)
+        self.background: set[str] = set()
+        """The background faults that are in effect."""
         self._cluster = cluster
         self._network = network
         self._disks = disks
         self._clocks = clocks
         self._load = load
+        self._overload = overload
         self._paused_ns: dict[int, int] = {}
         self._over = over
         self._note = note
@@ -85,11 +93,19 @@ class Faults:
         self._ordinary: dict[int, ExitStack] = {}  # what ends the ordinary faults, by replica
 
     async def run(self, strikes: Iterable[Strike]) -> None:
-        """Inject the faults one after another until `over` is set. Every fault has ended when this returns."""
+        """Inject the faults one after another until `over` is set. Every fault has ended when this returns.
+
+        A background fault is left out while the previous one of its kind lasts: to wait for that would hold up all other faults.
+        """
+        latest: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as lasting:
             for strike in strikes:
                 if await happens(self._over, strike.rest_ns / 1e9):
                     return
+                if strike.kind in BACKGROUND:
+                    if strike.kind not in latest or latest[strike.kind].done():
+                        latest[strike.kind] = lasting.create_task(self._in_background(strike))
+                    continue
                 while (target := self.impaired.target_of(strike)) is None:
                     if await happens(self._over, _POLL_SECONDS):
                         return
@@ -135,6 +151,31 @@ class Faults:
         if strike.kind == POWER_CUT:
             await until_all_run(self._cluster)
         self.causes.append(Cause(strike.kind, Span(began_ns, monotonic_ns())))
+
+    async def _in_background(self, strike: Strike) -> None:
+        """Inject a background fault, and then leave the cluster as much time to return to normal."""
+        kind, seconds, began_ns = strike.kind, strike.lasts_ns / 1e9, monotonic_ns()
+        self.counts[kind] += 1
+        self.background.add(kind)
+        self._note("begun", fault=kind, replicas=[])
+        async with self._in_effect(kind):
+            await happens(self._over, seconds)
+        self.background.remove(kind)
+        self._note("ended", fault=kind, replica=None, restarted=False)
+        self.causes.append(Cause(kind, Span(began_ns, monotonic_ns())))
+        await happens(self._over, seconds)
+
+    @asynccontextmanager
+    async def _in_effect(self, kind: str) -> AsyncIterator[None]:
+        if kind == OVERLOAD:
+            assert self._overload is not None
+            async with self._overload.spike():
+                yield
+        else:
+            assert self._network is not None
+            await asyncio.to_thread(self._network.cut, NO_MULTICAST, [ALL_MULTICAST])
+            yield
+            await asyncio.to_thread(self._network.mend, NO_MULTICAST)
 
     async def _restore(self) -> None:
         assert self._load is not None

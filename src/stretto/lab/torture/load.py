@@ -84,6 +84,11 @@ class Workload(Protocol):
         """Read nearly as much as fits one result."""
 
 
+def was_not_sent(error: Exception) -> bool:
+    """Whether the error of a call promises that its operation did not happen."""
+    return "not sent" in str(error)
+
+
 class Watch:
     """The longest time without an answer since `began_ns`, and when it ended."""
 
@@ -159,6 +164,8 @@ class Marks:
     def __init__(self, session: int) -> None:
         self.session = session
         self.acknowledged = bytearray()
+        self.not_sent: set[int] = set()
+        """The tokens whose append failed with "not sent"."""
 
     @property
     def pages(self) -> range:
@@ -186,7 +193,9 @@ class Load:
         self.service = Service()
         self.history: list[Operation] = []
         self.marks = [Marks(session) for session in range(MARKING)]
-        self._call = execute
+        self.executed_though_not_sent = 0
+        """How many tokens `read_back` has found although their append failed with "not sent"."""
+        self._client = execute
         self._outstanding = 0
         self._may_call, self._is_quiet = asyncio.Event(), asyncio.Event()
         self._may_call.set()
@@ -198,7 +207,7 @@ class Load:
     async def run(self) -> None:
         """Make calls until `end` is called."""
         contending = [self._contend(session) for session in range(CONTENDING)]
-        await asyncio.gather(*contending, *map(self._mark, self.marks))
+        await asyncio.gather(*contending, *map(self._mark, self.marks[:MARKING]))
 
     def end(self) -> None:
         """Stop starting new calls."""
@@ -216,11 +225,29 @@ class Load:
         finally:
             self._may_call.set()
 
-    async def _execute(self, operation: bytes, **options: bool) -> bytes:
+    def add_marks(self) -> Marks:
+        """One more series of tokens to read back, for `append_token`."""
+        self.marks.append(Marks(len(self.marks)))
+        return self.marks[-1]
+
+    async def append_token(self, client: Execute, marks: Marks) -> None:
+        """Append the next token, and record the outcome in `marks`. Raises the error of the call."""
+        token = len(marks.acknowledged)
+        marks.acknowledged.append(0)
+        try:
+            await self.call(client, self._workload.mark(marks.session, token // PAGE, token))
+        except StrettoError as error:
+            if was_not_sent(error):
+                marks.not_sent.add(token)
+            raise
+        marks.acknowledged[token] = 1
+
+    async def call(self, client: Execute, operation: bytes, **options: bool) -> bytes:
+        """Execute an operation as soon as the load is not paused."""
         await self._may_call.wait()
         self._outstanding += 1
         try:
-            return await self._call(operation, **options)
+            return await client(operation, **options)
         finally:
             self._outstanding -= 1
             if not self._outstanding:
@@ -250,8 +277,10 @@ class Load:
             await self._record(session, self._workload.read(key))
 
     async def _compare(self, marks: Marks, page: int) -> tuple[int, int]:
-        result = await self._execute(self._workload.read_page(marks.session, page), reads=True)
-        return marks.compare(page, self._workload.tokens_of(result))
+        result = await self.call(self._client, self._workload.read_page(marks.session, page), reads=True)
+        tokens = self._workload.tokens_of(result)
+        self.executed_though_not_sent += len(marks.not_sent.intersection(tokens))
+        return marks.compare(page, tokens)
 
     async def _contend(self, session: int) -> None:
         interval_ns = round(CONTENDING / CONTENDED_RATE * 1e9)
@@ -265,7 +294,7 @@ class Load:
         call = Operation(session, operation, self.service.now_ns)
         self.history.append(call)
         try:
-            result = await self._execute(operation, reads=True)  # a third of them do; the others are tried so, in vain
+            result = await self.call(self._client, operation, reads=True)  # a third of them do; the others are tried so, in vain
         except StrettoError as error:
             call.error = type(error).__name__
             self.service.failure(error)
@@ -277,15 +306,12 @@ class Load:
         due_ns = self._marking_interval_ns * marks.session // MARKING
         while not self._over.is_set():
             await self._rest_until(due_ns)
-            token = len(marks.acknowledged)
-            marks.acknowledged.append(0)
             try:
-                await self._execute(self._workload.mark(marks.session, token // PAGE, token))
+                await self.append_token(self._client, marks)
             except StrettoError as error:
                 self.service.failure(error)
             else:
                 self.service.answer()
-                marks.acknowledged[token] = 1
             due_ns = max(due_ns + self._marking_interval_ns, self.service.now_ns)
 
     async def _rest_until(self, due_ns: int) -> None:

@@ -13,10 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
 from contextlib import AbstractContextManager
+from threading import Lock
 
 from stretto.runtime import namespaces
 
 CLIENTS = "clients"
+ALL_MULTICAST = "ip daddr 224.0.0.0/4"
+"""The rule for `Network.cut` that matches every multicast packet."""
 _TOOLS = {"ip": "iproute2", "ss": "iproute2", "nft": "nftables"}
 _LAST_HOST = 254
 _SECOND = 100
@@ -39,6 +42,7 @@ class Network:
         self.members = members
         self.name = name
         self._cuts: dict[Hashable, list[str]] = {}
+        self._cuts_lock = Lock()  # overlapping faults begin and end in different threads
         self._hosts = {replica_port(index): index + 1 for index in range(members)} | {CLIENTS: _LAST_HOST}
         """The number of each host, by the name of its port."""
         self._moved: set[str] = set()
@@ -72,13 +76,15 @@ class Network:
 
     def cut(self, name: Hashable, rules: Sequence[str]) -> None:
         """Drop the packets that match the rules (nft expressions in the bridge's forward chain), until `mend(name)`."""
-        self._cuts[name] = [f"{rule} drop" for rule in rules]
-        self._apply()
+        with self._cuts_lock:
+            self._cuts[name] = [f"{rule} drop" for rule in rules]
+            self._apply()
 
     def mend(self, name: Hashable) -> None:
         """Remove the rules of `cut(name)`."""
-        del self._cuts[name]
-        self._apply()
+        with self._cuts_lock:
+            del self._cuts[name]
+            self._apply()
 
     def reset_connections(self, index: int) -> None:
         """Reset all TCP connections of a replica's host, as a firewall does that has forgotten them. New ones can be opened at once."""

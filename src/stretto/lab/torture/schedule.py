@@ -29,6 +29,7 @@ class Kind(NamedTuple):
     longest_ns: int
     needs: Need = "nothing"
     ends: bool = False
+    shortest_ns: int = _SHORTEST_NS
 
 
 POWER_CUT = "power_cut"
@@ -40,6 +41,10 @@ PAUSED_VM = "paused_vm"
 RESET = "reset"
 BACKUP = "backup"
 RESTORE = "restore"
+OVERLOAD = "overload"
+NO_MULTICAST = "no_multicast"
+BACKGROUND = (OVERLOAD, NO_MULTICAST)
+"""The faults that impair no replica. Other faults go on meanwhile, and the cluster must keep answering."""
 OF_ALL = (POWER_CUT, RESTORE)
 """The faults that hit all replicas at once."""
 KINDS = {
@@ -65,6 +70,8 @@ KINDS = {
     "cut_link": Kind("no packet from one other replica reaches the replica", 3_000 * MILLISECOND, "network"),
     "lose": Kind("some packets from and to the replica are lost", 3_000 * MILLISECOND, "network"),
     RESET: Kind("its TCP connections are reset once a second", 5_000 * MILLISECOND, "network"),
+    OVERLOAD: Kind("clients offer several times the capacity, and cancel calls", 10_000 * MILLISECOND, shortest_ns=2_000 * MILLISECOND),
+    NO_MULTICAST: Kind("all multicast is lost, while unicast works", 8_000 * MILLISECOND, "network", shortest_ns=1_000 * MILLISECOND),
 }
 """Every kind of fault by its name."""
 
@@ -126,7 +133,7 @@ def strikes(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[Strike]:
                 rest_ns=log_uniform(random, *_REST_NS),
                 kind=kind,
                 targets=tuple(random.sample(range(replicas), replicas)),
-                lasts_ns=log_uniform(random, _SHORTEST_NS, KINDS[kind].longest_ns),
+                lasts_ns=log_uniform(random, KINDS[kind].shortest_ns, KINDS[kind].longest_ns),
                 disturbs=random.random() < 0.25,
                 peer=random.randrange(1, replicas),
                 loss=random.choice((0.01, 0.1, 0.5)),
