@@ -6,5 +6,6 @@ histogram, report         latencies in bounded memory, and all figures of a meas
 comparison, plots         several results side by side, as tables and as pictures
 latency_floor, machine    a bare echo, and the machine that was measured on
 writes, writer, peers     writes of ordinary worker processes, beside Redis and etcd
+overload                  goodput and recovery under more load than a cluster can serve
 simulated, testbed        the same figures in simulation, and on the switches of a testbed
 """

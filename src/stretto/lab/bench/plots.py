@@ -4,7 +4,8 @@ the format.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -135,6 +136,29 @@ def plot_states(file: Path, rows: Sequence[dict[str, Any]]) -> None:
         axes.set_ylabel(label)
         axes.grid(alpha=0.3)
         axes.legend(loc="lower center", bbox_to_anchor=(0.5, 1.0), fontsize="small", frameon=False)  # above, where no line is
+    _save(figure, file)
+
+
+def plot_goodput(file: Path, curves: Mapping[str, Sequence[dict[str, Any]]], title: str) -> None:
+    """Goodput against the load that was really offered, both relative to the capacity.
+
+    Raises ConfigurationError if the file cannot be written.
+    """
+    figure = Figure(figsize=(8, 4.5), layout="constrained")
+    figure.suptitle(title)
+    axes = figure.add_subplot()
+    max_offered = max(1, *(point["offered"] for points in curves.values() for point in points))
+    axes.plot([0, 1, max_offered], [0, 100, 100], color="grey", linestyle="--", linewidth=1, label="ideal")
+    for (name, points), marker in zip(curves.items(), cycle("os^D")):
+        offered, goodput = [point["offered"] for point in points], [100 * point["goodput"] for point in points]
+        axes.plot(offered, goodput, marker=marker, label=name, clip_on=False)
+    axes.set_xlim(left=0)
+    axes.set_ylim(bottom=0)
+    axes.set_xlabel("offered load, multiples of capacity")
+    axes.set_ylabel("goodput, % of capacity")
+    axes.grid(alpha=0.3)
+    axes.spines[["top", "right"]].set_visible(False)
+    figure.legend(loc="outside lower center", ncols=len(curves) + 1, frameon=False)
     _save(figure, file)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import os
 import shlex
+import socket
 import subprocess
 import sys
 import time
@@ -138,13 +139,20 @@ def gateway(config: ClusterConfig) -> Iterator[Server]:
         cluster = LocalCluster.create(Path(directory) / "cluster", config)
         try:
             cluster.start()
-            [port] = free_ports(_HOST, 1)
-            command = [sys.executable, "-m", "stretto", "redis", "--config", str(cluster.file), "--listen", f"{_HOST}:{port}"]
-            with _process(command, port) as pid:
-                replicas = [process.pid() or 0 for process in cluster.pid_files[: config.n]]
-                yield Server(port, {"gateway": [pid], "replica": replicas})
+            with gateway_of(cluster) as server:
+                yield server
         finally:
             cluster.stop()
+
+
+@contextmanager
+def gateway_of(cluster: LocalCluster) -> Iterator[Server]:
+    """A gateway of a running cluster, until the end of the block."""
+    [port] = free_ports(_HOST, 1)
+    command = [sys.executable, "-m", "stretto", "redis", "--config", str(cluster.file), "--listen", f"{_HOST}:{port}"]
+    with _process(command, port) as pid:
+        replicas = [process.pid() or 0 for process in cluster.pid_files[: cluster.config.n]]
+        yield Server(port, {"gateway": [pid], "replica": replicas})
 
 
 @contextmanager
@@ -162,7 +170,7 @@ def _process(command: Sequence[str], port: int) -> Iterator[int]:
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
     try:
         deadline = time.monotonic() + _START_SECONDS
-        while subprocess.run(["redis-cli", "-p", str(port), "PING"], capture_output=True, check=False).stdout != b"PONG\n":
+        while not _answers_ping(port):
             if process.poll() is not None or time.monotonic() > deadline:
                 raise StrettoError(f"{' '.join(command[:4])} does not serve")
             time.sleep(0.05)
@@ -174,6 +182,15 @@ def _process(command: Sequence[str], port: int) -> Iterator[int]:
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
+
+
+def _answers_ping(port: int) -> bool:
+    try:
+        with socket.create_connection((_HOST, port), _START_SECONDS) as connection, connection.makefile("rb") as replies:
+            connection.sendall(b"PING\r\n")
+            return replies.readline() == b"+PONG\r\n"
+    except OSError:
+        return False
 
 
 def speed(server: Server, load: str, command: str, requests: int) -> dict[str, float]:

@@ -1,0 +1,75 @@
+"""The two ways to call the benchmark's operation: through the public API, and through the Redis gateway."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Protocol
+
+from stretto import StrettoError, connect_async
+from stretto.core.config import ClusterConfig
+from stretto.lab.bench.overload.calls import Outcome
+from stretto.lab.bench.overload.service import Work
+from stretto.lab.torture.load import was_not_sent
+from stretto.runtime.local_cluster import LOOPBACK
+
+if TYPE_CHECKING:
+    from stretto.redis.copying import Connection
+
+_SCRIPT = "local sum = 0 for i = 1, tonumber(ARGV[1]) do sum = sum + i end return redis.call('INCR', KEYS[1])"
+_ITERATIONS_PER_MS = 40_000
+"""A script cannot read the CPU clock, so its duration depends on the machine."""
+_GATEWAY_GRACE_S = 1.0
+"""How long after the cluster's timeout a Redis client still waits for the gateway's error."""
+
+
+class Client(Protocol):
+    """Makes any number of concurrent calls. It lasts as long as its process."""
+
+    async def work(self, cpu_ms: int, value: bytes) -> Outcome:
+        """Make one write that carries `value`, and uses `cpu_ms` of each replica's CPU time."""
+
+
+class ApiClient:
+    """A client from `stretto.connect_async`."""
+
+    def __init__(self, config: ClusterConfig) -> None:
+        self._cluster = connect_async(config)
+
+    async def work(self, cpu_ms: int, value: bytes) -> Outcome:
+        """See `Client`."""
+        try:
+            await self._cluster.call(Work.work, cpu_ms, value)
+        except StrettoError as error:
+            return "not_sent" if was_not_sent(error) else "unknown"
+        return "answered"
+
+
+class RedisClient:
+    """A connection pool without a limit: a call that finds no idle connection opens one. A limit would make the load a closed loop."""
+
+    def __init__(self, port: int, timeout_s: float) -> None:
+        self._port = port
+        self._timeout_s = timeout_s + _GATEWAY_GRACE_S
+        self._idle: list[Connection] = []
+
+    async def work(self, cpu_ms: int, value: bytes) -> Outcome:
+        """See `Client`."""
+        connection = None
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                connection = self._idle.pop() if self._idle else await self._connect()
+                [reply] = await connection.attempt([("EVAL", _SCRIPT, 1, "count", cpu_ms * _ITERATIONS_PER_MS, value)])
+        except OSError:
+            if connection is None:
+                return "not_sent"
+            connection.close()
+            return "unknown"
+        self._idle.append(connection)
+        if isinstance(reply, Exception):
+            return "not_sent" if was_not_sent(reply) else "unknown"
+        return "answered"
+
+    async def _connect(self) -> Connection:
+        from stretto.redis.copying import Connection  # needs the extra `redis`
+
+        return Connection("the gateway", *await asyncio.open_connection(LOOPBACK, self._port))

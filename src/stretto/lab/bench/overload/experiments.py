@@ -1,0 +1,157 @@
+"""The experiments on real processes. Each gets a new cluster, so that none inherits a backlog. docs/performance.md has the method."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain
+from typing import Any
+
+from msgspec.structs import replace
+
+from stretto.catalog import check, protocol
+from stretto.core.config import ClusterConfig, Durability, Limits, Timeouts
+from stretto.lab.bench.clients import LoadFailure
+from stretto.lab.bench.measure import Progress, own_cluster, refuse_the_dead
+from stretto.lab.bench.overload.calls import Call, answer_times, longest_stall_s, outcomes, recovery_s, steady_state, throughput
+from stretto.lab.bench.overload.clients import ApiClient, Client, RedisClient
+from stretto.lab.bench.overload.generators import CLIENTS_EACH, Generators
+from stretto.lab.bench.overload.loads import Phase, closed_loop, gathered, open_loop, probe
+from stretto.runtime.local_cluster import loopback_config
+from stretto.runtime.metrics import metrics_or_none
+
+_WORK = "stretto.lab.bench.overload.service:Work"
+_REDIS = "stretto.redis.store:RedisStore"
+_GENERATORS = 2
+_CAPACITY_TASKS = 16
+_BASE_LOAD, _SPIKE_LOAD = 0.7, 10
+_GREEDY_CPU_MS = 2
+_LARGE_BYTES, _LARGE_REQUEST_BYTES = 1_000_000, 1_040_000
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings:
+    """The parameters of the experiments."""
+
+    protocol: str = "adaptive"
+    seed: int = 0
+    seconds: float = 20.0
+    """The duration of a steady load, and of the observation after a spike."""
+    timeout_s: float = Timeouts().request_timeout_ms / 1e3
+    capacity_s: float = 2.0
+    """The duration of one measurement of the capacity."""
+    spike_s: float = 4.0
+    burst_s: float = 8.0
+    greedy_calls: int = 20_000
+
+    def config(self, service: str = _WORK, durability: Durability = "memory", **limits: int) -> ClusterConfig:
+        """A cluster on loopback, with datagrams of Ethernet's size. Raises ConfigurationError if the protocol does not allow it."""
+        definition = protocol(self.protocol)
+        replicas = min(3, definition.max_replicas or 3)
+        config = loopback_config(replicas, self.protocol, service, sequencers=definition.usual_sequencers, durability=durability)
+        config = replace(config, limits=Limits(**limits), timeouts=Timeouts(request_timeout_ms=self.timeout_s * 1e3)).validate()
+        check(config)
+        return config
+
+
+class _Trial:
+    """A running cluster with its load generators."""
+
+    def __init__(self, settings: Settings, config: ClusterConfig, generators: Generators) -> None:
+        self.generators = generators
+        self._settings = settings
+        self._config = config
+
+    def capacity_ops_s(self) -> float:
+        """The throughput of one client in a closed loop, once the cluster answers promptly; 0 if no call succeeds."""
+        seconds = self._settings.capacity_s
+        self.generators.run("waiting for a prompt answer", None, probe)
+        load = partial(closed_loop, clients=1, tasks_each=_CAPACITY_TASKS, seconds=seconds)
+        [calls] = self.generators.run("measuring the capacity", seconds, load)
+        return throughput(calls)
+
+    def offer(self, loads: Sequence[tuple[float, float]]) -> tuple[float, list[Call]]:
+        """Measure the capacity, then offer each load in turn: seconds, and a multiple of the capacity. Returns capacity and calls."""
+        capacity = self.capacity_ops_s()
+        if not capacity:
+            raise LoadFailure("cannot measure the capacity: the new cluster completed no call")
+        phases = [Phase(seconds, multiple * capacity / _GENERATORS) for seconds, multiple in loads]
+        shares = [partial(open_loop, phases=phases, seed=f"{self._settings.seed}/{index}") for index in range(_GENERATORS)]
+        return capacity, list(chain(*self.generators.run("offering load", sum(phase.seconds for phase in phases), *shares)))
+
+    def views(self) -> dict[str, int | None]:
+        """The changes of leader, and the last view, which also counts reconciliations and failed attempts. None if no replica answers."""
+        replies = [metrics_or_none(self._config, index, self._settings.timeout_s) for index in range(self._config.n)]
+        return {name: max((metrics[name] for metrics in replies if metrics), default=None) for name in ("view_changes", "view")}
+
+
+@contextmanager
+def _trial(settings: Settings, config: ClusterConfig, progress: Progress, processes: int = _GENERATORS) -> Iterator[_Trial]:
+    with own_cluster(config, progress) as cluster, ExitStack() as stack:
+        connect: Callable[[], Client] = partial(ApiClient, config)
+        if config.service == _REDIS:
+            from stretto.lab.bench.redis import gateway_of  # needs the extra `redis`
+
+            connect = partial(RedisClient, stack.enter_context(gateway_of(cluster)).port, settings.timeout_s)
+        yield _Trial(settings, config, Generators(stack, processes, connect, progress))
+        refuse_the_dead(cluster, None)
+
+
+def steady_load(settings: Settings, progress: Progress, system: str, load: float) -> dict[str, Any]:
+    """One point of the curve of a `system`: "memory", "disk" or "redis". `load`, `offered` and `goodput` are multiples of the capacity."""
+    config = settings.config(_REDIS if system == "redis" else _WORK, "disk" if system == "disk" else "memory")
+    with _trial(settings, config, progress) as trial:
+        before, calls = trial.offer([(settings.seconds, load)])
+        after = trial.capacity_ops_s()
+        capacity = max(before, after)  # not the mean: a cluster that stays degraded would then look better
+        rates = steady_state(calls, settings.seconds, settings.timeout_s)
+        return {
+            "load": load,
+            "offered": rates["offered_ops_s"] / capacity,
+            "goodput": rates["goodput_ops_s"] / capacity,
+            "capacity_before_ops_s": before,
+            "capacity_after_ops_s": after,
+            **rates,
+            "longest_stall_s": longest_stall_s(calls, settings.seconds),
+            "calls": outcomes(calls),
+            **trial.views(),
+        }
+
+
+def spike(settings: Settings, progress: Progress) -> dict[str, Any]:
+    """How soon calls are prompt again after a spike, under a load below the capacity that goes on."""
+    began_s = settings.spike_s / 2
+    ended_s = began_s + settings.spike_s
+    with _trial(settings, settings.config(), progress) as trial:
+        capacity, calls = trial.offer([(began_s, _BASE_LOAD), (settings.spike_s, _SPIKE_LOAD), (settings.seconds, _BASE_LOAD)])
+        return {
+            "recovery_s": recovery_s(calls, ended_s, ended_s + settings.seconds),
+            "offered_in_spike": sum(began_s <= call.began_s < ended_s for call in calls) / settings.spike_s / capacity,
+            "offered_after": sum(call.began_s >= ended_s for call in calls) / settings.seconds / capacity,
+            "capacity_before_ops_s": capacity,
+            "capacity_after_ops_s": trial.capacity_ops_s(),
+            "longest_stall_s": longest_stall_s(calls, ended_s + settings.seconds),
+            "calls": outcomes(calls),
+            **trial.views(),
+        }
+
+
+def greedy(settings: Settings, progress: Progress) -> dict[str, Any]:
+    """The longest time for which a client gets no answer, while another process gathers many calls."""
+    seconds = 2 * settings.timeout_s
+    load = partial(gathered, calls=settings.greedy_calls, cpu_ms=_GREEDY_CPU_MS)
+    with _trial(settings, settings.config(), progress) as trial:
+        calls, probes = trial.generators.run("gathering calls", seconds, load, partial(probe, until_s=seconds))
+        return {"longest_wait_s": longest_stall_s(probes, probes[-1].ended_s), "calls": outcomes(calls), **trial.views()}
+
+
+def large_values(settings: Settings, progress: Progress) -> dict[str, Any]:
+    """How soon another client gets an answer after a burst of 1 MB writes; None if it gets none."""
+    seconds = settings.burst_s
+    burst = [partial(closed_loop, clients=CLIENTS_EACH, tasks_each=4, seconds=seconds, value_bytes=_LARGE_BYTES)] * _GENERATORS
+    with _trial(settings, settings.config(max_request_bytes=_LARGE_REQUEST_BYTES), progress, _GENERATORS + 1) as trial:
+        *writes, probes = trial.generators.run("writing 1 MB values", seconds, *burst, partial(probe, from_s=seconds, until_s=seconds))
+        answers = answer_times(probes)
+        return {"first_answer_s": answers[0] - seconds if answers else None, "calls": outcomes(list(chain(*writes))), **trial.views()}

@@ -1,0 +1,126 @@
+"""`stretto bench --overload`: what a cluster completes when it is offered more than it can do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any
+
+from stretto.cli.output import Fact, Progress, print_facts, print_table
+from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.lab.cli.bench.measurement import Measurement, Options, count, number, prefixed
+
+if TYPE_CHECKING:
+    from stretto.lab.bench.overload.experiments import Settings
+
+_CURVES = {"memory": (0.5, 0.9, 2, 10), "disk": (2, 10), "redis": (2, 10)}
+"""The parts that measure goodput, with their loads as multiples of the capacity."""
+PARTS = (*_CURVES, "spike", "greedy", "large")
+
+_MAX_SECONDS = 600
+
+
+def _parts(options: Options) -> list[str]:
+    names = PARTS if options["overload"] == "all" else [name.strip() for name in options["overload"].split(",")]
+    for name in names:
+        if name not in PARTS:
+            raise ConfigurationError(f"unknown part {name!r}: choose from {', '.join(PARTS)}", key="--overload")
+    return list(dict.fromkeys(names))
+
+
+def _settings(options: Options) -> Settings:
+    from stretto.lab.bench.overload.experiments import Settings
+
+    seconds = options["seconds"] if "seconds" in options["given"] else Settings.seconds
+    return Settings(protocol=options["protocol"], seed=options["seed"], seconds=seconds)
+
+
+def _check(options: Options) -> None:
+    parts, settings = _parts(options), _settings(options)
+    settings.config()
+    if not 2 * settings.timeout_s <= settings.seconds <= _MAX_SECONDS:
+        allowed = f"{2 * settings.timeout_s:g} (twice the timeout of a call) to {_MAX_SECONDS}"
+        raise ConfigurationError(f"{settings.seconds:g} is out of range: use {allowed}", key="--seconds")
+    if options["plot"] is not None and not _CURVES.keys() & parts:
+        raise ConfigurationError(f"these parts have no curve to draw: add one of {', '.join(_CURVES)}", key="--plot")
+    if "redis" in parts and not all(map(find_spec, ("hiredis", "lupa"))):
+        raise ConfigurationError("the part redis needs an extra: pip install 'stretto[redis]', or name other parts", key="--overload")
+
+
+def _measure(options: Options, progress: Progress) -> dict[str, Any]:
+    from stretto.lab.bench.machine import measured_on
+    from stretto.lab.bench.plots import plot_goodput
+
+    names, settings = _parts(options), _settings(options)
+    parts, failures = {}, {}
+    for position, name in enumerate(names, 1):
+        try:
+            parts[name] = _measure_part(name, settings, prefixed(f"{name} ({position} of {len(names)}): ", progress))
+        except StrettoError as error:
+            failures[name] = str(error)
+    if options["plot"] is not None and (curves := _curves(parts)):
+        plot_goodput(options["plot"], curves, f"Goodput under overload: {settings.protocol}")
+    return {**vars(settings), "parts": parts, "failures": failures, "measured_on": measured_on()}
+
+
+def _measure_part(name: str, settings: Settings, progress: Progress) -> Any:
+    from stretto.lab.bench.overload import experiments
+
+    if name in _CURVES:
+        return [experiments.steady_load(settings, prefixed(f"{load:g}x: ", progress), name, load) for load in _CURVES[name]]
+    return {"spike": experiments.spike, "greedy": experiments.greedy, "large": experiments.large_values}[name](settings, progress)
+
+
+def _curves(parts: dict[str, Any]) -> dict[str, list[dict[str, Any]]]:
+    return {name: points for name, points in parts.items() if name in _CURVES}
+
+
+def _show(found: dict[str, Any]) -> None:
+    rows = [
+        {
+            "part": name,
+            "capacity/s before, after": f"{number(point['capacity_before_ops_s'])}, {number(point['capacity_after_ops_s'])}",
+            "load": f"{point['load']:g}x",
+            "offered": f"{point['offered']:.2f}x",
+            "goodput": f"{point['goodput']:.0%}",
+            "longest stall s": number(point["longest_stall_s"], 2),
+            "view changes": point["view_changes"],
+        }
+        for name, points in _curves(found["parts"]).items()
+        for point in points
+    ]
+    if rows:
+        print_table(rows)
+    print_facts(_facts(found))
+
+
+def _facts(found: dict[str, Any]) -> Iterator[Fact]:
+    parts, machine = found["parts"], found["measured_on"]
+    if spike := parts.get("spike"):
+        load = f"{found['spike_s']:g} s at {spike['offered_in_spike']:.1f}x, then {spike['offered_after']:.2f}x"
+        yield "spike", f"back to normal after {load}: {_result(spike, 'recovery_s')}"
+    if greedy := parts.get("greedy"):
+        yield "greedy", f"longest wait beside {found['greedy_calls']:,} gathered calls: {_result(greedy, 'longest_wait_s')}"
+    if large := parts.get("large"):
+        yield "large", f"first answer after {found['burst_s']:g} s of 1 MB values: {_result(large, 'first_answer_s')}"
+    for name, error in found["failures"].items():
+        yield name, f"failed: {error}"
+    yield "settings", f"{found['protocol']}, loads of {found['seconds']:g} s, timeout {found['timeout_s']:g} s, seed {found['seed']}"
+    yield "machine", f"{count(machine['cores'], 'core')}, {machine['python']}"
+
+
+def _result(part: dict[str, Any], key: str) -> str:
+    time = "not within the run" if part[key] is None else f"{part[key]:.1f} s"
+    answered = f"{part['calls'].get('answered', 0):,} of {sum(part['calls'].values()):,} calls answered"
+    return f"{time} ({answered}; view changes: {number(part['view_changes'])})"
+
+
+OVERLOAD = Measurement(
+    what="a measurement of overload",
+    how="--overload",
+    asked_by=("overload",),
+    shared=("protocol", "seconds", "seed", "plot"),
+    check=_check,
+    measure=_measure,
+    show=_show,
+)
