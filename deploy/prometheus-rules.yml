@@ -20,7 +20,7 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: no call completes, because no sequencer answers."
+          summary: "{{ $labels.job }}: no call completes, because no sequencer answers, or its multicasts reach no replica."
       - alert: StrettoEndlessOperation
         expr: min by (job) (stretto_warning{kind="endless_operation"}) > 0
         for: 15s
@@ -45,12 +45,6 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }}: no call completes: clients wait, and nothing is committed."
-      - alert: StrettoNoMulticast
-        expr: min by (job) (stretto_warning{kind="no_multicast"}) > 0
-        for: 15s
-        labels: { severity: critical }
-        annotations:
-          summary: "{{ $labels.job }}: no call completes, because no replica hears multicasts; look at IGMP snooping in the switch."
       - alert: StrettoDifferentResults
         expr: min by (job) (stretto_warning{kind="different_results"}) > 0
         for: 15s
@@ -141,6 +135,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: the service has a mutable attribute whose changes a restart loses; stretto status names it."
+      - alert: StrettoNoMulticast
+        expr: max by (job) (stretto_warning{kind="no_multicast"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: no replica receives multicasts; look at IGMP snooping in the switch."
       - alert: StrettoHearsNoMulticast
         expr: max by (job) (stretto_warning{kind="hears_no_multicast"}) > 0
         for: 1m

@@ -158,9 +158,10 @@ def test_nobody_hears_multicasts(network, tmp_path, capsys):
     with cluster_on(network, tmp_path, "adaptive") as cluster:
         wait_for(lambda: all_well(cluster, capsys), "a healthy cluster")
         network.cut("snooping", [f"ip daddr {GROUP}"])
-        wait_for(lambda: everyone_says(cluster, "no_multicast", capsys), "all say that no multicast comes")
-        with stretto.connect(cluster.config) as client, pytest.raises(stretto.StrettoError):
-            client.within(1_000).call(KeyValueStore.put, b"key", b"value")
+        wait_for(lambda: "clients use unicast" in page(cluster.config, 0, "readyz")[1], "it says that no multicast comes")
+        wait_for(lambda: page(cluster.config, 0, "readyz")[0] == 200, "it is ready all the same")
+        with stretto.connect(cluster.config) as client:
+            client.within(60_000).call(KeyValueStore.put, b"key", b"value")
         network.mend("snooping")
         wait_for(lambda: all_well(cluster, capsys), "it is over")
 
@@ -202,6 +203,24 @@ def test_operations_that_nobody_commits(network, tmp_path, capsys, protocol):
 def test_each_kind_has_its_alert():
     assert alerts() in (DEPLOY / "prometheus-rules.yml").read_text(encoding="utf-8"), f"write this into the file:\n{alerts()}"
     assert [kind.severity for kind in KINDS] == sorted(kind.severity for kind in KINDS), "the critical ones come first"
+
+
+def warned_of(*changes, protocol="adaptive"):
+    """The warnings for members that are healthy apart from these metrics. Replica 0 leads."""
+    members = tuple(Member("127.0.0.1", 1 + address) for address in range(len(changes)))
+    healthy = {"status": "normal", "in_service": True, "leader": 0}
+    config = ClusterConfig(members[:3], protocol, sequencers=members[3:])
+    return warned(config, [{"state": "running", "metrics": healthy | change} for change in changes])
+
+
+@pytest.mark.parametrize(
+    ("protocol", "members", "kinds"),
+    [("adaptive", 3, ["no_multicast"]), ("multipaxos", 3, []), ("nopaxos", 4, ["no_sequencer", "no_multicast"])],
+)
+def test_dead_multicast_is_an_outage_only_with_sequencers(protocol, members, kinds):
+    found = warned_of(*[{"multicast_silence_s": 5.0}] * members, protocol=protocol)
+    assert [kind.name for kind, _ in found] == kinds
+    assert completes_calls(found) == is_whole(found) == (protocol != "nopaxos")
 
 
 def test_members_that_have_begun_separately_are_named():

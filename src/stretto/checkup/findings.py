@@ -106,9 +106,10 @@ def _losses(config: ClusterConfig, links: list[tuple[str, Link]]) -> Iterator[Fi
             yield Finding(f"{way}, {1 - link.answered:.0%} of the questions or answers are lost: look for a link that is full or broken")
         if config.multicast is not None and link.multicast is not None and link.multicast < _MOSTLY * link.answered:
             group = f"{config.multicast.group}, port {config.multicast.port}"
+            effect = f"{config.protocol} depends on them" if config.sequencers else "calls complete without them, but may be slower"
             yield Finding(
                 f"{way}, {1 - link.multicast:.0%} of the multicasts are lost: let switches and firewalls pass {group}, or set"
-                " multicast.interface, or leave out [multicast]"
+                f" multicast.interface, or leave out [multicast]; {effect}"
             )
 
 

@@ -197,10 +197,12 @@ def lost_state(seen: Seen) -> Iterator[str]:
         )
 
 
-@_kind("critical", "15s", "no call completes, because no sequencer answers.")
+@_kind("critical", "15s", "no call completes, because no sequencer answers, or its multicasts reach no replica.")
 def no_sequencer(seen: Seen) -> Iterator[str]:
     if seen.config.sequencers and not any(address >= seen.config.n for address in seen.answers):
         yield "no call completes: no sequencer answers"
+    elif seen.config.sequencers and _multicast_silence_s(seen) >= _STANDSTILL_SECONDS:
+        yield "no call completes: the sequencer sends requests by multicast, which reaches no replica"
 
 
 @_kind("critical", "15s", "no call completes, because an operation does not end; stretto status names it.")
@@ -224,17 +226,6 @@ def no_room(seen: Seen) -> Iterator[str]:
 def nothing_committed(seen: Seen) -> Iterator[str]:
     if seen.leader is not None and (waited_s := seen.answers[seen.leader].get("awaited_s", 0.0)) >= _STANDSTILL_SECONDS:
         yield f"no call completes: a client has asked for {waited_s:.1f} s, and {seen.name(seen.leader)}, which leads, commits nothing"
-
-
-@_kind("critical", "15s", "no call completes, because no replica hears multicasts; look at IGMP snooping in the switch.")
-def no_multicast(seen: Seen) -> Iterator[str]:
-    silences_s = [metrics.get("multicast_silence_s") or 0.0 for metrics in seen.replicas.values()]
-    if silences_s and min(silences_s) >= _STANDSTILL_SECONDS and seen.config.protocol not in _CLIENTS_ASK_THE_LEADER:
-        group = "" if seen.config.multicast is None else f" to {seen.config.multicast.group}"
-        yield (
-            f"no call completes: multicasts{group} have reached no replica for {min(silences_s):.1f} s, and clients send requests so; let"
-            " switches and firewalls pass them (IGMP snooping needs a querier), or leave out [multicast]"
-        )
 
 
 @_kind("critical", "15s", "calls fail, because the replicas return different results; stretto status gives the remedy.")
@@ -405,6 +396,17 @@ def mutable_attribute(seen: Seen) -> Iterator[str]:
         yield from map(mutable_attribute_warning, sorted(attributes))
 
 
+@_kind("warning", "15s", "no replica receives multicasts; look at IGMP snooping in the switch.")
+def no_multicast(seen: Seen) -> Iterator[str]:
+    if (silence_s := _multicast_silence_s(seen)) >= _STANDSTILL_SECONDS and seen.config.protocol not in _CLIENTS_ASK_THE_LEADER:
+        group = "" if seen.config.multicast is None else f" to {seen.config.multicast.group}"
+        effect = "" if seen.config.sequencers else ", so clients use unicast, which may be slower"
+        yield (
+            f"multicasts{group} have reached no replica for {_duration(silence_s)}{effect}: let switches and firewalls pass them (IGMP"
+            " snooping needs a querier), or leave out [multicast]"
+        )
+
+
 @_kind("warning", "1m", "multicasts do not reach a replica; look at IGMP snooping in the switch.")
 def hears_no_multicast(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
@@ -485,6 +487,11 @@ def _has_beginning(metrics: dict[str, Any]) -> bool:
 def _datagrams_arrive(seen: Seen, address: int) -> bool:
     """Whether all replicas that answer receive a member's datagrams. One is not enough: another may know that it has just exited."""
     return bool(seen.replicas) and all(address in metrics.get("datagram_peers", ()) for metrics in seen.replicas.values())
+
+
+def _multicast_silence_s(seen: Seen) -> float:
+    """For how many seconds no replica has received a multicast; 0 without a group."""
+    return min((metrics.get("multicast_silence_s") or 0.0 for metrics in seen.replicas.values()), default=0.0)
 
 
 def _duration(seconds: float) -> str:
