@@ -118,7 +118,7 @@ def test_calls_that_are_wrong(call: Callable[..., tuple[int, str, str]], argumen
 def test_status(cluster: LocalCluster, call: Callable[..., tuple[int, str, str]], capsys: pytest.CaptureFixture[str]) -> None:
     status, table, _ = call("status")
     assert status == 0
-    assert [line.split()[:4] for line in table.splitlines()[1:]] == [
+    assert [line.split()[:4] for line in table.splitlines()[1:4]] == [
         ["replica", str(index), f"127.0.0.1:{cluster.config.replicas[index].port}", "leader" if index == 0 else "follower"]
         for index in range(3)
     ]
@@ -147,7 +147,7 @@ def test_status_of_a_cluster_with_a_dead_replica(cluster: LocalCluster, call: Ca
         assert status == 1
         assert table.splitlines()[3].split()[3:] == ["silent", *"-------"]
         said = f"replica 2 at 127.0.0.1:{cluster.config.replicas[2].port} does not answer: Connection "
-        assert table.splitlines()[4] in (said + "refused", said + "reset by peer")  # the latter while the kernel closes its sockets
+        assert table.splitlines()[-1] in (said + "refused", said + "reset by peer")  # the latter while the kernel closes its sockets
     finally:
         cluster.start()
 

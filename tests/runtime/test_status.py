@@ -189,3 +189,14 @@ def test_a_replica_does_not_answer_for_another(monkeypatch):
     members = ask_members(CONFIG)
     assert [member["state"] for member in members] == ["silent", "running", "running"]
     assert members[0]["problem"].startswith("replica 1 answers at 127.0.0.1:")
+
+
+@pytest.mark.parametrize("share", [0.84, 0.0, None])
+def test_status_shows_the_share_of_the_latest_leader(share, capsys):
+    deposed = {"view": 3, "leader": 0, "one_round_trip_share": 1.0}
+    answers = members(deposed, {"one_round_trip_share": share}, {})
+    show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=True)
+    assert msgspec.json.decode(capsys.readouterr().out)["one_round_trip_share"] == share
+    show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=False)
+    lines = [line.strip() for line in capsys.readouterr().out.splitlines() if "round trip" in line]
+    assert lines == ([] if share is None else [f"one round trip: {share:.0%} of recent requests"])
