@@ -10,7 +10,7 @@ from statistics import mean
 import pytest
 
 from stretto.core.state_machine import NullMachine
-from stretto.lab.simulation.network import Delay, Links
+from stretto.lab.simulation.network import GROUP, Delay, DirectNetwork, Links
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.protocols.adaptive import ADAPTIVE
@@ -51,6 +51,13 @@ def share(replica):
     return replica.metrics()["one_round_trip_share"]
 
 
+def simulated_share(**changes):
+    settings = {"clients": 8, "sessions": 8, "operations": 600, "think_ns": MS // 2, **changes}
+    simulation = Simulation(SimulationSpec("adaptive", checks=False, seed=1, **settings), ADAPTIVE)
+    simulation.run()
+    return share(simulation.lifecycle.replicas[0].node)
+
+
 CONDITIONS = {
     "ordered": {},
     "0.3% reordered": {"links": Links(reorder=0.003), "think_ns": 0},
@@ -69,10 +76,24 @@ CONDITIONS = {
 @pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.thorough)])
 @pytest.mark.parametrize("condition", CONDITIONS)
 def test_share_is_within_five_points_of_the_clients_count(took_one_round_trip, condition, replicas):
-    settings = {"clients": 8, "sessions": 8, "operations": 600, "think_ns": MS // 2, **CONDITIONS[condition]}
-    simulation = Simulation(SimulationSpec("adaptive", replicas=replicas, checks=False, seed=1, **settings), ADAPTIVE)
-    simulation.run()
-    assert share(simulation.lifecycle.replicas[0].node) == pytest.approx(mean(took_one_round_trip), abs=0.05)
+    reported = simulated_share(replicas=replicas, **CONDITIONS[condition])
+    assert reported == pytest.approx(mean(took_one_round_trip), abs=0.05)
+
+
+@pytest.mark.parametrize("skew_ns", [25, 20_000])
+def test_share_is_true_while_clients_fall_back_to_unicast(took_one_round_trip, monkeypatch, skew_ns):
+    carry, dropped = DirectNetwork.carry, []
+
+    def carry_only_unicast(network, leaves_ns, source, destination, *arguments):
+        if destination == GROUP:
+            dropped.append(source)
+        else:
+            carry(network, leaves_ns, source, destination, *arguments)
+
+    monkeypatch.setattr(DirectNetwork, "carry", carry_only_unicast)
+    reported = simulated_share(links=Links(skew=Delay("uniform", 0, skew_ns)))
+    assert dropped
+    assert reported == pytest.approx(mean(took_one_round_trip), abs=0.05)
 
 
 @pytest.mark.parametrize("replying", list(permutations(range(3))))
