@@ -32,18 +32,19 @@ class Batch:
 
     def admit(self, call: Call) -> bool:
         """Reserve space for a call. Returns False if it has to wait for another request."""
-        free_bytes = self._free_bytes - len(call.operation) - OPERATION_BYTES
-        if call.begun_ns > self.latest_ns or self._calls == self._max_calls or (free_bytes < 0 and self._calls):
-            return False
-        self._free_bytes = free_bytes
-        self._calls += 1
-        return True
+        return bool(self.fill_from(deque([call])))
 
     def fill_from(self, calls: deque[Call]) -> list[Call]:
-        """Remove and return the first calls, as many as are admitted."""
-        taken = []
-        while calls and self.admit(calls[0]):
+        """Remove and return the first calls, as many as there is space for."""
+        taken: list[Call] = []
+        for _ in range(min(len(calls), self._max_calls - self._calls)):
+            call = calls[0]
+            free_bytes = self._free_bytes - len(call.operation) - OPERATION_BYTES
+            if call.begun_ns > self.latest_ns or (free_bytes < 0 and (taken or self._calls)):
+                break
+            self._free_bytes = free_bytes
             taken.append(calls.popleft())
+        self._calls += len(taken)
         return taken
 
 

@@ -65,11 +65,14 @@ class CallQueue:
 
         A call stays while a call of its order is `outstanding`, or while it is younger than `min_age_ns`.
         """
-        if not (min_age_ns or self._queued or self._started) and (self.count == 1 or self._batching.fits(self._calls)):
-            calls = without_cancelled(self._calls)
-            self.count -= len(self._calls)
-            self._calls.clear()
-            return calls
+        if not (min_age_ns or self._queued or self._started or self._shed):  # two shortcuts for the usual cases
+            if self.count == 1:
+                call, self.count = self._calls.pop(), 0
+                return [] if call.is_cancelled is not None and call.is_cancelled() else [call]
+            if self._batching.fits(self._calls):
+                calls, self.count = without_cancelled(self._calls), 0
+                self._calls.clear()
+                return calls
         while True:
             batch = self._batching.new_batch(now_ns - min_age_ns)
             calls = self._take_started(batch, outstanding, now_ns) if self._started else []
