@@ -28,6 +28,7 @@ NOT_FOR_REPLICAS = {
     "ResultReply",
     "QueryReply",
     "Published",
+    "WaitingReply",
     "Delay",
     "Reply",
     "SpeculativeReply",

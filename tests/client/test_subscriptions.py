@@ -227,15 +227,13 @@ def test_a_subscription_is_closed_if_its_caller_is_cancelled_before_the_block() 
 
 
 def test_a_wait_for_an_event_may_be_infinite() -> None:
-    loop, event = SharedLoop(), Event("orders", None, 1, 0, b"")
-    events = Subscription(loop, lambda begun, take, fail: Mock(wants_more=take([event])), lambda: None)
-    later = threading.Timer(0.05, loop.run_until_complete, [asyncio.sleep(0)])
+    events, event = Subscription(Mock(), Mock(), lambda: None), Event("orders", None, 1, 0, b"")
+    later = threading.Timer(0.05, events._take, [[event]])
     later.start()
     try:
         assert events.wait(float("inf")) == event
     finally:
         later.join()
-        loop.close()
 
 
 def test_a_short_timeout_ends_no_idle_subscription(processes: Start) -> None:
@@ -343,7 +341,7 @@ def test_an_event_is_not_skipped_if_the_system_refuses_the_thread_that_decodes_i
 
     config = config_of("unreplicated", 1)
     processes(config)
-    monkeypatch.setattr("stretto.client.subscription._value", refuse)
+    monkeypatch.setattr("stretto.client.event_client._value", refuse)
     with stretto.connect(config) as cluster, cluster.subscribe() as events:
         cluster.call(Shop.remark, "deep")
         with pytest.raises(EventsMissed, match="new thread"):

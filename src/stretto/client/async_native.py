@@ -12,14 +12,14 @@ from typing import Any
 
 from stretto.client.calls import other_life
 from stretto.client.connection import CLOSED, UNUSED_CHECK_S, AsyncConnection, aborted_error, closed_error, running_loop
+from stretto.client.event_client import EventClients, EventFeed, WakeupFeed, source_of
 from stretto.client.late import Observers
-from stretto.client.subscription import AsyncSubscription, Event, Feed, source_of
+from stretto.client.subscription import AsyncSubscription, Event, Feed, Interest
 from stretto.client.timeouts import at_most
 from stretto.core.errors import ClusterClosed, StrettoError
 from stretto.replication.messages import LateReply
 from stretto.runtime.client_host import ClientHost, ClientState, logger
 from stretto.runtime.forking import inherited
-from stretto.runtime.sockets import open_client_sockets
 
 _MIN_EARLY_CALLS = 32
 """The fewest calls that are worth a request of their own before the loop iteration ends."""
@@ -34,6 +34,7 @@ class AsyncNativeConnection(AsyncConnection):
         self._definition = state.definition
         self._client = ClientHost.open(state, self._loop, failed=self._on_bug)
         self._observers = Observers(self._loop, state.definition, self._client, lambda: None)
+        self._event_clients = EventClients(self._loop)
         self._subscriptions: list[AsyncSubscription] = []
         self._beginning: list[AsyncSubscription] = []  # those for which calls may have to wait
         self._outstanding: set[asyncio.Future[bytes]] = set()
@@ -75,13 +76,20 @@ class AsyncNativeConnection(AsyncConnection):
         return await self._observers.read(operation, max_age_s)
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> AsyncSubscription:
-        self._check_open()
-        source = source_of(self._definition, self._client, observer, self._client.timeout_ns)
-        subscription = AsyncSubscription(partial(Feed, self._loop, source, open_client_sockets(source.config), topics, after))
-        self._subscriptions = [*(other for other in self._subscriptions if not other.is_closed), subscription]
+        subscription = self._subscribe(partial(EventFeed, topics, after), observer)
         if observer is None:
             self._beginning.append(subscription)
             self._drop_begun()
+        return subscription
+
+    def wakeups(self, interest: Interest) -> AsyncSubscription:
+        return self._subscribe(partial(WakeupFeed, interest), None)
+
+    def _subscribe(self, make_feed: Callable[..., Feed], observer: str | None) -> AsyncSubscription:
+        self._check_open()
+        client = self._event_clients.get(source_of(self._definition, self._client, observer, self._client.timeout_ns))
+        subscription = AsyncSubscription(partial(make_feed, client))
+        self._subscriptions = [*(other for other in self._subscriptions if not other.is_closed), subscription]
         return subscription
 
     def _drop_begun(self) -> None:
@@ -141,6 +149,8 @@ class AsyncNativeConnection(AsyncConnection):
             self._abort_calls(CLOSED)
         with suppress(RuntimeError):
             self._observers.close()
+        with suppress(RuntimeError):
+            self._event_clients.close()
         for subscription in self._subscriptions:
             with suppress(RuntimeError):
                 subscription.close()

@@ -19,7 +19,7 @@ import msgspec
 from stretto.core.errors import ClusterClosed, OutcomeUnknown, StrettoError
 
 if TYPE_CHECKING:
-    from stretto.client.subscription import AsyncSubscription, Event, Subscription
+    from stretto.client.subscription import AsyncSubscription, Event, Interest, Subscription
     from stretto.replication.messages import LateReply
 
 R = TypeVar("R")
@@ -107,6 +107,9 @@ class Connection(BaseConnection, Protocol):
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> Subscription:
         """Subscribe, and wait until the subscription has begun."""
 
+    def wakeups(self, interest: Interest) -> Subscription:
+        """See `Cluster.wakeups`."""
+
 
 class AsyncConnection(BaseConnection, Protocol):
     """A connection that the tasks of one event loop share."""
@@ -119,3 +122,6 @@ class AsyncConnection(BaseConnection, Protocol):
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> AsyncSubscription:
         """Subscribe without waiting."""
+
+    def wakeups(self, interest: Interest) -> AsyncSubscription:
+        """See `Cluster.wakeups`."""

@@ -12,14 +12,14 @@ from threading import get_ident
 from typing import Any, TypeVar, cast
 
 from stretto.client.connection import CLOSED, Connection, aborted_error, closed_error
+from stretto.client.event_client import EventClient, EventFeed, WakeupFeed, source_of
 from stretto.client.network_thread import NetworkThread
-from stretto.client.subscription import Event, Feed, Subscription, source_of
+from stretto.client.subscription import Event, Feed, Interest, Subscription
 from stretto.client.waiter import StartedCall
 from stretto.core.errors import ClusterClosed, ClusterUnavailable, StrettoError
 from stretto.replication.messages import LateReply
 from stretto.runtime.client_host import ClientState, logger
 from stretto.runtime.shared_loop import SharedLoop
-from stretto.runtime.sockets import open_client_sockets
 
 R = TypeVar("R")
 
@@ -114,23 +114,36 @@ class NativeConnection(Connection):
         return cast(LateReply, self._run(NetworkThread.read_late, operation, max_age_s))
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> Subscription:
+        return self._subscribe(partial(EventFeed, topics, after), observer)
+
+    def wakeups(self, interest: Interest) -> Subscription:
+        return self._subscribe(partial(WakeupFeed, interest), None)
+
+    def _subscribe(self, make_feed: Callable[..., Feed], observer: str | None) -> Subscription:
         self._check_may_wait()
         source = source_of(self._definition, self._client, observer, self._client.timeout_ns)
-        sockets = open_client_sockets(source.config)
+        made: Subscription | None = None
+        is_abandoned = False
 
-        def make(loop: SharedLoop) -> Subscription:
-            return Subscription(loop, partial(Feed, loop, source, sockets, topics, after), self._check_may_wait)
+        def make(loop: SharedLoop, client: EventClient) -> Subscription:
+            nonlocal made
+            made = Subscription(loop, partial(make_feed, client), self._check_may_wait)
+            if is_abandoned:
+                made.close()
+            return made
 
         try:
-            subscription: Subscription = self._run(NetworkThread.subscribe, make)
-        except StrettoError:
-            sockets.close()
-            self._check_open()
+            subscription: Subscription = self._run(NetworkThread.subscribe, source, make)
+            if not subscription.wait_until_begun(source.config.timeouts.request_timeout_ms / 1_000):
+                who = "replica" if observer is None else f"observer at {observer}"
+                raise ClusterUnavailable(f"no {who} answered; there is no subscription")
+        except BaseException as error:  # also of a signal handler: a waiter that stayed in its queue would delay the others
+            is_abandoned = True
+            if made is not None:
+                made.close()
+            if isinstance(error, StrettoError):
+                self._check_open()
             raise
-        if not subscription.wait_until_begun(source.config.timeouts.request_timeout_ms / 1_000):
-            subscription.close()
-            who = "replica" if observer is None else f"observer at {observer}"
-            raise ClusterUnavailable(f"no {who} answered; there is no subscription")
         return subscription
 
     def metrics(self) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 from stretto.client.calls import other_life
 from stretto.client.connection import CLOSED, UNUSED_CHECK_S, closed_error
 from stretto.client.driver import Driver
+from stretto.client.event_client import EventClient, EventClients, Source
 from stretto.client.late import Observers
 from stretto.client.subscription import Subscription
 from stretto.core.errors import ClusterUnavailable, StrettoError
@@ -58,6 +59,7 @@ class NetworkThread(Thread):
         self.why_stopped: str | None = None
         self._owner = owner
         self._observers = Observers(self.loop, state.definition, self.client, self.driver.take_over)
+        self._event_clients = EventClients(self.loop)
         self._subscriptions: list[Subscription] = []
         self._reads: set[asyncio.Task[None]] = set()
         self._batch = 0  # the number of the next batch of jobs
@@ -132,9 +134,14 @@ class NetworkThread(Thread):
         self._reads.add(task)
         task.add_done_callback(self._reads.discard)
 
-    def subscribe(self, done: Callable[[Any], None], make: Callable[[SharedLoop], Subscription]) -> None:
+    def subscribe(self, done: Callable[[Any], None], source: Source, make: Callable[[SharedLoop, EventClient], Subscription]) -> None:
         """Make a subscription that ends with this thread at the latest."""
-        subscription = make(self.loop)
+        try:
+            client = self._event_clients.get(source)
+        except Exception as error:
+            done(error)
+            return
+        subscription = make(self.loop, client)
         self._subscriptions = [*(other for other in self._subscriptions if not other.is_closed), subscription]
         done(subscription)
 
@@ -176,6 +183,7 @@ class NetworkThread(Thread):
         self.why_stopped = self.why_stopped or "its thread ended"
         self.driver.close()
         self._observers.close()
+        self._event_clients.close()
         for subscription in self._subscriptions:
             subscription.end(closed_error(self.why_stopped))
         for task in list(self._reads):

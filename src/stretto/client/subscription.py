@@ -7,36 +7,17 @@ import os
 from collections import deque
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Any, NamedTuple, TypeAlias
-
-import msgspec
-from msgspec.structs import replace
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from stretto.client.waiter import Changes, Look
-from stretto.core.config import ClusterConfig
-from stretto.core.errors import ClusterReset, ConfigurationError, EventsMissed, StrettoError
-from stretto.core.http import host_and_port
-from stretto.core.membership import Membership
-from stretto.core.node import Message
-from stretto.core.protocol import ProtocolDefinition
-from stretto.replication.messages import MadeEvents
-from stretto.replication.subscribing import Subscriber
-from stretto.runtime.client_host import ClientHost
-from stretto.runtime.host import NodeHost
+from stretto.core.errors import StrettoError
 from stretto.runtime.shared_loop import SharedLoop
-from stretto.runtime.sockets import NodeSockets
-from stretto.services.threads import on_own_stack
 
 _MOST_WAITING = 10_000
 """The number of events that may be queued for the program before the subscription stops fetching."""
 
 _LAST_POSITION = (1 << 62) - 1
 """The greatest log position that a message can carry."""
-
-_RETRANSMISSIONS = 20
-"""The least time that a subscription waits for each replica, as a multiple of `client_retransmit_ms`: two of its intervals of asking."""
-
-_decode = msgspec.msgpack.Decoder().decode
 
 
 class Event(NamedTuple):
@@ -67,112 +48,35 @@ def check_subscription(topics: Sequence[str], after: Event | int | None) -> None
         topic.encode()
 
 
-def _value(encoded: bytes) -> Any:
-    """Decode an event's value. An operation may nest it deeper than this thread's stack allows."""
-    try:
-        return _decode(encoded)
-    except RecursionError:
-        return on_own_stack(_decode, encoded)
+class Interest(NamedTuple):
+    """What a caller of `Cluster.wakeups` waits for."""
+
+    topic: str
+    queue: str | None  # the name that it shares with the callers that want the same thing; None if it competes with nobody
+    since_ns: int  # when it began to wait, by `time.monotonic_ns`
 
 
-class Source(NamedTuple):
-    """How to reach the replicas or the observer that send events. `client`: the program's client, which is told of membership changes."""
-
-    config: ClusterConfig
-    message_types: Sequence[type[Message]]
-    client: ClientHost
-
-
-def source_of(definition: ProtocolDefinition, client: ClientHost, observer: str | None, timeout_ns: int = 0) -> Source:
-    """Where events come from: the members, or the observer at this `HOST:PORT`. Raises ConfigurationError.
-
-    The source's `request_timeout_ms` is raised to `timeout_ns`, and to the time that it takes to ask each replica in turn.
-    """
-    config, message_types = client.config, definition.message_types
-    if observer is not None:
-        if definition.observer is None:
-            raise ConfigurationError(f"a cluster with the protocol {config.protocol} has no observers", key="observer")
-        config, message_types = config.observed_at(host_and_port(observer, "observer")), definition.observer.message_types
-    timeouts = config.timeouts
-    timeout_ms = max(timeouts.request_timeout_ms, timeout_ns / 1e6, config.n * _RETRANSMISSIONS * timeouts.client_retransmit_ms)
-    return Source(replace(config, timeouts=replace(timeouts, request_timeout_ms=timeout_ms)), message_types, client)
+FIRST = Event("", "first", 0, 0, b"")
+"""A wakeup: the caller has become first in its wait queue."""
+SUBSCRIBED = Event("", "subscribed", 0, 0, b"")
+"""A wakeup after FIRST: the topic's events follow from now on."""
+BEHIND = Event("", "behind", 0, 0, b"")
+"""A wakeup: another caller has waited longer, and no events follow."""
 
 
-class Feed:
-    """The node of a subscription, on an event loop; all methods are called there.
-
-    `begun()` is called once the feed is sure to deliver all later commits. `take(events)` delivers events, and returns whether more are
-    wanted now. `fail(error)` is called when no more events will come.
-    """
-
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        source: Source,
-        sockets: NodeSockets,
-        topics: Sequence[str],
-        after: Event | int | None,
-        begun: Callable[[], None],
-        take: Callable[[list[Event]], bool],
-        fail: Callable[[StrettoError], None],
-    ) -> None:
-        self._seen = after if isinstance(after, Event) else None
-        self._take, self._fail = take, fail
-        self._has_ended = False
-        config, message_types, self._client = source
-        position, life = (after.position - 1, after.life) if isinstance(after, Event) else (after, b"")
-        self._host = NodeHost(
-            loop, config, message_types, sockets, member=None, report=lambda *_: None, succeeded=self._follow, failed=self._on_failure
-        )
-        self._subscriber = Subscriber(self._host, config, topics, position, life, begun, self._on_events, self._on_end)
-        self._host.start(self._subscriber)
-
-    def _follow(self, membership: Membership) -> None:
-        """Follow a change of members and tell the client, which would not learn of it if the program makes no calls."""
-        self._host.follow(membership)
-        self._client.tell(membership)
-
-    def _on_events(self, made: Sequence[tuple[int, MadeEvents]]) -> bool:
-        if self._has_ended:
-            return False
-        life, seen = self._subscriber.life, self._seen
-        events: list[Event] = []
-        for position, several in made:
-            for number, topic, value in several:
-                try:
-                    if seen is None or (position, number) > (seen.position, seen.number):
-                        events.append(Event(topic, _value(value), position, number, life))
-                except Exception as error:  # also if the system refuses memory or a thread
-                    if events:
-                        self._take(events)
-                    self._end_as_missed(f"event {number} at position {position}, of {topic!r}, cannot be decoded ({error})")
-                    return False
-        return self._take(events)
-
-    def _on_failure(self, error: BaseException) -> None:
-        """The node has failed, as for lack of memory. It may count events as delivered that were not."""
-        self._end_as_missed(f"the subscription has failed ({error!r})")
-
-    def _end_as_missed(self, why: str) -> None:
-        self._on_end(EventsMissed(f"{why}; subscribe from now on, and then read the state"))
-
-    def _on_end(self, error: StrettoError) -> None:
-        self._client.resets += isinstance(error, ClusterReset)
-        self._has_ended = True
-        self._fail(error)
+class Feed(Protocol):
+    """Delivers the events of one subscription, on an event loop; all methods are called there."""
 
     def go_on(self) -> None:
         """Resume fetching events."""
-        if not self._has_ended:
-            self._subscriber.go_on()
 
     def close(self) -> None:
         """Stop fetching events."""
-        self._host.close()
 
 
 MakeFeed: TypeAlias = Callable[[Callable[[], None], Callable[[list[Event]], bool], Callable[[StrettoError], None]], Feed]
-"""Makes a feed that calls these functions: `begun`, `take` and `fail`."""
+"""Makes a feed that calls three functions. `begun()`: it is sure to deliver all later commits. `take(events)` delivers events, and returns
+whether more are wanted now. `fail(error)`: no more events will come."""
 
 
 class Subscription:
@@ -186,7 +90,7 @@ class Subscription:
     more, ClusterReset if the cluster was started anew, ClusterUnavailable if no replica answers for long, and ClusterClosed if the cluster
     was closed, or if this thread may not wait.
 
-    `check_may_wait` raises in that last case: in the network thread, and in the child of a fork.
+    `check_may_wait` raises in that last case: in the network thread, and in the child of a fork. The constructor runs in `loop`.
     """
 
     def __init__(self, loop: SharedLoop, make: MakeFeed, check_may_wait: Callable[[], None]) -> None:
@@ -197,12 +101,7 @@ class Subscription:
         self._changes = Changes()
         self._error: StrettoError | None = None
         self.is_closed = self._is_full = self._has_begun = False
-        self._feed: Feed | None = None
-        loop.post(self._begin, make)
-
-    def _begin(self, make: Callable[..., Feed]) -> None:
-        if not self.has_ended:
-            self._feed = make(self._begun, self._take, self.fail)
+        self._feed = make(self._begun, self._take, self.fail)
 
     def _begun(self) -> None:
         self._has_begun = True
@@ -225,7 +124,6 @@ class Subscription:
     def _go_on(self) -> None:
         if self._is_full and not self._events:
             self._is_full = False
-            assert self._feed is not None
             self._feed.go_on()
 
     @property
@@ -269,16 +167,12 @@ class Subscription:
         if os.getpid() == self._pid and not self.is_closed:
             self.is_closed = True
             self._changes.tell()
-            self._loop.post(self._end)
+            self._loop.post(self._feed.close)
 
     def end(self, error: StrettoError) -> None:
         """Fail the subscription and close its feed, because the event loop is ending."""
         self.fail(error)
-        self._end()
-
-    def _end(self) -> None:
-        if self._feed is not None:
-            self._feed.close()
+        self._feed.close()
 
     def __enter__(self) -> Subscription:
         return self

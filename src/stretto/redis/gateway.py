@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from stretto.client.subscription import Event, Feed, source_of
+from stretto.client.event_client import EventClient, EventFeed, source_of
+from stretto.client.subscription import Event, Feed
 from stretto.core.config import ClusterConfig, is_ipv4
 from stretto.core.errors import ClusterReset, ConfigurationError, StrettoError
 from stretto.core.protocol import ProtocolDefinition
@@ -36,7 +37,6 @@ from stretto.runtime.accepting import Server, allow_connections, allowed_connect
 from stretto.runtime.client_host import ClientHost
 from stretto.runtime.metrics import metrics_or_none
 from stretto.runtime.ports import user_of
-from stretto.runtime.sockets import open_client_sockets
 from stretto.services.service import ServiceCodec
 
 if TYPE_CHECKING:
@@ -285,7 +285,7 @@ class Gateway:
                 fail(error)
 
         source = source_of(self._definition, self._host, None)
-        return Feed(asyncio.get_running_loop(), source, open_client_sockets(source.config), (NEWS,), None, begun, take, end)
+        return EventFeed((NEWS,), None, EventClient(asyncio.get_running_loop(), source), begun, take, end)
 
     def _wants_news(self) -> bool:
         return bool(self.waiting.count or self.subscriptions or self.unanswered.has_subscriptions)

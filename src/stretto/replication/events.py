@@ -16,13 +16,16 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
-from typing import Any
+from typing import Any, TypeAlias
+
+from msgspec.structs import replace
 
 from stretto.core.node import Address, Message
-from stretto.replication.messages import MadeEvents, Published, Subscribe
+from stretto.replication.messages import MadeEvents, Published, Subscribe, Waiting
 from stretto.replication.news import News
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import EventHistory, Outcome
+from stretto.replication.wait_queues import WaitQueues
 
 _KEPT_BYTES = 16_777_216
 """The bytes of events that a replica keeps."""
@@ -38,25 +41,28 @@ _MOST_SUBSCRIBERS = 1_024
 _EXPIRY = 100
 """The interval at which silent subscribers are dropped, as a multiple of `client_retransmit_ms`. A live one asks ten times as often."""
 
+Stream: TypeAlias = tuple[Address, int]
+"""Identifies a subscriber: its client, and `Subscribe.stream`."""
+
 
 class Subscribers:
     """The subscribers that wait for events, each with its request. Dropping a live one only delays its events until it asks again."""
 
     def __init__(self) -> None:
-        self._requests: dict[Address, Subscribe] = {}  # oldest first
-        self._by_topic: dict[str | None, set[Address]] = {}  # under None, the subscribers of all topics
-        self._silent: set[Address] = set()  # since the last `expire`
+        self._requests: dict[Stream, Subscribe] = {}  # oldest first
+        self._by_topic: dict[str | None, set[Stream]] = {}  # under None, the subscribers of all topics
+        self._silent: set[Stream] = set()  # since the last `expire`
 
-    def __iter__(self) -> Iterator[Address]:
+    def __iter__(self) -> Iterator[Stream]:
         return iter(self._requests)
 
     def __len__(self) -> int:
         return len(self._requests)
 
-    def __getitem__(self, subscriber: Address) -> Subscribe:
+    def __getitem__(self, subscriber: Stream) -> Subscribe:
         return self._requests[subscriber]
 
-    def add(self, subscriber: Address, request: Subscribe) -> None:
+    def add(self, subscriber: Stream, request: Subscribe) -> None:
         """Add a subscriber that is not waiting yet. If there are too many, drop the oldest."""
         if len(self._requests) >= _MOST_SUBSCRIBERS:
             self.discard(next(iter(self._requests)))
@@ -64,7 +70,7 @@ class Subscribers:
         for topic in request.topics or (None,):
             self._by_topic.setdefault(topic, set()).add(subscriber)
 
-    def discard(self, subscriber: Address) -> None:
+    def discard(self, subscriber: Stream) -> None:
         """Remove a subscriber, if it is waiting."""
         request = self._requests.pop(subscriber, None)
         if request is None:
@@ -75,7 +81,7 @@ class Subscribers:
             if not self._by_topic[topic]:
                 del self._by_topic[topic]
 
-    def of_topics(self, topics: Iterable[str]) -> list[Address]:
+    def of_topics(self, topics: Iterable[str]) -> list[Stream]:
         """The subscribers of any of these topics."""
         return sorted({subscriber for topic in (None, *topics) for subscriber in self._by_topic.get(topic, ())})
 
@@ -109,6 +115,7 @@ class Events(Part):
         self.start = self.state.committed  # a new member brings the state that it had as an observer, but no events
         self.history: list[tuple[int, MadeEvents]] = []
         self.subscribers = Subscribers()
+        self._wait_queues = WaitQueues(self.port, shared.config, self.group)
         self._latest: dict[str, int] = {}  # by topic, the position of its last event in the history
         self._unwanted: tuple[int, MadeEvents] | None = None  # no subscriber waits for the uncommitted events up to these
         self._bytes = 0
@@ -118,7 +125,7 @@ class Events(Part):
         self._timeout_ns = shared.config.timeouts.ns("request_timeout")
         self._interval_ns = shared.config.timeouts.ns("conflict_interval")
         self._expiry_ns = _EXPIRY * shared.config.timeouts.ns("client_retransmit")
-        self.handlers = {Subscribe: self.on_subscribe}
+        self.handlers = {Subscribe: self.on_subscribe, Waiting: self.on_waiting}
         self.timers = {"events": self.on_timer, "subscribers": self._expire_subscribers}
         self.state.keeps_events = True
 
@@ -201,41 +208,54 @@ class Events(Part):
         self._latest = {}
         self._bytes = 0
         self.take(later)
-        for subscriber, wanted in waiting:
-            self.on_subscribe(subscriber, wanted)
+        for (client, _), wanted in waiting:
+            self.on_subscribe(client, wanted)
 
     def on_subscribe(self, source: Address, message: Subscribe) -> None:
         """Send the events after a position. If there are none yet, say so, and send them when they are committed."""
         if self.group.successor is not None:
             return self.group.redirect(source)
-        self.subscribers.discard(source)
+        subscriber = source, message.stream
+        self.subscribers.discard(subscriber)
         after = self.state.committed if message.after is None else message.after
         if after < self.start:
-            return self.port.send(source, Published(message.number, self.group.life, self.group.leader, None, ()))
-        if not self._tell(source, Subscribe(message.number, after, message.topics)):
+            return self._reply(subscriber, message, None)
+        if not self._tell(subscriber, replace(message, after=after)):
             last = max(after, self.state.committed)  # the subscriber has missed nothing up to here
-            self._add_subscriber(source, Subscribe(message.number, last, message.topics))
+            self._add_subscriber(subscriber, replace(message, after=last))
             if self._cut_off_ns() < self._timeout_ns:
-                self.port.send(source, Published(message.number, self.group.life, self.group.leader, last, ()))
+                self._reply(subscriber, message, last)
         return None
 
-    def _add_subscriber(self, subscriber: Address, wanted: Subscribe) -> None:
+    def on_waiting(self, source: Address, message: Waiting) -> None:
+        """Serve the wait queues, unless the client should look for another replica."""
+        if self.group.successor is not None:
+            self.group.redirect(source)
+        elif self._cut_off_ns() < self._timeout_ns:
+            self._wait_queues.on_waiting(source, message)
+
+    def _reply(self, subscriber: Stream, request: Subscribe, last: int | None, events: Sequence[tuple[int, MadeEvents]] = ()) -> None:
+        client, stream = subscriber
+        self.port.send(client, Published(request.number, self.group.life, self.group.leader, last, tuple(events), stream))
+
+    def _add_subscriber(self, subscriber: Stream, wanted: Subscribe) -> None:
         if not self.subscribers:
             self.port.set_timer("subscribers", self._expiry_ns)
         self.subscribers.add(subscriber, wanted)
         self._unwanted = None
         self._hasten_if_wanted()
 
-    def _tell(self, subscriber: Address, wanted: Subscribe) -> bool:
+    def _tell(self, subscriber: Stream, wanted: Subscribe) -> bool:
         """Send a subscriber the events that it wants. Returns whether there are any; then it has to ask for the next."""
         assert wanted.after is not None
         if wanted.topics and all(self._latest.get(topic, 0) <= wanted.after for topic in wanted.topics):
             return False
+        topics = set(wanted.topics)
         found: list[tuple[int, MadeEvents]] = []
         size, last = 0, self.state.committed
         for place in range(bisect_right(self.history, wanted.after, key=itemgetter(0)), len(self.history)):
             position, events = self.history[place]
-            chosen = tuple(event for event in events if not wanted.topics or event[1] in wanted.topics)
+            chosen = tuple(event for event in events if not topics or event[1] in topics)
             if chosen:
                 found.append((position, chosen))
                 size += _size(found[-1])
@@ -244,7 +264,7 @@ class Events(Part):
                     break
         if not found:
             return False
-        self.port.send(subscriber, Published(wanted.number, self.group.life, self.group.leader, last, tuple(found)))
+        self._reply(subscriber, wanted, last, found)
         return True
 
     def metrics(self) -> dict[str, Any]:
@@ -253,7 +273,7 @@ class Events(Part):
 
     def snapshot(self) -> Any:
         """See `Part`."""
-        return [self.start, self.history, self.subscribers.snapshot(), self._hastens]
+        return [self.start, self.history, self.subscribers.snapshot(), self._hastens, self._wait_queues.snapshot()]
 
 
 def _size(made: tuple[int, MadeEvents]) -> int:

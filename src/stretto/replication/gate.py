@@ -63,6 +63,7 @@ from stretto.replication.messages import (
     Upgrade,
     ViewBegins,
     ViewEntered,
+    Waiting,
     Wake,
     Written,
     WrittenReply,
@@ -150,6 +151,7 @@ COMMON_RULES: Rules = {
     GetResult: Rule(FROM_CLIENT, IN_SERVICE),
     Query: Rule(FROM_CLIENT, NORMAL),
     Subscribe: Rule(FROM_CLIENT, IN_SERVICE),
+    Waiting: Rule(FROM_CLIENT, IN_SERVICE),
     Begin: Rule((Sender.ADMIN,), ANY_STATUS),
 }
 """For every protocol: the replicas' wall clocks, large results, queries, events, and the beginning of a cluster. If a query is ignored, the

@@ -588,12 +588,13 @@ MadeEvents: TypeAlias = tuple[tuple[int, str, bytes], ...]
 class Subscribe(Message, frozen=True, array_like=True, tag=86, gc=False):
     """A subscriber to a replica: which events were committed after this position (None: from now on), of these topics, or of all?
 
-    `number`: the question's number, which the answers repeat.
+    `number`: the question's number, which the answers repeat. `stream`: tells apart the subscribers at one address.
     """
 
     number: Annotated[int, Meta(ge=0)]
     after: Position | None
     topics: tuple[str, ...]
+    stream: int = 0
 
 
 class Published(Message, frozen=True, array_like=True, tag=87, gc=False):
@@ -607,6 +608,20 @@ class Published(Message, frozen=True, array_like=True, tag=87, gc=False):
     leader: Address
     last: Position | None
     events: tuple[tuple[Position, MadeEvents], ...]
+    stream: int = 0
+
+
+class Waiting(Message, frozen=True, array_like=True, tag=111, gc=False):
+    """A client to the leader: for each wait queue its ID, the number of my longest waiter (0: none), and its nanoseconds so far."""
+
+    entries: tuple[tuple[int, int, int], ...]
+
+
+class WaitingReply(Message, frozen=True, array_like=True, tag=112, gc=False):
+    """The reply: the queue's ID, the waiter's number, and whether it is first. It counts only if the sender is the `leader`."""
+
+    leader: Address
+    entries: tuple[tuple[int, int, bool], ...]
 
 
 class LateQuery(Message, frozen=True, array_like=True, tag=106, gc=False):
@@ -630,7 +645,7 @@ class LateReply(Message, frozen=True, array_like=True, tag=107, gc=False):
 
 
 COMMON_MESSAGES: tuple[type[Message], ...] = (
-    GetTime, TimeReply, GetResult, ResultReply, Query, QueryReply, Subscribe, Published, Begin, BeginReply,
+    GetTime, TimeReply, GetResult, ResultReply, Query, QueryReply, Subscribe, Published, Waiting, WaitingReply, Begin, BeginReply,
 )  # fmt: skip
 """The messages of every protocol: for the cluster's time, large results, queries, events, and the beginning of a cluster."""
 

@@ -25,6 +25,8 @@ class Subscriber:
 
     `life`: the life of the cluster that `after` belongs to; empty if that is not known. Then the position may be of a former life, so
     the subscriber first asks where the log ends, and ends with EventsMissed if no replica has come so far.
+
+    `source`: the replica to ask first; None for any. The owner may remove `topics` at any time, but add none.
     """
 
     def __init__(
@@ -37,11 +39,12 @@ class Subscriber:
         on_begun: Callable[[], None],
         on_events: Callable[[Sequence[tuple[int, MadeEvents]]], bool],
         on_end: Callable[[StrettoError], None],
+        source: Address | None = None,
     ) -> None:
         self._port = port
         self._n = config.n
-        self._topics = tuple(topics)
-        self._after = after
+        self.topics = tuple(topics)
+        self.after = after
         self._doubts = bool(after) and not life
         self._on_begun: Callable[[], None] | None = on_begun
         self._on_events = on_events
@@ -50,7 +53,7 @@ class Subscriber:
         self._timeout_ns = config.timeouts.ns("request_timeout")
         self._heard_ns = port.now_ns
         self._interval_ns = _INTERVALS * config.timeouts.ns("client_retransmit")
-        self._source = port.random.randrange(config.n)
+        self.source = port.random.randrange(config.n) if source is None else source
         self._number = port.boot_ns  # above the numbers of all former subscribers at this address, whose answers may still come
         self._answered = True
         self._missing: set[Address] = set()
@@ -59,20 +62,25 @@ class Subscriber:
         self._waits = False
         self._ask()
 
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether the last request got the reply that there are no more events yet."""
+        return self._answered and not self._waits
+
     def _ask(self, also_another: bool = False) -> None:
         self._number += 1
         self._answered = False
-        question = Subscribe(self._number, None if self._doubts else self._after, self._topics)
+        question = Subscribe(self._number, None if self._doubts else self.after, self.topics)
         self._asked_after = question.after or 0
         if also_another:
-            self._port.send((self._source + 1 + self._number % (self._n - 1)) % self._n, question)
-        self._port.send(self._source, question)
+            self._port.send((self.source + 1 + self._number % (self._n - 1)) % self._n, question)
+        self._port.send(self.source, question)
         self._port.set_timer("ask", self._interval_ns)
 
     def follow(self, membership: Membership) -> None:
         """See `stretto.core.node.Follower`."""
         self._n = len(membership.replicas)
-        self._source %= self._n
+        self.source %= self._n
         self._missing.clear()
         if not self._waits:
             self._ask()
@@ -100,7 +108,7 @@ class Subscriber:
             self._end(ClusterUnavailable("no replica that is up to date has answered; subscribe again after the last event"))
             return
         if not self._answered:
-            self._source = (self._source + 1) % self._n
+            self.source = (self.source + 1) % self._n
         self._ask(also_another=self._answered and self._n > 1)
 
     def on_message(self, source: Address, message: Any) -> None:
@@ -110,10 +118,10 @@ class Subscriber:
         if type(message) is not Published or message.number != self._number or self._waits:
             return None
         if message.events and message.life == self.life and source < self._n:
-            self._source = source
+            self.source = source
         if message.last is None and message.life == self.life:  # its history begins after the position that was asked for
             self._committed = self._asked_after + 1
-        if source != self._source:
+        if source != self.source:
             return None
         self._answered = True
         if message.life != (self.life or message.life):
@@ -121,7 +129,7 @@ class Subscriber:
         self.life = message.life
         if message.last is None:
             return self._ask_another(source)
-        if message.last < ((self._after or 0) if self._doubts else self._committed):  # it may only lag, so the timer asks the others
+        if message.last < ((self.after or 0) if self._doubts else self._committed):  # it may only lag, so the timer asks the others
             self._answered = False
             return self._missing.add(source)
         self._heard_ns = self._port.now_ns
@@ -134,9 +142,9 @@ class Subscriber:
             self._on_begun = None
         if message.events:
             return self._deliver(message)
-        asked_after, self._after = self._after, message.last
+        asked_after, self.after = self.after, message.last
         if source != message.leader < self._n:
-            self._source = message.leader
+            self.source = message.leader
         elif asked_after is not None:  # else ask anew: the answer to a late copy of this question would skip events
             return None
         return self._ask()
@@ -144,7 +152,7 @@ class Subscriber:
     def _deliver(self, message: Published) -> None:
         """Pass the events on, and ask for more. In a program's own event loop, a signal handler may raise at any step."""
         try:
-            self._after = message.last
+            self.after = message.last
             self._waits = not self._on_events(message.events)
             if not self._waits:
                 self._ask()
@@ -158,24 +166,28 @@ class Subscriber:
         if len(self._missing) == self._n:
             self._end_as_missed()
         else:
-            self._source = next(replica for replica in range(self._n) if replica not in self._missing)
+            self.source = next(replica for replica in range(self._n) if replica not in self._missing)
             self._ask()
 
     def _end_as_missed(self) -> None:
-        what = f"the events after position {self._after} are not kept any more"
+        what = f"the events after position {self.after} are not kept any more"
         if self._doubts:
-            what = f"the log has no position {self._after}, which may be from before the cluster was started anew"
+            what = f"the log has no position {self.after}, which may be from before the cluster was started anew"
         self._end(EventsMissed(f"{what}; subscribe from now on, and then read the state"))
 
-    def _end(self, error: StrettoError) -> None:
+    def stop(self) -> None:
+        """Send no more requests, and ignore replies."""
         self._waits = True
         self._port.cancel_timer("ask")
+
+    def _end(self, error: StrettoError) -> None:
+        self.stop()
         self._on_end(error)
 
     def snapshot(self) -> Any:
         """See `stretto.core.node.Node`."""
         flags = self._doubts, self._on_begun is None, self._answered, self._waits
-        return [self.life, self._source, self._after, self._asked_after, self._committed, sorted(self._missing), *flags]
+        return [self.life, self.source, self.after, self._asked_after, self._committed, sorted(self._missing), *flags]
 
     def check_invariants(self) -> None:
         """See `stretto.core.node.Node`."""

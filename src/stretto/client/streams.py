@@ -1,0 +1,236 @@
+"""The node that serves all subscriptions and waiters of a client.
+
+A *cursor* is one subscription's position in the log. A *stream* fetches events for one or more cursors. Each cursor starts on a stream of
+its own, and streams that have caught up are merged, so idle subscriptions share their heartbeats. A cursor whose consumer is full leaves
+its stream, and later resumes on a new one. So neither a slow consumer nor one that replays history delays the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeAlias, cast
+
+from msgspec.structs import replace
+
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import EventsMissed, StrettoError
+from stretto.core.membership import Membership
+from stretto.core.node import Address, Port
+from stretto.replication.messages import MadeEvents, NewEpoch, Published, Subscribe, WaitingReply
+from stretto.replication.subscribing import Subscriber
+from stretto.replication.wait_queues import WaitQueueClient
+
+_MAX_TOPIC_BYTES = 1_000
+"""The size of a merged stream's topics. Every request repeats them, and should fit into a datagram."""
+
+_MERGE_INTERVAL = 7
+"""The interval of merges, as a multiple of `client_retransmit_ms`. It is out of step with the streams' requests, which prevent a merge."""
+
+Batch: TypeAlias = Sequence[tuple[int, MadeEvents]]
+
+
+@dataclass(eq=False)
+class Cursor:
+    """One subscription. The fields are the parameters of `Subscriber`, but `on_begun` is called again on each new stream."""
+
+    topics: frozenset[str]
+    after: int | None  # on a stream, that may be further
+    life: bytes
+    on_begun: Callable[[], None]
+    on_events: Callable[[Batch], bool]
+    on_end: Callable[[StrettoError], None]
+
+
+class _StreamPort:
+    """The node's port, with a stream's ID added to its requests and to the names of its timers."""
+
+    def __init__(self, port: Port, stream: int) -> None:
+        self._port = port
+        self._stream = stream
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._port, name)
+
+    def send(self, destination: Address, message: Subscribe) -> None:
+        self._port.send(destination, replace(message, stream=self._stream))
+
+    def set_timer(self, name: str, delay_ns: int) -> None:
+        self._port.set_timer(f"{name} {self._stream}", delay_ns)
+
+    def cancel_timer(self, name: str) -> None:
+        self._port.cancel_timer(f"{name} {self._stream}")
+
+
+@dataclass(eq=False)
+class _Stream:
+    id: int
+    subscriber: Subscriber
+    cursors: list[Cursor]
+
+
+class Streams:
+    """See the module. `config()` returns the configuration with the present members."""
+
+    def __init__(self, port: Port, config: Callable[[], ClusterConfig]) -> None:
+        self.wait_queues = WaitQueueClient(port, config())
+        self._port = port
+        self._config = config
+        self._streams: dict[int, _Stream] = {}
+        self._stream_of: dict[Cursor, _Stream] = {}
+        self._free_ids: list[int] = []  # reused, since hosts keep a timer for each, and replicas a request
+        self._is_merge_due = False
+
+    def add(self, cursor: Cursor) -> None:
+        """Start or resume fetching events for a cursor."""
+        if cursor not in self._stream_of:
+            self._open([cursor], cursor.after, self.wait_queues.leader)
+
+    def remove(self, cursor: Cursor) -> None:
+        """Stop fetching events for a cursor, which keeps its position."""
+        stream = self._stream_of.get(cursor)
+        if stream is None:
+            return
+        if stream.cursors == [cursor]:
+            self._close(stream)
+        else:
+            self._detach(cursor)
+            stream.cursors.remove(cursor)
+            stream.subscriber.topics = _topics_of(stream.cursors)
+
+    def _open(self, cursors: list[Cursor], after: int | None, source: Address | None) -> None:
+        stream_id = self._free_ids.pop() if self._free_ids else len(self._streams)
+        subscriber = Subscriber(
+            cast(Port, _StreamPort(self._port, stream_id)),
+            self._config(),
+            _topics_of(cursors),
+            after,
+            cursors[0].life,
+            lambda: self._on_begun(stream),
+            lambda batch: self._on_events(stream, batch),
+            lambda error: self._on_end(stream, error),
+            source,
+        )
+        stream: _Stream = _Stream(stream_id, subscriber, cursors)
+        self._streams[stream_id] = stream
+        self._stream_of |= dict.fromkeys(cursors, stream)
+        self._schedule_merge()
+
+    def _close(self, stream: _Stream) -> list[Cursor]:
+        """Returns the cursors that it had. A second call does nothing."""
+        cursors, stream.cursors = stream.cursors, []
+        if cursors:
+            stream.subscriber.stop()
+            del self._streams[stream.id]
+            self._free_ids.append(stream.id)
+        for cursor in cursors:
+            self._detach(cursor)
+        return cursors
+
+    def _detach(self, cursor: Cursor) -> None:
+        subscriber = self._stream_of.pop(cursor).subscriber
+        if subscriber.after is not None:
+            cursor.after, cursor.life = max(cursor.after or 0, subscriber.after), subscriber.life
+
+    def _on_begun(self, stream: _Stream) -> None:
+        for cursor in tuple(stream.cursors):
+            cursor.life = stream.subscriber.life
+            cursor.on_begun()
+
+    def _on_events(self, stream: _Stream, batch: Batch) -> bool:
+        topics = {topic for _, events in batch for _, topic, _ in events}
+        for cursor in [each for each in stream.cursors if not each.topics or not each.topics.isdisjoint(topics)]:
+            if (selected := _select(batch, cursor)) and not cursor.on_events(selected):
+                self.remove(cursor)
+        return bool(stream.cursors)
+
+    def _on_end(self, stream: _Stream, error: StrettoError) -> None:
+        for cursor in self._close(stream):
+            if isinstance(error, EventsMissed) and cursor.after != stream.subscriber.after:  # it is ahead, and may have missed nothing
+                self.add(cursor)
+            else:
+                cursor.on_end(type(error)(*error.args))  # each has a traceback of its own
+
+    def _schedule_merge(self) -> None:
+        if len(self._streams) > 1 and not self._is_merge_due:
+            self._is_merge_due = True
+            self._port.set_timer("merge", _MERGE_INTERVAL * self._config().timeouts.ns("client_retransmit"))
+
+    def _merge(self) -> None:
+        """Replace each group of streams by one that starts at the least of their positions."""
+        self._is_merge_due = False
+        for group in _groups([stream for stream in self._streams.values() if stream.subscriber.is_caught_up]):
+            if len(group) > 1:
+                cursors = [cursor for stream in group for cursor in self._close(stream)]
+                self._open(cursors, min(cursor.after or 0 for cursor in cursors), group[0].subscriber.source)
+        self._schedule_merge()
+
+    def on_message(self, source: Address, message: Any) -> None:
+        """Pass a reply to its stream, or to the wait queues."""
+        if type(message) is Published and message.stream in self._streams:
+            self._streams[message.stream].subscriber.on_message(source, message)
+        elif type(message) is WaitingReply:
+            self.wait_queues.on_reply(source, message)
+        elif type(message) is NewEpoch and source < self._config().n:
+            lives = {stream.subscriber.life for stream in self._streams.values()}
+            if not lives or lives & {b"", message.membership.life}:
+                self._port.succeed(message.membership)
+
+    def on_timer(self, name: str) -> None:
+        """Pass a timer to its owner."""
+        if name == "merge":
+            self._merge()
+        elif name == "waiting":
+            self.wait_queues.on_timer()
+        else:
+            name, _, stream_id = name.partition(" ")
+            if (stream := self._streams.get(int(stream_id))) is not None:
+                stream.subscriber.on_timer(name)
+
+    def follow(self, membership: Membership) -> None:
+        """See `stretto.core.node.Follower`."""
+        self.wait_queues.resize(len(membership.replicas))
+        for stream in self._streams.values():
+            stream.subscriber.follow(membership)
+
+    def snapshot(self) -> Any:
+        """See `stretto.core.node.Node`."""
+        return [[stream.id, stream.subscriber.snapshot()] for stream in self._streams.values()]
+
+    def check_invariants(self) -> None:
+        """See `stretto.core.node.Node`."""
+        assert self._stream_of == {cursor: stream for stream in self._streams.values() for cursor in stream.cursors}
+
+    def metrics(self) -> dict[str, Any]:
+        """See `stretto.core.node.Node`."""
+        return {"streams": len(self._streams)}
+
+
+def _topics_of(cursors: Sequence[Cursor]) -> tuple[str, ...]:
+    return tuple(sorted({topic for cursor in cursors for topic in cursor.topics}))
+
+
+def _select(batch: Batch, cursor: Cursor) -> Batch:
+    """The events that are of a cursor's topics, and new to it."""
+    new = [(position, events) for position, events in batch if position > (cursor.after or 0)]
+    if not cursor.topics:
+        return new
+    return [(position, wanted) for position, events in new if (wanted := tuple(event for event in events if event[1] in cursor.topics))]
+
+
+def _groups(streams: Sequence[_Stream]) -> list[list[_Stream]]:
+    """Group the streams that can be merged. Those of all topics stay apart, since they would bring the others much traffic."""
+
+    def kind(stream: _Stream) -> tuple[bytes, bool]:
+        return stream.subscriber.life, not stream.subscriber.topics
+
+    groups: list[list[_Stream]] = []
+    topics: set[str] = set()
+    for stream in sorted(streams, key=kind):
+        topics.update(stream.subscriber.topics)
+        if groups and kind(groups[-1][0]) == kind(stream) and sum(len(topic.encode()) + 2 for topic in topics) <= _MAX_TOPIC_BYTES:
+            groups[-1].append(stream)
+        else:
+            groups.append([stream])
+            topics = set(stream.subscriber.topics)
+    return groups
