@@ -16,3 +16,9 @@ def cluster(processes: Start) -> Iterator[stretto.Cluster]:
     processes(config)
     with stretto.connect(config) as made:
         yield made
+
+
+@pytest.fixture
+def no_yielding(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For fake clusters without wait queues."""
+    monkeypatch.setattr("stretto.batteries.locks._YIELD_S", float("-inf"))

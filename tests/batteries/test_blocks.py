@@ -10,6 +10,8 @@ from stretto.batteries import Locks, hold, take
 from stretto.batteries.blocks import block
 from stretto.testing import local
 
+pytestmark = pytest.mark.usefixtures("no_yielding")
+
 
 async def coroutine():
     pass

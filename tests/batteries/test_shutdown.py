@@ -10,6 +10,8 @@ from stretto.batteries import Locks, Queues, hold_async, take_async
 from stretto.batteries.waiting import Expiry
 from stretto.testing import local
 
+pytestmark = pytest.mark.usefixtures("no_yielding")
+
 
 class Cluster:
     """Executes a call at once, and answers a turn later."""
@@ -25,9 +27,6 @@ class Cluster:
         result = getattr(self.service, method.__name__)(*arguments)
         await asyncio.sleep(0)
         return result
-
-    def subscribe(self, topic):
-        return nullcontext()
 
 
 @pytest.mark.parametrize(("take_it", "calls"), [(hold_async, ["renew_lock", "release_lock"]), (take_async, ["return_job", "finish_job"])])

@@ -19,6 +19,8 @@ from stretto.batteries.locks import BadLease
 from stretto.batteries.queues import BadTime
 from stretto.testing import local
 
+pytestmark = pytest.mark.usefixtures("no_yielding")
+
 
 @pytest.mark.parametrize(
     ("take_it", "answer", "methods"),
@@ -36,9 +38,6 @@ def test_what_comes_after_the_caller_was_cancelled_is_given_back(take_it: Callab
                 calls.append(method.__name__)
                 await answers.wait()
                 return answer
-
-            def subscribe(self, *topics: str) -> Any:
-                return nullcontext()
 
         async def work() -> None:
             async with take_it(cast(stretto.AsyncCluster, Cluster()), "report"):
@@ -70,13 +69,10 @@ class Missed:
             return Job(1, "report", b"", 0, 1) if self.has_missed else 10_000
         return (5 if self.has_missed else 0), 10_000
 
-    def subscribe(self, *topics: str) -> Self:
+    def wakeups(self, interest: Any) -> Self:
         return self
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None: ...
+    def close(self) -> None: ...
 
     def wait(self, seconds: float) -> None:
         self.has_missed = True
@@ -88,11 +84,6 @@ class AsyncMissed(Missed):
 
     async def call(self, method: Any, *arguments: Any) -> Any:
         return super().call(method, *arguments)
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None: ...
 
     async def __anext__(self) -> None:
         self.wait(0)
@@ -209,9 +200,6 @@ def test_the_lease_of_a_job_of_asyncio_is_renewed_too():
         async def call(self, *call):
             return worked.call(*call)
 
-        def subscribe(self, *topics):
-            return nullcontext()
-
     async def main():
         async with take_async(Cluster(), "report", lease=0.03):
             while len(worked.kept) < 3:
@@ -236,9 +224,6 @@ class Granting(Missed):
 class AsyncGranting(Granting):
     async def call(self, method, *arguments):
         return super().call(method, *arguments)
-
-    def subscribe(self, *topics):
-        return nullcontext()
 
 
 @pytest.mark.parametrize("fails", [False, True])
@@ -295,8 +280,13 @@ class AsyncView:
     async def call(self, *call):
         return self.cluster.call(*call)
 
-    def subscribe(self, *topics):
-        return nullcontext(self)
+    async def execute(self, operation):
+        return self.cluster.execute(operation)
+
+    def wakeups(self, interest):
+        return self
+
+    def close(self): ...
 
     async def __anext__(self):
         raise StopAsyncIteration
@@ -622,3 +612,42 @@ def test_a_delayed_job_whose_queue_has_too_long_a_name_stops_no_other_queue():
     queues.put_job("mail", b"ready")
     assert queues.take_job("mail", 1_000).value == b"ready"
     assert queues.take_job("x" * 70_000, 1_000).value == b"delayed"
+
+
+class Outage(Simulated):
+    """No reply comes for 100 s. Calls take effect all the same."""
+
+    def __init__(self, monkeypatch):
+        super().__init__(monkeypatch)
+        self.service.put_job("report", b"")
+        self.unanswered = 0
+
+    def execute(self, operation):
+        if self.now < 100:
+            self.wait(5)
+            raise stretto.ClusterUnavailable("no replica answered")
+
+    def call(self, *call):
+        self.unanswered += self.now < 100
+        result = super().call(*call)
+        self.execute(b"")
+        return result
+
+
+@pytest.mark.parametrize("take_it", [hold, take, hold_async, take_async])
+def test_a_wait_outlasts_an_outage_and_leaves_one_call_in_doubt(take_it, monkeypatch, caplog):
+    cluster = Outage(monkeypatch)
+    assert 100 <= inside(take_it, cluster, lambda _: cluster.now) < 106
+    assert cluster.unanswered == caplog.text.count("will retry") == 1
+
+
+@pytest.mark.parametrize("take_it", [hold, take, hold_async, take_async])
+def test_an_outage_ends_a_wait_at_its_timeout(take_it, monkeypatch):
+    cluster = Outage(monkeypatch)
+    with pytest.raises(stretto.ClusterUnavailable):
+        inside(take_it, cluster, pytest.fail, timeout=30)
+    assert 30 <= cluster.now <= 35
+
+
+def test_a_watch_outlasts_an_outage(monkeypatch):
+    assert next(watch(Outage(monkeypatch), Records.present_record, "a")) is None

@@ -62,6 +62,6 @@ def test_an_expiry_is_noticed_within_a_second_after_the_machine_stood_still(monk
         monkeypatch.setattr(waiting, clock, lambda *which: getattr(time, clock)(*which) + 3_600)
 
     cluster = MagicMock(**{"call.side_effect": [("here", 3_600_000), (None, None)]})
-    cluster.subscribe().__enter__().configure_mock(wait=wait, is_closed=False)
+    cluster.wakeups().configure_mock(wait=wait, is_closed=False)
     seen = watch(cluster, Records.present_record, "a")
     assert [next(seen), next(seen)] == ["here", None]

@@ -23,9 +23,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
+from contextvars import ContextVar
+from functools import partial
 from math import inf
 from time import CLOCK_BOOTTIME, clock_gettime
+from typing import TypeVar
 
 import msgspec
 
@@ -33,11 +36,11 @@ from stretto.batteries.blocks import block
 from stretto.batteries.renewing import Origin, grantor, milliseconds, origin_of, origin_of_async, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.sweeping import EVERY, sweep
-from stretto.batteries.waiting import Expiry
+from stretto.batteries.waiting import AsyncWait, Wait
 from stretto.batteries.watching import changes_of
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
-from stretto.core.errors import ApplicationError, ClusterReset, EventsMissed, StrettoError
+from stretto.core.errors import ApplicationError, ClusterReset, StrettoError
 from stretto.core.leases import reliable_s
 from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query
@@ -49,6 +52,16 @@ TAKEN = 1
 """The value of the event that a lock has gained a holder. Callers that wait for a free place ignore it."""
 _MOST = 1 << 62
 _AGAIN_S = 0.001
+_YIELD_S = 0.05
+"""A caller that asks for a lock within so many seconds of releasing it lets the waiters go first. Else a loop would starve them."""
+_YIELD_INTERVAL_S = 0.005
+"""It does so at most this often, so that a fast loop without rivals rarely pays the round trip."""
+
+W = TypeVar("W", Wait, AsyncWait)
+
+_last_release: ContextVar[tuple[str, float]] = ContextVar("last_release", default=("", -inf))
+"""The lock that this thread or task has released last, and when."""
+_last_yield: ContextVar[float] = ContextVar("last_yield", default=-inf)
 
 
 class BadLease(ApplicationError):
@@ -211,8 +224,8 @@ def hold(
     `places`: how many may hold it meanwhile, this one included. All holders must agree: a caller that asks for one place is alone.
     `value`: what others learn of this holder from `Locks.lock_holders`, for example its address.
 
-    Raises NotLocked if others hold it for `timeout` seconds, LockLost at the end of the block if it was lost, and what `cluster.call`
-    raises. After OutcomeUnknown, the lock may be taken until `ttl` has passed.
+    Raises NotLocked if others hold it for `timeout` seconds, and LockLost at the end of the block if it was lost. The wait outlasts an
+    outage; if that lasts until the timeout, the last call's OutcomeUnknown is raised. Such a call may take the lock until `ttl` has passed.
     """
     _check_ttl(milliseconds(ttl))
     lock, origin = _acquire(cluster, name, ttl, timeout, places, value)
@@ -235,6 +248,7 @@ def hold(
         lock.renewed(0)
         with suppress(StrettoError):  # then the lease ends by itself
             is_gone = not grantor(cluster, origin).call(Locks.release_lock, name, lock.token)
+        _last_release.set((name, _now()))
     _check_end(name, has_begun_again=cluster.life != origin.life, ended_early=is_gone and _now() < until)
 
 
@@ -246,23 +260,26 @@ def _check_end(name: str, has_begun_again: bool, ended_early: bool) -> None:
         raise LockLost(f"the lease of the lock {name!r} was released or has ended early, so somebody else may hold it")
 
 
+def _wait_for(kind: type[W], name: str, timeout: float | None, places: int) -> W:
+    """Callers with different `places` have different queues, since one may get the lock while the other cannot."""
+    topic, (released, released_at) = changes_of(Locks.lock_holders, name), _last_release.get()
+    is_loop = released == name and _now() - released_at < _YIELD_S
+    yields = is_loop and places != MOST_PLACES and _now() - _last_yield.get() > _YIELD_INTERVAL_S
+    if yields:
+        _last_yield.set(_now())
+    return kind(topic, f"{topic} {places}", timeout, ignored=(TAKEN,), yields=yields)
+
+
+def _not_locked(name: str, timeout: float | None) -> NotLocked:
+    return NotLocked(f"the lock {name!r} could not be taken within {timeout:g} seconds")
+
+
 def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> _Granted:
-    deadline = None if timeout is None else _now() + timeout
-    granted, _ = _try(cluster, name, ttl, places, value)
-    if granted is not None:
+    with closing(_wait_for(Wait, name, timeout, places)) as wait:
+        while (granted := wait.attempt(cluster, partial(_try, cluster, name, ttl, places, value))) is None:
+            if wait.is_over:
+                raise _not_locked(name, timeout)
         return granted
-    while True:  # the next try shows what was missed
-        with suppress(EventsMissed), cluster.subscribe(changes_of(Locks.lock_holders, name)) as changes:
-            while True:
-                granted, taken = _try(cluster, name, ttl, places, value)
-                if granted is not None:
-                    return granted
-                left = taken if deadline is None else min(taken, deadline - _now())
-                if left <= 0:
-                    raise NotLocked(f"the lock {name!r} could not be taken within {timeout:g} seconds")
-                expiry = Expiry(left)
-                while (change := expiry.event(changes)) is not None and change.value == TAKEN:
-                    pass
 
 
 def _try(cluster: Cluster, name: str, ttl: float, places: int, value: str) -> tuple[_Granted | None, float]:
@@ -313,21 +330,13 @@ async def hold_async(
         lock.renewed(0)
         with suppress(StrettoError):
             is_gone = not await grantor(cluster, origin).call(Locks.release_lock, name, lock.token)
+        _last_release.set((name, _now()))
     _check_end(name, has_begun_again=cluster.life != origin.life, ended_early=is_gone and _now() < until)
 
 
 async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> _Granted:
-    deadline = inf if timeout is None else _now() + timeout
-    while True:
-        with suppress(EventsMissed):
-            async with cluster.subscribe(changes_of(Locks.lock_holders, name)) as changes:
-                while True:
-                    granted, taken = await _try_async(cluster, name, ttl, places, value)
-                    if granted is not None:
-                        return granted
-                    left = min(taken, deadline - _now())
-                    if left <= 0:
-                        raise NotLocked(f"the lock {name!r} could not be taken within {timeout:g} seconds")
-                    expiry = Expiry(left)
-                    while (change := await expiry.event_async(changes)) is not None and change.value == TAKEN:
-                        pass
+    with closing(_wait_for(AsyncWait, name, timeout, places)) as wait:
+        while (granted := await wait.attempt(cluster, partial(_try_async, cluster, name, ttl, places, value))) is None:
+            if wait.is_over:
+                raise _not_locked(name, timeout)
+        return granted

@@ -12,9 +12,8 @@ A job that was tried too often goes to the queue "mail/dead".
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from enum import Enum
-from math import inf
 from time import monotonic
 from typing import ClassVar
 
@@ -23,11 +22,10 @@ import msgspec
 from stretto.batteries.blocks import block
 from stretto.batteries.renewing import Origin, grantor, milliseconds, origin_of, origin_of_async, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
-from stretto.batteries.waiting import Expiry
+from stretto.batteries.waiting import AsyncWait, Expiry, Wait
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
-from stretto.client.timeouts import at_most
-from stretto.core.errors import ApplicationError, EventsMissed, StrettoError
+from stretto.core.errors import ApplicationError, StrettoError
 from stretto.services.containers import Cell, Map, SortedMap, SortedSet
 from stretto.services.service import Service, operation, query
 
@@ -43,7 +41,7 @@ _MOVED = 10
 _MOST_OVERDUE = 10_000
 """The most calls of a worker after its timeout. Without a limit, jobs that keep coming due in other queues would make it wait for ever."""
 _LONGEST_PAUSE_S = 1.0
-"""The longest pause between the calls of a waiting worker, in seconds. No event tells it of a job that is put or returned with a delay."""
+"""The longest pause between the calls of the first waiter, in seconds. No event tells it of a job that is put or returned with a delay."""
 _LEAST, _MOST = -(1 << 62), 1 << 62
 
 
@@ -188,27 +186,24 @@ def topic_of(queue: str) -> str:
     return f"queue {queue.value if isinstance(queue, Enum) else queue}"  # the service gets the value
 
 
-class _Waiting:
-    """A worker's wait for a job of `queue`, for at most `timeout` seconds."""
+class _Overdue:
+    """Counts a worker's calls after its timeout."""
 
     def __init__(self, queue: str, timeout: float | None) -> None:
         self._queue = queue
-        self._timeout = inf if timeout is None else timeout
-        self._deadline = monotonic() + self._timeout
-        self._overdue = 0
+        self._timeout = timeout
+        self._calls = 0
 
-    def pause_s(self, wait_ms: int) -> float:
-        """The seconds until the next call, after `take_job` has returned `wait_ms`. Raises NoJob if the time is over.
-
-        A `wait_ms` of 1 may mean that due jobs are not ready yet. One of them may be of this queue, so the calls go on after the timeout.
-        """
-        left = self._deadline - monotonic()
-        if left > 0:
-            return min(wait_ms / 1_000, left, _LONGEST_PAUSE_S)
-        self._overdue += 1
-        if wait_ms > 1 or self._overdue > _MOST_OVERDUE:
+    def check(self, wait_ms: int) -> None:
+        """Raise NoJob, unless `take_job` has returned 1. Then due jobs may not be ready yet, and one of them may be of this queue."""
+        self._calls += 1
+        if wait_ms > 1 or self._calls > _MOST_OVERDUE:
             raise NoJob(f"there was no job in the queue {self._queue!r} for {self._timeout:g} seconds")
-        return 0
+
+
+def _with_pause(job: Job | int) -> tuple[Job | int, float]:
+    """A result of `take_job`, and the seconds until the next call."""
+    return job, 0 if isinstance(job, Job) else min(job / 1_000, _LONGEST_PAUSE_S)
 
 
 @block
@@ -221,23 +216,23 @@ def take(
     `longest` seconds: a block that never ends loses its job when that lease ends. Raises JobLost at the end of the block if others may
     have got the job.
 
-    Waits for a job, as long as it takes, or raises NoJob after `timeout` seconds.
+    Waits for a job, as long as it takes, or raises NoJob after `timeout` seconds. The wait outlasts an outage; if that lasts until the
+    timeout, the last call's OutcomeUnknown is raised. Such a call may take a job until `lease` has passed.
     """
     _check_time(milliseconds(lease))
     _check_time(milliseconds(retry) or 1)
-    waiting = _Waiting(queue, timeout)
+    topic, overdue = topic_of(queue), _Overdue(queue, timeout)
     end, origin = Expiry(lease), Origin()
 
-    def ask() -> Job | int:
+    def ask() -> tuple[Job | int, float]:
         nonlocal end, origin
         origin, end = origin_of(cluster), Expiry(lease)
-        return _take(cluster, queue, end, origin)
+        return _with_pause(_take(cluster, queue, end, origin))
 
-    job = ask()
-    while not isinstance(job, Job):
-        with suppress(EventsMissed), cluster.subscribe(topic_of(queue)) as put:  # the next call shows what was missed
-            while not isinstance(job := ask(), Job):
-                put.wait(waiting.pause_s(job))
+    with closing(Wait(topic, topic, timeout)) as wait:
+        while not isinstance(job := wait.attempt(cluster, ask), Job):
+            if wait.is_over:
+                overdue.check(job)
     number, attempt, last = job.number, job.attempt, monotonic() + longest
 
     def renew() -> bool:
@@ -263,21 +258,18 @@ async def take_async(
     """`take` for asyncio: `async with take_async(cluster, "mail") as job`."""
     _check_time(milliseconds(lease))
     _check_time(milliseconds(retry) or 1)
-    waiting = _Waiting(queue, timeout)
+    topic, overdue = topic_of(queue), _Overdue(queue, timeout)
     end, origin = Expiry(lease), Origin()
 
-    async def ask() -> Job | int:
+    async def ask() -> tuple[Job | int, float]:
         nonlocal end, origin
         origin, end = await origin_of_async(cluster), Expiry(lease)
-        return await _take_async(cluster, queue, end, origin)
+        return _with_pause(await _take_async(cluster, queue, end, origin))
 
-    job: Job | int = 0
-    while not isinstance(job, Job):
-        with suppress(EventsMissed):
-            async with cluster.subscribe(topic_of(queue)) as put:
-                while not isinstance(job := await ask(), Job):
-                    async with at_most(waiting.pause_s(job)):
-                        await anext(put, None)  # if the cluster was closed, the next call says so
+    with closing(AsyncWait(topic, topic, timeout)) as wait:
+        while not isinstance(job := await wait.attempt(cluster, ask), Job):
+            if wait.is_over:
+                overdue.check(job)
     number, attempt, last = job.number, job.attempt, monotonic() + longest
 
     async def renew() -> bool:

@@ -1,18 +1,39 @@
-"""Waiting until something expires, on a machine that may sleep or be paused. A timeout would count neither."""
+"""The waiting loop of `hold`, `take` and `watch`: make an attempt, sleep until it may have another result, and repeat."""
 
 from __future__ import annotations
 
-from time import CLOCK_BOOTTIME, clock_gettime, time
+import logging
+from collections.abc import Awaitable, Callable
+from math import inf
+from time import CLOCK_BOOTTIME, clock_gettime, monotonic_ns, time
+from typing import Generic, TypeVar
 
-from stretto.client.subscription import AsyncSubscription, Event, Subscription
+from stretto.client.async_cluster import AsyncCluster
+from stretto.client.cluster import Cluster
+from stretto.client.subscription import BEHIND, FIRST, AsyncSubscription, Event, Interest, Subscription
 from stretto.client.timeouts import at_most
+from stretto.core.errors import ClusterReset, ClusterUnavailable, EventsMissed, OutcomeUnknown
+
+T = TypeVar("T")
+S = TypeVar("S", Subscription, AsyncSubscription)
+
+logger = logging.getLogger("stretto.client")
+
+_RETRY_S = 0.25
+"""The pause after a call that has failed, in seconds."""
+
+_FALLBACK_S = 30.0
+"""The interval of attempts by a caller that is not first, in seconds. The first may be stuck although its client sends heartbeats."""
 
 _LOOK_S = 1.0
 """The longest wait between two looks at the clocks, in seconds."""
 
 
 class Expiry:
-    """A time `seconds` after its creation, by the boot clock or the wall clock, whichever is first. So it may come early."""
+    """A time `seconds` after its creation, by the boot clock or the wall clock, whichever is first. So it may come early.
+
+    Unlike a timeout, it counts the time in which the machine sleeps or is paused.
+    """
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
@@ -45,3 +66,120 @@ class Expiry:
                 return await anext(events, None)
             if self.has_come:  # type: ignore[unreachable]
                 return None
+
+
+class _Wait(Generic[S]):
+    """Decides when one caller makes its next attempt. It must be closed.
+
+    An event of `topic` makes an attempt due, unless its value is `ignored`. Of the callers with the same `queue`, only the longest
+    waiting makes attempts. When it leaves, the next one makes an attempt at once, so one event can serve any number of them. The first
+    attempt skips the queue, unless the caller `yields`. The last one is at the `timeout`.
+    """
+
+    def __init__(
+        self, topic: str, queue: str | None = None, timeout: float | None = None, ignored: tuple[object, ...] = (), yields: bool = False
+    ) -> None:
+        self._interest = Interest(topic, queue, monotonic_ns())
+        self._deadline = clock_gettime(CLOCK_BOOTTIME) + (inf if timeout is None else timeout)
+        self._ignored = ignored
+        self._wakeups: S | None = None
+        self._sleeps = yields  # before the next attempt
+        self._is_first = not yields
+        self._due = Expiry(0)  # the next attempt, if this caller is first
+        self._has_failed = False  # the last attempt
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the timeout has passed."""
+        return not clock_gettime(CLOCK_BOOTTIME) < self._deadline
+
+    @property
+    def _needs_probe(self) -> bool:
+        """Whether to send an empty operation first. Each attempt that fails during an outage may take a lease that nobody knows of."""
+        return self._has_failed and self._interest.queue is not None
+
+    def _next_attempt(self) -> Expiry:
+        seconds = self._due.seconds if self._is_first else _FALLBACK_S
+        return Expiry(min(seconds - self._due.passed_s(), self._deadline - clock_gettime(CLOCK_BOOTTIME)))
+
+    def _on_wakeup(self, event: Event) -> None:
+        if event is FIRST or event is BEHIND:
+            self._is_first = event is FIRST
+        elif event.value not in self._ignored:
+            self._due.seconds = 0
+
+    def _begin_attempt(self) -> None:
+        self._sleeps = True
+        self._due = Expiry(inf)  # from before the call, during which the machine may sleep
+
+    def _on_result(self, result: T, retry_s: float) -> T:
+        self._has_failed = False
+        self._due.seconds = retry_s
+        return result
+
+    def _on_failure(self, error: OutcomeUnknown) -> None:
+        if isinstance(error, ClusterReset) or self.is_over:
+            raise error
+        if not self._has_failed and type(error) is not OutcomeUnknown:  # else the cluster was closed, which the next step raises
+            logger.warning("a call failed while waiting for %r, will retry: %s", self._interest.topic, error)
+        self._has_failed = True
+        self._due = Expiry(_RETRY_S)
+
+    def close(self) -> None:
+        """Leave the queue. A later attempt would join it again, at the same position."""
+        if self._wakeups is not None:
+            self._wakeups.close()
+            self._wakeups = None
+
+
+class Wait(_Wait[Subscription]):
+    """The wait of a thread."""
+
+    def attempt(self, cluster: Cluster, call: Callable[[], tuple[T, float]]) -> T:
+        """Sleep until an attempt is due, and return its result. `call` returns that, and the seconds until the next one at the latest.
+
+        A call whose outcome is unknown is repeated until the timeout, and then its error is raised. ClusterReset is raised at once.
+        """
+        while True:
+            if self._sleeps and not self.is_over:
+                self._sleep(cluster)
+            try:
+                if self._needs_probe:
+                    cluster.execute(b"")
+                self._begin_attempt()
+                return self._on_result(*call())
+            except OutcomeUnknown as error:
+                self._on_failure(error)
+
+    def _sleep(self, cluster: Cluster) -> None:
+        try:
+            self._wakeups = self._wakeups or cluster.wakeups(self._interest)
+            while (event := self._next_attempt().event(self._wakeups)) is not None:  # one attempt covers all queued events
+                self._on_wakeup(event)
+        except (EventsMissed, ClusterUnavailable):  # the attempt shows what was missed
+            self.close()
+
+
+class AsyncWait(_Wait[AsyncSubscription]):
+    """The wait of a task."""
+
+    async def attempt(self, cluster: AsyncCluster, call: Callable[[], Awaitable[tuple[T, float]]]) -> T:
+        """See `Wait.attempt`."""
+        while True:
+            if self._sleeps and not self.is_over:
+                await self._sleep(cluster)
+            try:
+                if self._needs_probe:
+                    await cluster.execute(b"")
+                self._begin_attempt()
+                return self._on_result(*await call())
+            except OutcomeUnknown as error:
+                self._on_failure(error)
+
+    async def _sleep(self, cluster: AsyncCluster) -> None:
+        try:
+            self._wakeups = self._wakeups or cluster.wakeups(self._interest)
+            while (event := await self._next_attempt().event_async(self._wakeups)) is not None:
+                self._on_wakeup(event)
+        except (EventsMissed, ClusterUnavailable):
+            self.close()

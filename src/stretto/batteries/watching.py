@@ -11,16 +11,15 @@ not poll, and notices an expiry in time even if no other client calls the servic
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Generator
-from contextlib import suppress
+from contextlib import closing
 from copy import deepcopy
 from enum import Enum
 from math import inf
 from typing import Any, TypeVar, get_type_hints
 
-from stretto.batteries.waiting import Expiry
+from stretto.batteries.waiting import AsyncWait, Wait
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
-from stretto.core.errors import EventsMissed
 
 T = TypeVar("T")
 
@@ -37,37 +36,34 @@ def changes_of(method: Callable[..., Any], name: str) -> str:
 def watch(cluster: Cluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> Generator[T, None, None]:
     """Yield the value that `method` returns for `name`: now, and again whenever it has changed.
 
-    Of changes that follow each other closely, only the last is seen. It never ends by itself, and raises what `cluster.call` and
-    `cluster.subscribe` raise.
+    Of changes that follow each other closely, only the last is seen. It never ends by itself, and outlasts an outage. Raises
+    ClusterReset, ClusterClosed, and the errors of `method`.
     """
+
+    def read() -> tuple[T, float]:
+        return _in_seconds(*cluster.call(method, name))
+
     seen = _NOTHING
-    while True:
-        with suppress(EventsMissed), cluster.subscribe(changes_of(method, name)) as events:  # what was missed is in the state
-            while True:
-                expiry = Expiry(inf)  # from before the call, during which the machine may sleep
-                known, lasts_ms = cluster.call(method, name)
-                if lasts_ms is not None:
-                    expiry.seconds = lasts_ms / 1_000
-                if known != seen:
-                    seen = deepcopy(known)  # the caller may change it
-                    yield known
-                while expiry.event(events) is not None:
-                    expiry = Expiry(0)  # one call covers all queued events
+    with closing(Wait(changes_of(method, name))) as wait:
+        while True:
+            if (known := wait.attempt(cluster, read)) != seen:
+                seen = deepcopy(known)  # the caller may change it
+                yield known
 
 
 async def watch_async(cluster: AsyncCluster, method: Callable[[Any, str], tuple[T, int | None]], name: str) -> AsyncGenerator[T, None]:
     """`watch` for asyncio: `async for leaders in watch_async(cluster, Locks.lock_holders, "leader")`."""
+
+    async def read() -> tuple[T, float]:
+        return _in_seconds(*await cluster.call(method, name))
+
     seen = _NOTHING
-    while True:
-        with suppress(EventsMissed):
-            async with cluster.subscribe(changes_of(method, name)) as events:
-                while True:
-                    expiry = Expiry(inf)
-                    known, lasts_ms = await cluster.call(method, name)
-                    if lasts_ms is not None:
-                        expiry.seconds = lasts_ms / 1_000
-                    if known != seen:
-                        seen = deepcopy(known)
-                        yield known
-                    while await expiry.event_async(events) is not None:
-                        expiry = Expiry(0)
+    with closing(AsyncWait(changes_of(method, name))) as wait:
+        while True:
+            if (known := await wait.attempt(cluster, read)) != seen:
+                seen = deepcopy(known)
+                yield known
+
+
+def _in_seconds(value: T, lasts_ms: int | None) -> tuple[T, float]:
+    return value, inf if lasts_ms is None else lasts_ms / 1_000
