@@ -22,6 +22,7 @@ rest belong to the packages that raise them.
     │   │   │   └── OperationSkipped     the same: it did not end, and an operator has skipped it
     │   │   ├── NotActive                the same, since the cluster has not activated the version that has this method
     │   │   ├── NotPermitted             the same, since the role of the client's key does not allow it
+    │   │   ├── OutOfMemory              the same, since it would grow the state while a replica is near its memory limit
     │   │   ├── ResultTooLarge           the same, since its result is larger than `max_result_bytes`
     │   │   ├── BadLease                 the same, in the locks
     │   │   ├── BadTime                  the same, in the queues
@@ -169,6 +170,10 @@ class NotActive(ApplicationError):
 
 class NotPermitted(ApplicationError):
     """The role of this client's key does not allow the operation. It changed nothing."""
+
+
+class OutOfMemory(ApplicationError):
+    """The operation would have grown the state while a replica is near its memory limit. It changed nothing, and is safe to repeat."""
 
 
 class ResultTooLarge(ApplicationError):

@@ -25,6 +25,11 @@ UNCOMPARED_FAILURE = "OperationFailed"
 SKIPPED = FAILURE + encode(("OperationSkipped", "an operator has skipped it, since it, or one that came with it, did not end"))
 """The result of each operation of a request that an operator has skipped."""
 
+OUT_OF_MEMORY = FAILURE + encode(
+    ("OutOfMemory", "a replica is near its memory limit, so the state cannot grow: delete data or raise the limit; see stretto status")
+)
+"""The result of an operation that would have grown the state during a memory alarm."""
+
 _decode_failure = msgspec.msgpack.Decoder(tuple[str, str]).decode
 _decode_array = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_name = msgspec.msgpack.Decoder(str).decode
@@ -257,6 +262,14 @@ class ForgivingMachine(StateMachine, Protocol):
 
 
 @runtime_checkable
+class AlarmMachine(StateMachine, Protocol):
+    """A state machine that can refuse the operations that grow its state."""
+
+    def set_memory_alarm(self, is_raised: bool) -> None:
+        """Begin or cease to refuse them. All replicas call this at the same position; it is no part of a snapshot."""
+
+
+@runtime_checkable
 class QueryableMachine(StateMachine, Protocol):
     """A state machine that can answer operations without a place in the log, if they only read."""
 
@@ -346,6 +359,7 @@ _OPTIONAL = (
     "signature",
     "restored",
     "raise_shortages",
+    "set_memory_alarm",
 )
 """What the protocols above add to StateMachine, except `version`, which changes."""
 

@@ -22,7 +22,7 @@ text].
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, MutableMapping, MutableSequence, MutableSet, Sequence
-from functools import reduce
+from functools import partial, reduce
 from operator import or_
 from random import Random
 from sys import getsizeof
@@ -31,11 +31,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, get_origin, over
 
 import msgspec
 
-from stretto.core.errors import ApplicationError, NotActive, NotPermitted, OperationFailed, OperationSkipped, ResultTooLarge
+from stretto.core.errors import ApplicationError, NotActive, NotPermitted, OperationFailed, OperationSkipped, OutOfMemory, ResultTooLarge
 from stretto.core.results import LARGE
-from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, Past, Refill, Shorten, Undo, encode, name_in
+from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
 from stretto.services.attributes import mutable_attributes
 from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, may_hide_overflow, place_of, release_locals
+from stretto.services.growth import growth_of
 from stretto.services.interruption import is_interrupt, raise_interrupted
 from stretto.services.journal import Container, Journal, roll_back
 from stretto.services.pieces import ServicePast, ServiceRefill
@@ -103,7 +104,7 @@ def _marker(name: str, method: Any, mark: Mark) -> Any:
 class _Context:
     """The journal of a service, and the time and randomness of the running operation."""
 
-    __slots__ = ("asked_for_more", "containers", "entropy", "events", "journal", "random", "sealed", "time_ns")
+    __slots__ = ("asked_for_more", "containers", "entropy", "events", "journal", "may_grow", "memory_alarm", "random", "sealed", "time_ns")
 
     def __init__(self) -> None:
         self.journal: Journal = []
@@ -114,6 +115,8 @@ class _Context:
         self.entropy = 0
         self.events: list[tuple[str, bytes]] = []
         self.random: Random | None = None
+        self.memory_alarm = False
+        self.may_grow = False  # whether the running operation has called `allow_growth`; reset only during an alarm
 
 
 class Service:
@@ -224,6 +227,13 @@ class Service:
             context.random = Random(context.entropy)
         return context.random
 
+    def allow_growth(self) -> None:
+        """Let the running operation grow the state even during a memory alarm, instead of failing with OutOfMemory.
+
+        This is for a small step towards freeing memory, such as leasing a job that is deleted when it is done.
+        """
+        self.__stretto_context__.may_grow = True
+
     def publish(self, topic: str, value: Any = None) -> None:
         """Send an event to the subscribers of `topic` once the running operation is committed; see `Cluster.subscribe`.
 
@@ -250,6 +260,16 @@ def _withdraw(context: _Context) -> None:
     """Undo a `publish`, unless the replica has taken the event already; it then discards the event itself."""
     if context.events:
         context.events.pop()
+
+
+def _run_without_growth(run: Runner, service: Service, call: Any) -> bytes:
+    """Run a method during a memory alarm. Raises OutOfMemory if it has grown the state."""
+    context = service.__stretto_context__
+    context.may_grow = False
+    result = run(service, call)
+    if not context.may_grow and growth_of(context.journal) > 0:
+        raise OutOfMemory
+    return result
 
 
 class ServiceMachine:
@@ -312,7 +332,12 @@ class ServiceMachine:
         if not has(self.version, method):
             result = self._unknown(str(method.call_type.__struct_config__.tag))
             return lambda service, call: result
-        return run
+        return partial(_run_without_growth, run) if self._context.memory_alarm else run
+
+    def set_memory_alarm(self, is_raised: bool) -> None:
+        """See AlarmMachine."""
+        self._context.memory_alarm = is_raised
+        self._show(self.version)
 
     def _unknown(self, tag: str) -> bytes:
         """The result of a call of something that the active version does not have. It must not depend on what this code knows."""
@@ -408,6 +433,8 @@ class ServiceMachine:
         """Return the failure for an `error` that `method` has raised; None if its text needs a deeper stack."""
         context = self._context
         self._raise_shortage(error, context.time_ns)
+        if type(error) is OutOfMemory:
+            return OUT_OF_MEMORY
         try:
             if isinstance(error, ApplicationError):
                 declared = self.service.errors  # a container may have that name
@@ -544,12 +571,12 @@ class ServiceMachine:
     def change_version(self, version: int, time_ns: int, entropy: int) -> bytes:
         """See VersionedMachine."""
         assert self.version <= version <= self.code_version
+        if version == self.version:  # as for a memory alarm, when there may be no memory for another stack
+            return encode(version)
         return self._variables.run(lambda: on_own_stack(with_reserve, self._upgrade, version, time_ns, entropy))
 
     def _upgrade(self, version: int, time_ns: int, entropy: int) -> bytes:
         old, context, journal = self.version, self._context, self._journal
-        if version == old:
-            return encode(version)
         context.time_ns, context.entropy, context.random = time_ns, entropy, None
         self._show(version, old)
         try:
@@ -600,7 +627,7 @@ class ServiceCodec:
         self.name = service_class.__name__
         self._decode_call = _call_decoder(self.methods)
         self._names = {method.call_type: method.name for method in self.methods.values()}
-        own = (ApplicationError, OperationFailed, OperationSkipped, NotActive, NotPermitted, ResultTooLarge)
+        own = (ApplicationError, OperationFailed, OperationSkipped, NotActive, NotPermitted, OutOfMemory, ResultTooLarge)
         errors: tuple[type[ApplicationError], ...] = (*own, *service_class.errors)
         self._errors = {error.__name__: error for error in errors}
 

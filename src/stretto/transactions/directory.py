@@ -70,6 +70,7 @@ class Directory(Service):
         If a move was under way already, that move is returned. `by_hash` counts for a new store, which begins with the move of all keys to
         one group.
         """
+        self.allow_growth()
         self.__check_open()
         if self.move.value is None:
             number = self.moves_begun.value = self.moves_begun.value + 1
@@ -82,6 +83,7 @@ class Directory(Service):
     @operation
     def end_move(self, number: int, stop: str | None) -> None:
         """The target has the keys before `stop`, which may be fewer than those that were to be moved."""
+        self.allow_growth()
         self.__check_open()
         move = self.move.value
         if move is not None and move.number == number:
@@ -105,6 +107,7 @@ class Directory(Service):
     @operation(since=2)
     def mend_place(self, generation: int, start: str, stop: str | None, group: str, by_hash: bool) -> None:
         """Note the group that has a range now."""
+        self.allow_growth()
         self.__check_mending(generation)
         self.places_by_hash.value = by_hash
         assign(self.places, start, stop, group)

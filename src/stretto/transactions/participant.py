@@ -186,6 +186,7 @@ class Participant(Service):
         holder = self.__obstacle(reads, writes)
         if holder is not None:
             return holder
+        self.__allow_deletes(writes)
         until_ns = self.now_ns + LASTS_NS
         self.prepared[transaction] = Prepared(decides, until_ns, tuple(key for key in reads if key not in writes), tuple(writes.items()))
         for key in reads:
@@ -211,6 +212,7 @@ class Participant(Service):
         holder = self.__obstacle(reads, writes)
         if holder is not None:
             return holder, None
+        self.__allow_deletes(writes)
         self.__write(writes.items())
         if groups:
             self.__record(Decision(transaction, True, until_ns, tuple(groups)))
@@ -222,6 +224,7 @@ class Participant(Service):
 
         `give_up`: record that it will not happen, if it has not happened and still could.
         """
+        self.allow_growth()
         self.__check_open(or_frozen=True)
         decision, is_over = self.decisions.get(transaction), self.now_ns >= until_ns
         if decision is not None and (decision.committed or not is_over):
@@ -234,6 +237,7 @@ class Participant(Service):
     @operation
     def finish_transaction(self, transaction: str, committed: bool) -> None:
         """End the locks of a prepared transaction, and let its writes take effect if it has happened. A second call does nothing."""
+        self.allow_growth()
         self.__check_open(or_frozen=True)
         prepared = self.prepared.pop(transaction, None)
         if prepared is None:
@@ -263,6 +267,7 @@ class Participant(Service):
 
         Returns the prepared transaction that the move must wait for, or the piece with the keys; neither if this move is over.
         """
+        self.allow_growth()
         self.__check_open()
         piece = self.piece_given.value
         if piece is None or piece.number < number:
@@ -304,6 +309,7 @@ class Participant(Service):
     @operation(since=2)
     def freeze_items(self, generation: int) -> Holdings:
         """Refuse all calls but those that mend the store for this generation, or end transactions. Returns what the group has."""
+        self.allow_growth()
         check_mending(generation, max(generation, self.items_generation.value + 1))
         self.items_generation.value, self.items_frozen.value = generation, True
         piece = self.piece_given.value
@@ -315,6 +321,7 @@ class Participant(Service):
     @operation(since=2)
     def keep_range(self, generation: int, start: str, stop: str | None) -> None:
         """Own a range to which no group has a better claim, and restore its items from the piece that was given away last."""
+        self.allow_growth()
         self.__check_mending(generation)
         assign(self.items_owned, start, stop, _HERE)
         for key, item in (self.piece_given.value or _nothing(0)).items or ():
@@ -324,6 +331,7 @@ class Participant(Service):
     @operation(since=2)
     def drop_range(self, generation: int, start: str, stop: str | None) -> bool:
         """Drop the first keys of a range to which another group has a better claim. Returns whether some are left."""
+        self.allow_growth()
         self.__check_mending(generation)
         keys = [key for key, _ in self.stored_items.range(start, stop, limit=_MOST_DROPPED + 1)]
         has_more = len(keys) > _MOST_DROPPED
@@ -335,6 +343,7 @@ class Participant(Service):
     @operation(since=2)
     def open_items(self, generation: int) -> None:
         """The group is mended. It ignores the steps of earlier moves, and gives no version again that a lost value may have had."""
+        self.allow_growth()
         self.__check_mending(generation)
         number = first_number(generation)
         self.piece_given.value, self.piece_taken.value = _nothing(number), number
@@ -366,6 +375,11 @@ class Participant(Service):
         check_mending(generation, self.items_generation.value if self.items_frozen.value else -1)
 
     # Helpers
+
+    def __allow_deletes(self, writes: Mapping[str, bytes | None]) -> None:
+        """A transaction that stores no value here may take its locks and its record during a memory alarm."""
+        if all(value is None for value in writes.values()):
+            self.allow_growth()
 
     def __seen(self, key: str) -> Seen:
         item = self.stored_items.get(key)

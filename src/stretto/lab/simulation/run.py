@@ -14,7 +14,7 @@ from stretto.core.membership import short_life
 from stretto.core.model import Model
 from stretto.core.node import Address, Node, Port, Replica
 from stretto.core.protocol import BOOTSTRAP, Backup, ObserverDefinition, ProtocolDefinition, Start
-from stretto.core.state_machine import SKIPPED, NullMachine, StateMachine
+from stretto.core.state_machine import OUT_OF_MEMORY, SKIPPED, NullMachine, StateMachine
 from stretto.core.trace import Tracer
 from stretto.lab.simulation.cloud import CloudNetwork
 from stretto.lab.simulation.coverage import Coverage
@@ -235,7 +235,7 @@ class Simulation:
         """Check the history against the model. The order of the log should be a linearization; if it is none, search for another."""
         if self._model is None:
             return
-        happened = [operation for operation in self.history if operation.result != SKIPPED]
+        happened = [operation for operation in self.history if operation.result not in (SKIPPED, OUT_OF_MEMORY)]
         if is_linearization(self._calls.order(), happened, self._model):
             self._history_verdict = OK
             return

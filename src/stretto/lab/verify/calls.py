@@ -15,7 +15,16 @@ from typing import Any, TypeAlias
 import msgspec
 
 from stretto.core.results import LARGE, are_large, is_too_large, reference_to, references_to
-from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, SKIPPED, RestoredMachine, StateMachine, VersionedMachine
+from stretto.core.state_machine import (
+    ENTROPY_MASK,
+    ENTROPY_STEP,
+    OUT_OF_MEMORY,
+    SKIPPED,
+    AlarmMachine,
+    RestoredMachine,
+    StateMachine,
+    VersionedMachine,
+)
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.logs import CONFIGURATION, OPENING
 from stretto.lab.verify.queries import QueryObserver, text_of
@@ -59,6 +68,7 @@ class CallObserver:
     def on_restore(self) -> None:
         """The cluster begins again with a backup of all that is committed. No call is outstanding."""
         self._former_order = self.order()
+        self._set_memory_alarm(False)
         self._begin_log()
 
     def restored(self, life: bytes, summary: bytes) -> None:
@@ -77,7 +87,9 @@ class CallObserver:
         ranks = {
             id(operation): (self._committed[place][0], 0, place[2], operation)
             for place, operation in self._sent.items()
-            if place in self._committed and self._places[id(operation)] == place and self._committed[place][1] != SKIPPED
+            if place in self._committed
+            and self._places[id(operation)] == place
+            and self._committed[place][1] not in (SKIPPED, OUT_OF_MEMORY)
         }
         ranks |= {id(operation): (position, 1, operation.called_ns, operation) for operation, position, _ in self.queries.completed}
         return self._former_order + [rank[3] for rank in sorted(ranks.values(), key=itemgetter(0, 1, 2))]
@@ -163,7 +175,8 @@ class CallObserver:
         earlier = self._committed.setdefault(place, (position, result))
         if earlier[0] != position:
             raise Violation("executed twice", f"{text_of(operation)} took effect at position {earlier[0]} and at {position}")
-        self.executed.append((self._time_ns, operation))
+        if result != OUT_OF_MEMORY:
+            self.executed.append((self._time_ns, operation))
         self._check_real_time(position, operation)
         self.queries.check_call(position, operation)
         if operation.returned_ns is not None:
@@ -177,7 +190,8 @@ class CallObserver:
 
     def _configured(self, position: int, entry: Any, results: Sequence[bytes]) -> None:
         machine = self._reference
-        version, _, skipped, *_ = msgspec.msgpack.decode(entry.operations[0])
+        version, _, skipped, *others = msgspec.msgpack.decode(entry.operations[0])
+        self._set_memory_alarm(others[2:3] == [True])  # the field `memory_alarm`, which is optional
         if isinstance(machine, VersionedMachine):
             expected = machine.change_version(max(version, machine.version), self._time_ns, entry.entropy)
             if [*results] != [expected]:
@@ -185,6 +199,10 @@ class CallObserver:
                 raise Violation("wrong result", reason)
         if skipped is not None:
             self._skip(position, *skipped)
+
+    def _set_memory_alarm(self, is_raised: bool) -> None:
+        if isinstance(self._reference, AlarmMachine):
+            self._reference.set_memory_alarm(is_raised)
 
     def _skip(self, position: int, session: int, number: int) -> None:
         """The operations of this request never take effect from here on, and their callers hear that; unless they took effect before."""
