@@ -409,7 +409,7 @@ class Client(Outlet):
         if answer.reply[:1] == b"*" and answer.reply[:2] != b"*-":
             Answering(self, commands, answers_in(answer.reply)).go_on()
             self._forget(commands)
-        else:  # a watched key has changed
+        else:  # a watched key has changed, or memory is low
             self.write(answer.reply)
 
     def ask(self, call: Sequence[Any], done: Callable[[bytes], None]) -> None:

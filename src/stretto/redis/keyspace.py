@@ -308,6 +308,7 @@ class Keyspace(Container):
     - `clock()`: the time of the running operation, in nanoseconds since 1970; `draw()`: its randomness;
     - `next_due_ms`: no key expires before;
     - `is_reading`: whether it must change nothing, so that keys that have expired are left there;
+    - `is_out_of_memory`: whether commands that may grow the state are refused;
     - `is_watched`: whether anyone wants to know of changes, which `on_change(number of the database, key)` is told;
     - `selected`: the number of the database that commands use;
     - `settings`: what commands have set for all gateways; `notifications`: tells of changes, if anyone wants to know;
@@ -323,6 +324,7 @@ class Keyspace(Container):
         "databases",
         "draw",
         "functions",
+        "is_out_of_memory",
         "is_reading",
         "is_watched",
         "libraries",
@@ -352,7 +354,7 @@ class Keyspace(Container):
         self.clock = clock
         self.next_due_ms = _NEVER
         self.draw = draw
-        self.is_reading = self.is_watched = False
+        self.is_reading = self.is_watched = self.is_out_of_memory = False
         self.selected = 0
         self.set_version(1)
         self.on_change = on_change
@@ -400,7 +402,7 @@ class Keyspace(Container):
 
     def moment(self) -> Callable[[], None]:
         """What undoes all that the running operation changes from now on, its draws from the randomness as well."""
-        steps, selected, draw = len(self._journal), self.selected, self.draw
+        steps, selected, draw, is_out_of_memory = len(self._journal), self.selected, self.draw, self.is_out_of_memory
         drawn: list[tuple[Random, Any]] = []
 
         def noted() -> Random:
@@ -412,7 +414,7 @@ class Keyspace(Container):
         def take_back() -> None:
             roll_back(self._journal[steps:][::-1])
             del self._journal[steps:]
-            self.selected = selected
+            self.selected, self.is_out_of_memory = selected, is_out_of_memory
             for random, state in drawn:
                 random.setstate(state)
 

@@ -28,6 +28,7 @@ from stretto.redis.commands import (
     strings,
 )
 from stretto.redis.commands.descriptions import awaited_keys, consumer_group
+from stretto.redis.commands.out_of_memory import OOM, may_grow
 from stretto.redis.commands.table import COMMANDS, call, find
 from stretto.redis.first.numbers import formerly
 from stretto.redis.keyspace import DATABASES, LONGEST_STRING, Function, Keyspace
@@ -196,6 +197,8 @@ class RedisStore(Service):
         """
         self._begin(database)
         space = self.keys
+        if space.is_out_of_memory and any(map(_may_grow, commands)):
+            return self._answer(len(commands), encode(_DISCARDED, protocol))
         for number, key, _ in watched:
             space.databases[number].find(key)  # that a key has expired is a change
         if any(self.marks.get((number, key)) != version for number, key, version in watched):
@@ -292,6 +295,9 @@ class RedisStore(Service):
             space.set_version(self.version)
         space.selected = database
         space.is_reading = is_reading
+        space.is_out_of_memory = self.__stretto_context__.memory_alarm
+        if space.is_out_of_memory:
+            self.allow_growth()  # an operation holds the commands of many clients, so each command is judged alone
         space.is_watched = len(self.marks) > 0
         if space.version > 1:
             flags = self.settings.get(SETTING, b"") if len(self.settings) and not is_reading else b""
@@ -347,6 +353,13 @@ class RedisStore(Service):
             self.message_bytes.value -= len(channel) + len(text) + _MESSAGE_BYTES
             self.last_forgotten.value = number
 
+
+def _may_grow(command: list[bytes]) -> bool:
+    entry = COMMANDS.get(command[0].upper())
+    return entry is not None and may_grow(command, entry.flags)
+
+
+_DISCARDED: Final = Failure(f"EXECABORT Transaction discarded because of: {OOM}".encode())
 
 NEWS: Final = "news"
 """The topic of the events whose values are the numbers of what has happened."""

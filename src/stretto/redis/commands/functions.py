@@ -29,7 +29,7 @@ def _call(database: Database, name: bytes, count: bytes, arguments: tuple[bytes,
     number = number_of_keys(integer(count, "ERR Bad number of keys provided"), arguments)
     if not may_write and _NO_WRITES not in flags:
         fail("ERR Can not execute a script with write flag using *_ro command.")
-    with hosting(database, may_write=_NO_WRITES not in flags) as host:
+    with hosting(database, may_write=_NO_WRITES not in flags, flags=flags) as host:
         called = space.libraries[library], name, arguments[:number], arguments[number:]
         if space.version == 1:
             return first.run_function(*called, first.Host(host.call, host.draw))

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from hashlib import sha1
 
 from stretto.redis.commands.arguments import fail, integer
 from stretto.redis.commands.descriptions import may_wait
+from stretto.redis.commands.out_of_memory import OOM
 from stretto.redis.commands.table import COMMANDS, Entry, call, command, help_for, wrong_number
 from stretto.redis.first import scripting as first
 from stretto.redis.keyspace import Database
@@ -36,7 +37,7 @@ def _evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[
     code, flags = headers.read(script)
     if not may_write and flags is not None and headers.NO_WRITES not in flags:
         fail("ERR Can not execute a script with write flag using *_ro command.")
-    with hosting(database, may_write and headers.NO_WRITES not in (flags or ())) as host:
+    with hosting(database, may_write and headers.NO_WRITES not in (flags or ()), flags) as host:
         return runtime.run(database.space.version, script, code, keys, others, host)
 
 
@@ -57,17 +58,27 @@ def number_of_keys(number: int, arguments: Sequence[bytes]) -> int:
 
 
 @contextmanager
-def hosting(database: Database, may_write: bool) -> Iterator[runtime.Host]:
-    """What a script gets that runs in this database. The database that it selects is no longer selected afterwards."""
+def hosting(database: Database, may_write: bool, flags: Collection[bytes] | None = None) -> Iterator[runtime.Host]:
+    """What a script gets that runs in this database. The database that it selects is no longer selected afterwards.
+
+    As in Redis, a memory alarm never stops a script halfway. One that declares `flags` is refused at its start, unless it only reads or has
+    `allow-oom`. Any other can be refused only until its first write.
+    """
     space = database.space
-    selected, draw = space.selected, space.draw
+    selected, draw, is_out_of_memory = space.selected, space.draw, space.is_out_of_memory
+    if is_out_of_memory and may_write and flags is not None and b"allow-oom" not in flags:
+        fail(OOM)
+    space.is_out_of_memory = is_out_of_memory and flags is None
     take_back = space.moment()
     refusal = _first_refusal if space.version == 1 else partial(_refusal, space.version)
 
     def run(words: Sequence[bytes]) -> Reply:
-        if (refused := refusal(COMMANDS.get(words[0]) or COMMANDS.get(words[0].upper()), words, may_write)) is not None:
+        entry = COMMANDS.get(words[0]) or COMMANDS.get(words[0].upper())
+        if (refused := refusal(entry, words, may_write)) is not None:
             return Failure(refused)
         reply = call(space.databases[space.selected], words)
+        if space.is_out_of_memory and entry is not None and "write" in entry.flags and type(reply) is not Failure:
+            space.is_out_of_memory = False
         if type(reply) is Failure and space.version > 1:
             return Failure(_WRONG_NUMBER if _of_subcommand(reply) else _UNKNOWN if reply.startswith(_NO_SUBCOMMAND) else reply)
         return reply
@@ -75,7 +86,7 @@ def hosting(database: Database, may_write: bool) -> Iterator[runtime.Host]:
     try:
         yield runtime.Host(run, space.draw, take_back)
     finally:
-        space.selected, space.draw = selected, draw
+        space.selected, space.draw, space.is_out_of_memory = selected, draw, is_out_of_memory
 
 
 def _refusal(version: int, entry: Entry | None, words: Sequence[bytes], may_write: bool) -> bytes | None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias, TypeVar
 
+from stretto.redis.commands.out_of_memory import OOM, may_grow
 from stretto.redis.keyspace import Database
 from stretto.redis.replies import CommandError, Reply, Status, shown
 
@@ -107,6 +108,8 @@ def call(database: Database, command: Sequence[bytes]) -> Reply:
             raise CommandError(unknown(command))
         if entry is None or not entry.least < len(command) <= entry.most + 1:
             entry = find(command)
+        if space.is_out_of_memory and may_grow(command, entry.flags):
+            raise CommandError(OOM)
         if space.notifications is None:
             return entry.run(database, *command[1:])
         try:
