@@ -203,6 +203,11 @@ class Disk:
         return records
 
     @property
+    def is_compacting(self) -> bool:
+        """Whether a checkpoint is being written, or waits for free space. Its records are in memory until then."""
+        return self._store.is_held or self._postponed is not None
+
+    @property
     def found(self) -> int:
         """`written` as it was before this start."""
         return self._store.found
