@@ -6,7 +6,7 @@ import pytest
 
 from stretto import Cell, List, Map, OutOfMemory, Service, SortedSet, operation
 from stretto.apps.kv import KeyValueStore
-from stretto.batteries import Locks
+from stretto.batteries import Locks, Queues
 from stretto.core.state_machine import OUT_OF_MEMORY
 from stretto.services.growth import growth_of, size_of
 from stretto.services.service import ServiceCodec, newest
@@ -61,6 +61,19 @@ def test_only_growing_operations_of_a_batch_fail():
     machine.execute_all([ServiceCodec(KeyValueStore).encode(*each) for each in calls], 1, 0, results, [], None)
     assert [result == OUT_OF_MEMORY for result in results] == [False, True, True, False]
     assert call("scan") == [(b"a", b"34")]
+
+
+def test_queue_can_be_drained():
+    machine, call = start(Queues)
+    call("put_job", "mail", b"x")
+    machine.events.clear()
+    machine.set_memory_alarm(True)
+    job = call("take_job", "mail", 1_000)
+    with pytest.raises(OutOfMemory, match="delete data or raise the limit"):
+        call("put_job", "mail", b"y")
+    assert not machine.events
+    assert call("return_job", job.number, job.attempt, 1_000)
+    assert call("finish_job", job.number, job.attempt)
 
 
 def test_lock_can_be_renewed_and_released():

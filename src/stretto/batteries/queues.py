@@ -107,6 +107,7 @@ class Queues(Service):
         latest.
         """
         _check_time(lease_ms)
+        self.allow_growth()
         for due_ns, number in self.jobs_by_time.range(stop=(self.now_ns, 0), limit=_MOVED):
             job = self.__retry(self.__remove(number), 0)
             if job.attempt and self.late_finish_since is not None and self.version >= self.late_finish_since:
@@ -137,6 +138,7 @@ class Queues(Service):
         """
         if not self.__has(number, attempt):
             return False
+        self.allow_growth()
         self.__retry(self.__remove(number), delay_ms)
         return True
 
