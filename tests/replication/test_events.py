@@ -447,7 +447,7 @@ def test_the_oldest_subscriber_is_forgotten_when_there_are_too_many(monkeypatch:
     log = Teller()
     for subscriber in (1, 2, 3):
         log.events.on_subscribe(subscriber, Subscribe(1, None, ()))
-    assert list(log.events.subscribers) == [(2, 0), (3, 0)]
+    assert list(log.events.subscribers) == [2, 3]
 
 
 def test_a_subscription_lasts_as_long_as_there_are_answers() -> None:
@@ -542,5 +542,5 @@ def test_a_replica_forgets_subscribers_that_stop_asking() -> None:
     for leaving, left in ((FIRST_CLIENT, [FIRST_CLIENT + 1]), (FIRST_CLIENT + 1, [])):
         stage.crash(leaving)
         stage.run(4_100_000_000)
-        assert [[client for client, _ in replica.events.subscribers] for replica in stage.replicas] == [left] * 3
+        assert [list(replica.events.subscribers) for replica in stage.replicas] == [left] * 3
     assert "subscribers" not in stage.ports[0].timers

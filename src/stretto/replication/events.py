@@ -53,8 +53,13 @@ class Subscribers:
         self._by_topic: dict[str | None, set[Stream]] = {}  # under None, the subscribers of all topics
         self._silent: set[Stream] = set()  # since the last `expire`
 
-    def __iter__(self) -> Iterator[Stream]:
-        return iter(self._requests)
+    def __iter__(self) -> Iterator[Address]:
+        """The clients, each once."""
+        return iter(dict.fromkeys(client for client, _ in self._requests))
+
+    def items(self) -> list[tuple[Stream, Subscribe]]:
+        """The subscribers with their requests, oldest first."""
+        return list(self._requests.items())
 
     def __len__(self) -> int:
         return len(self._requests)
@@ -97,7 +102,7 @@ class Subscribers:
 
     def snapshot(self) -> Any:
         """The fields as canonical plain data."""
-        return [list(self._requests.items()), sorted(self._silent)]
+        return [self.items(), sorted(self._silent)]
 
 
 class Events(Part):
@@ -200,7 +205,7 @@ class Events(Part):
 
         `later`: the events that were committed since. They come first, since an answer covers all that is committed.
         """
-        waiting = [(subscriber, self.subscribers[subscriber]) for subscriber in self.subscribers]
+        waiting = self.subscribers.items()
         for subscriber, _ in waiting:
             self.subscribers.discard(subscriber)
         self.start = position
