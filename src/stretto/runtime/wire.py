@@ -25,7 +25,7 @@ from stretto.runtime.histogram import BOUNDS_NS
 if TYPE_CHECKING:
     from stretto.runtime.sealing import Sealing
 
-_MESSAGES_A_BURST = 1_024
+MAX_BURST_MESSAGES = 1_024
 """The most messages, or datagrams, that a burst takes from one socket. The turn ends after as many messages from all sockets."""
 _BURSTS_A_TURN = 8
 
@@ -138,7 +138,7 @@ class PlainWire:
     def take_turn(self, receivers: tuple[Receive, ...]) -> None:
         """Handle bursts while there is input, at most _BURSTS_A_TURN of them, and fewer if they are long."""
         self.in_burst = True
-        began_ns, enough = monotonic_ns(), self.messages_received + _MESSAGES_A_BURST
+        began_ns, enough = monotonic_ns(), self.messages_received + MAX_BURST_MESSAGES
         try:
             self._flush()  # what was sent from outside a burst
             for _ in range(_BURSTS_A_TURN):
@@ -173,8 +173,8 @@ class PlainWire:
         return bool((self.to_self or self.at_end) and self.owner.end_burst()) or received > 1
 
     def _receive(self, receive: Receive) -> None:
-        enough = self.messages_received + _MESSAGES_A_BURST
-        last = self.datagrams_received + _MESSAGES_A_BURST  # probes, handshakes and refused frames count as no messages
+        enough = self.messages_received + MAX_BURST_MESSAGES
+        last = self.datagrams_received + MAX_BURST_MESSAGES  # probes, handshakes and refused frames count as no messages
         while True:
             datagrams = receive()
             self.datagrams_received += len(datagrams)

@@ -1,4 +1,4 @@
-"""Callers in virtual time: each makes one call at a time, and the next one when that has ended."""
+"""Callers in virtual time: in a closed loop, each waits for its call before the next; in an open loop, calls arrive regardless."""
 
 from __future__ import annotations
 
@@ -144,3 +144,28 @@ class ClosedLoop:
             self._world.at(self._world.now_ns + pause_ns, self._call_soon, operation.process, machine)
         else:
             self._call(operation.process, machine)
+
+
+class OpenLoop:
+    """Calls that arrive at random clients from now on, as a Poisson process of `rate` calls a second."""
+
+    def __init__(self, world: World, clients: Sequence[Machine], rate: float, random: Random) -> None:
+        self.completions_ns: list[int] = []
+        """The times at which calls returned a result."""
+        self._world = world
+        self._clients = clients
+        self._rate = rate
+        self._random = random
+        self._schedule()
+
+    def _schedule(self) -> None:
+        pause_ns = round(1e9 * self._random.expovariate(self._rate))
+        self._world.at(self._world.now_ns + pause_ns, self._arrive, self._random.choice(self._clients), short_bytes(self._random))
+
+    def _arrive(self, machine: Machine, operation: bytes) -> None:
+        machine.submit(machine.node.call, operation, self._returned)
+        self._schedule()
+
+    def _returned(self, outcome: bytes | StrettoError) -> None:
+        if isinstance(outcome, bytes):
+            self.completions_ns.append(self._world.now_ns)

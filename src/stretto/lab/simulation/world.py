@@ -2,7 +2,7 @@
 
 A machine is a single server. Input that arrives while it works is queued. When it is free again, it takes a burst from the queue, and the
 messages that its node sends to one destination during a burst share datagrams. So load makes every operation cheaper, as on real machines.
-With costs of zero, a machine is free at once, and a burst is one datagram.
+With costs of zero, a machine is free at once, and a burst is one datagram. A node's clock advances while it executes operations.
 
 The order of the heap, (time, sequence number), and seeded randomness decide everything that happens.
 """
@@ -238,6 +238,8 @@ class Machine:
         self._wakeups: dict[str, int] = {}
         self._at_burst_end: dict[str, int] = {}
         self._clock_rate = 1.0
+        self._min_clock_ns = 0
+        """Its clock after the last execution. A fault that strikes during that burst must not turn the clock back."""
         self._clock_set_ns = (0, 0)
         """When its rate was last changed, in the world's time and in its own."""
 
@@ -305,7 +307,8 @@ class Machine:
 
     def set_clock_rate(self, rate: float) -> None:
         """Let the node's clock run at `rate` times the speed of virtual time from now on. Timers that are set already keep their time."""
-        self._clock_set_ns = self._world.now_ns, self.now_ns
+        since_ns, clock_ns = self._clock_set_ns
+        self._clock_set_ns = self._world.now_ns, clock_ns + int((self._world.now_ns - since_ns) * self._clock_rate)
         self._clock_rate = rate
 
     def take_back_time(self, duration_ns: int) -> None:
@@ -336,7 +339,8 @@ class Machine:
     def now_ns(self) -> int:
         """The time on this machine's clock."""
         since_ns, clock_ns = self._clock_set_ns
-        return clock_ns + int((self._world.now_ns - since_ns) * self._clock_rate)
+        now_ns = clock_ns + int((self._world.now_ns + self._executing_ns - since_ns) * self._clock_rate)
+        return now_ns if now_ns > self._min_clock_ns else self._min_clock_ns
 
     @property
     def boot_ns(self) -> int:
@@ -374,7 +378,7 @@ class Machine:
         self._at_burst_end.pop(name, None)
         if self._clock_rate != 1.0:
             delay_ns = ceil(delay_ns / self._clock_rate)
-        deadline = self._world.now_ns + delay_ns
+        deadline = self._world.now_ns + self._executing_ns + delay_ns
         self._deadlines[name] = deadline
         wakeup = self._wakeups.get(name)
         if wakeup is None or wakeup > deadline:
@@ -434,6 +438,7 @@ class Machine:
         self._executing_ns += self._costs.execute_ns
         if self.slow_operation_ns and entropy % _OPERATIONS_TO_A_SLOW_ONE == 0:
             self._executing_ns += self.slow_operation_ns
+        self._min_clock_ns = self.now_ns
 
     def _enqueue(self, action: Step, first: Any, second: Any) -> None:
         if self._holds:
@@ -589,7 +594,7 @@ class Machine:
         del self._deadlines[name]
         if world.tracer is not None:
             world.tracer(TimerFired(world.now_ns, self.address, name))
-        self.late_ns = world.now_ns - deadline
+        self.late_ns = world.now_ns + self._executing_ns - deadline
         self.node.on_timer(name)
         if (watch := self._world.watch) is not None:
             watch(self)
