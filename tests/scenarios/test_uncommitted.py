@@ -12,7 +12,7 @@ from stretto.core.config import Limits
 from stretto.core.state_machine import NullMachine
 from stretto.replication.messages import Request
 from stretto.replication.replica import Replica
-from stretto.testing.stage import CLIENT_BASE, InFlight, Stage
+from stretto.testing.stage import InFlight, Stage
 
 
 @pytest.mark.parametrize("name", ["adaptive", "speculative", "fastpaxos"])
@@ -33,7 +33,7 @@ def test_a_replica_that_only_clients_reach_does_not_grow_without_end(name: str) 
         assert all(isinstance(stage.results[handle], bytes) for handle in handles)
     assert replicas[0].state.committed > 1_000
     assert cut_off.state.log.last - cut_off.state.committed <= 120
-    assert cut_off.group.ignored["request beyond what may be uncommitted"] > 0
+    assert cut_off.metrics()["queued_requests"] > 0
     stage.run(1_000 * MS)
     stage.call(client, b"last")
     stage.run(200 * MS)
@@ -41,26 +41,8 @@ def test_a_replica_that_only_clients_reach_does_not_grow_without_end(name: str) 
     assert len({replica.state.log.last_hash for replica in replicas}) == 1
 
 
-def test_a_replica_takes_requests_again_as_soon_as_enough_is_committed() -> None:
-    stage = Stage(protocol("adaptive"), 3, NullMachine, limits=Limits(sync_operations=10))
-    client = stage.client()
-    stage.call(client, b"first")
-    stage.run(50 * MS)
-    replica = cast(Replica, stage.replicas[2])
-    (session,) = replica.state.sessions.records
-    taken = []
-    for number in range(10, 130):
-        replica.limit_uncommitted()
-        replica.renew_terms()
-        replica.on_message(CLIENT_BASE, Request(CLIENT_BASE, session, number, 0, 0, (b"x",)))
-        taken.append(replica.state.log.entry_at(replica.state.log.last).number == number)
-        if number == 120:
-            replica.state.commit_up_to(replica.state.log.last)
-    assert taken == [True] * 101 + [False] * 10 + [True] * 9
-
-
 def test_large_requests_have_a_lower_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("stretto.replication.peer._UNCOMMITTED_BYTES", 10_000)
+    monkeypatch.setattr("stretto.replication.admission._UNCOMMITTED_BYTES", 10_000)
     stage = Stage(protocol("adaptive"), 5, NullMachine)
     client, cut_off = stage.client(), cast(Replica, stage.replicas[4])
     stage.call(client, b"first")
@@ -72,23 +54,18 @@ def test_large_requests_have_a_lower_bound(monkeypatch: pytest.MonkeyPatch) -> N
     assert 10 <= cut_off.state.log.last - cut_off.state.committed < 20
 
 
-@pytest.mark.parametrize(("name", "index", "timer"), [("speculative", 0, "sync"), ("adaptive", 0, "heartbeat"), ("adaptive", 1, "leader")])
-def test_the_leader_and_its_followers_see_by_themselves_that_too_much_is_uncommitted(name: str, index: int, timer: str) -> None:
-    """Nobody else reaches them any more."""
+@pytest.mark.parametrize(("name", "index"), [("speculative", 0), ("adaptive", 0), ("adaptive", 1)])
+def test_requests_beyond_the_bound_wait_for_commits(name: str, index: int) -> None:
     stage = Stage(protocol(name), 3, NullMachine, limits=Limits(sync_operations=10))
     open_sessions(stage, 1)
     replica = cast(Replica, stage.replicas[index])
     ((session, record),) = replica.state.sessions.records.items()
-    client, last = record.opening.client, replica.state.log.last
-
-    def take(numbers: range) -> int:
-        """These requests come. How many the log has more than at first."""
-        for number in numbers:
-            replica.on_message(client, Request(client, session, number, 0, 0, (b"x",)))
-        return replica.state.log.last - last
-
-    assert take(range(10, 160)) == 150
-    stage.lose()
-    assert take(range(160, 170)) == 160
-    stage.fire(index, timer)
-    assert take(range(170, 180)) == 160
+    client, state = record.opening.client, replica.state
+    for number in range(10, 160):
+        replica.on_message(client, Request(client, session, number, 0, 0, (b"x",)))
+    stage.fire(index, "slice")
+    assert state.log.last - state.committed == 101
+    state.commit_up_to(state.log.last)
+    stage.fire(index, "slice")
+    assert [request.number for request in state.log.entries(state.committed + 1)] == [159]
+    assert not replica.pending

@@ -69,7 +69,7 @@ def test_a_request_that_was_kept_is_checked_again_when_it_is_taken():
 
 
 def test_a_request_beyond_what_may_be_uncommitted_counts_as_waiting(monkeypatch):
-    monkeypatch.setattr("stretto.replication.peer._UNCOMMITTED_BYTES", -1)
+    monkeypatch.setattr("stretto.replication.admission._UNCOMMITTED_BYTES", -1)
     stage = Stage(ADAPTIVE, 3, NullMachine)
     stage.run(5_100 * MS)
     stage.call(stage.client(), b"x")

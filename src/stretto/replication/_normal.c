@@ -14,8 +14,8 @@ enum Column { ENTRIES, HASHES, SIZES, RESULTS, MACHINE_UNDOS, SESSION_UNDOS, COL
 
 /* `normal.Terms`; its tuple owns the objects. */
 typedef struct {
-    long long until, until_bytes, limit_ns, clients_from;
-    PyObject *state, *log, *records, *times, *columns[COLUMNS], *made_events, *execute, *send, *reply, *view, *rest;
+    long long until, until_bytes, limit_ns, clients_from, due_ns;
+    PyObject *state, *log, *records, *times, *columns[COLUMNS], *made_events, *execute, *send, *reply, *view, *rest, *port, *admission;
 } Terms;
 
 typedef struct {
@@ -31,7 +31,7 @@ typedef struct {
 
 #define NAMES(X)                                                                                                                          \
     X(digest) X(gate) X(last) X(last_hash) X(on_large) X(on_message) X(on_published) X(operations) X(size) X(terms)      \
-    X(time_ns) X(update)
+    X(time_ns) X(update) X(executed_ns) X(now_ns)
 #define DECLARE(name) PyObject *name;
 
 static struct {
@@ -108,11 +108,11 @@ set_terms(NormalCase *self, PyObject *tuple, void *Py_UNUSED(closure))
         PyErr_SetString(PyExc_TypeError, "terms are a Terms, whose columns are a tuple");
         return -1;
     }
-    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!", &terms.until, &terms.until_bytes, &terms.limit_ns, &terms.clients_from,
-                          &terms.state, &terms.log, &PyDict_Type, &terms.records, &PyDict_Type, &terms.times, &PyList_Type, column,
-                          &PyList_Type, column + 1, &PyList_Type, column + 2, &PyList_Type, column + 3, &PyList_Type, column + 4,
-                          &PyList_Type, column + 5, &PyList_Type, &terms.made_events, &terms.execute, &terms.send, &terms.reply, &terms.view,
-                          &PyTuple_Type, &terms.rest))
+    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOL", &terms.until, &terms.until_bytes, &terms.limit_ns,
+                          &terms.clients_from, &terms.state, &terms.log, &PyDict_Type, &terms.records, &PyDict_Type, &terms.times,
+                          &PyList_Type, column, &PyList_Type, column + 1, &PyList_Type, column + 2, &PyList_Type, column + 3,
+                          &PyList_Type, column + 4, &PyList_Type, column + 5, &PyList_Type, &terms.made_events, &terms.execute,
+                          &terms.send, &terms.reply, &terms.view, &PyTuple_Type, &terms.rest, &terms.port, &terms.admission, &terms.due_ns))
         return -1;
     if (PyTuple_GET_SIZE(terms.rest) > MOST_REST) {
         PyErr_Format(PyExc_ValueError, "an answer has at most %d fields after its results", MOST_REST);
@@ -162,7 +162,7 @@ take_general_way(NormalCase *self, PyObject *replica, PyObject *source, PyObject
 /* The entry that a request becomes. It owns its objects but the request. */
 typedef struct {
     PyObject *request, *record, *encoded, *executed_at, *result, *undo;
-    long long position, size, operations;
+    long long position, size, operations, began_ns;
     int is_late; /* stamped before the entry before it */
 } Entry;
 
@@ -184,7 +184,8 @@ fits(const Terms *terms, PyObject *source, Entry *entry)
           read_attribute(terms->log, names.last, &entry->position) && ++entry->position < terms->until &&
           read_attribute(terms->state, names.time_ns, &former_ns) && read_attribute(terms->state, names.operations, &entry->operations) &&
           read_number(last_of(terms->columns[SIZES]), &entry->size) && (entry->encoded = PyObject_CallOneArg(encode_entry, request)) != NULL &&
-          (entry->size += PyBytes_GET_SIZE(entry->encoded)) < terms->until_bytes))
+          (entry->size += PyBytes_GET_SIZE(entry->encoded)) < terms->until_bytes &&
+          read_attribute(terms->port, names.now_ns, &entry->began_ns)))
         return 0;
     entry->is_late = time_ns < former_ns;
     entry->executed_at = entry->is_late ? PyLong_FromLongLong(former_ns) : Py_NewRef(FIELD(request, time_ns));
@@ -272,6 +273,24 @@ append_and_answer(const Terms *terms, PyObject *source, const Entry *entry)
     return works ? 0 : -1;
 }
 
+/* `Admission.charge`, which is called only if it has more to do than to add. */
+static int
+charge(NormalCase *self, const Terms *terms, const Entry *entry)
+{
+    long long now_ns, executed_ns;
+
+    if (!read_attribute(terms->port, names.now_ns, &now_ns) || !read_attribute(terms->admission, names.executed_ns, &executed_ns)) {
+        if (!PyErr_Occurred())
+            PyErr_SetString(PyExc_TypeError, "times are integers of 64 bits");
+        return -1;
+    }
+    executed_ns += now_ns - entry->began_ns;
+    if (executed_ns <= terms->due_ns)
+        return set_number(terms->admission, names.executed_ns, executed_ns);
+    Py_CLEAR(self->tuple);
+    return forget(PyObject_CallMethod(terms->admission, "charge", "L", now_ns - entry->began_ns));
+}
+
 static int
 take_request(NormalCase *self, PyObject *replica, PyObject *source, PyObject *request)
 {
@@ -290,7 +309,8 @@ take_request(NormalCase *self, PyObject *replica, PyObject *source, PyObject *re
             status = forget(PyObject_CallMethod(replica, "on_interrupted", "Oi", request, 0));
         }
     }
-    else if ((status = append_and_answer(&terms, source, &entry)) == 0 && PyList_GET_SIZE(terms.made_events)) {
+    else if ((status = append_and_answer(&terms, source, &entry)) == 0 && (status = charge(self, &terms, &entry)) == 0 &&
+             PyList_GET_SIZE(terms.made_events)) {
         Py_CLEAR(self->tuple);
         status = forget(PyObject_CallMethodNoArgs(replica, names.on_published));
     }

@@ -24,9 +24,10 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from stretto.core.membership import Place
-from stretto.core.node import Address, Message
+from stretto.core.node import Address, Message, Port
 from stretto.core.protocol import Start
 from stretto.core.state_machine import InterruptibleMachine, Undo
+from stretto.replication.admission import Admission
 from stretto.replication.execution import Large, shorten
 from stretto.replication.group import Status
 from stretto.replication.log import Log
@@ -51,7 +52,8 @@ class Terms(NamedTuple):
     """The conditions that hold while the normal case is open. `_normal.c` reads the fields in this order.
 
     A request fits if its entry leaves the log below `until` and `until_bytes`, it is stamped `limit_ns` at the latest, and its client has
-    an address from `clients_from` on. `columns`: the lists that get an item for each entry, those of the log first.
+    an address from `clients_from` on. `columns`: the lists that get an item for each entry, those of the log first. The normal case
+    closes when the execution time of `admission` exceeds `due_ns`.
     """
 
     until: int
@@ -69,6 +71,9 @@ class Terms(NamedTuple):
     reply: Callable[..., Message]
     view: int
     rest: tuple[Any, ...]
+    port: Port
+    admission: Admission
+    due_ns: int
 
 
 class NeverOpen:
@@ -109,17 +114,17 @@ class SpeculatingReplica(PeerReplica):
 
     def terms(self) -> Terms | None:
         """The terms of the normal case now; None if the next request needs the general way."""
-        group, state = self.group, self.state
+        group, state, admission = self.group, self.state, self.admission
         if self.port.durable or group.status is not Status.NORMAL or self.gate.accept != self.accept or state.is_sealed:
             return None
         answering = self.answering_at_once()
-        if answering is None:
+        if answering is None or not admission.is_open():
             return None
         log, effects, checkpoints = state.log, state.effects, state.checkpoints
         until = min(answering.until, log.last + checkpoints.due_operations - state.operations, NEVER)
         return Terms(
-            until,
-            min(checkpoints.due_bytes, NEVER),
+            min(until, state.committed + admission.max_uncommitted),
+            min(checkpoints.due_bytes, log.size_at(state.committed) + admission.max_uncommitted_bytes, NEVER),
             min(self.stamps.limit_ns, NEVER),
             group.n + len(self.config.sequencers),
             state,
@@ -133,6 +138,9 @@ class SpeculatingReplica(PeerReplica):
             answering.reply,
             group.view,
             answering.rest,
+            self.port,
+            admission,
+            admission.due_ns,
         )
 
     def renew_terms(self) -> None:

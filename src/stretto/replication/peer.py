@@ -34,13 +34,6 @@ from stretto.replication.sessions import slot
 from stretto.replication.transfer import StateTransfer
 from stretto.replication.view_change import ViewChange, ViewHooks
 
-_SYNCHRONISATIONS, _LEAST_UNCOMMITTED = 4, 100
-"""The limit on uncommitted entries, beyond which a replica takes no requests: as a multiple of `sync_operations`, and its minimum."""
-
-_UNCOMMITTED_BYTES = 33_554_432
-"""The bytes of uncommitted entries at which a replica takes no more requests. It is at most half of what a stream carries besides one
-request, since the votes of a view change have all of them."""
-
 
 class PeerReplica(Replica):
     """The base of a replica in every protocol that has several replicas.
@@ -54,7 +47,7 @@ class PeerReplica(Replica):
         if isinstance(start.former, PeerReplica) and start.membership is not None:
             start.former.view_change.sealing.take_up_end(start.membership)
         super().__init__(port, config, index, machine, start)
-        shared, limits = self.shared, config.limits
+        shared = self.shared
         self.forgetting = self.add(Forgetting(shared))
         self.transfer = self.add(StateTransfer(shared, self.forgetting, self._on_transferred))
         self.following = self.add(Following(shared, self.transfer))
@@ -70,8 +63,6 @@ class PeerReplica(Replica):
         self.reconfiguration = self.add(reconfiguration)
         self.detector = self.add(FailureDetector(shared, self.view_change.on_busy, self._look))
         self.resting = self.add(Resting(shared, self.detector, self.queries))
-        self._most_uncommitted = max(_LEAST_UNCOMMITTED, _SYNCHRONISATIONS * limits.sync_operations)
-        self._most_uncommitted_bytes = min(_UNCOMMITTED_BYTES, (limits.max_stream_bytes - limits.max_request_bytes) // 2)
 
     # What a protocol fills in
 
@@ -196,22 +187,6 @@ class PeerReplica(Replica):
 
     # Requests
 
-    def limit_uncommitted(self) -> None:
-        """Take no request while too many entries are not committed, as if it were lost.
-
-        Uncommitted entries cost memory, and each view change sends them. Under overload, this limit makes clients wait longer. A replica
-        that only clients reach gets the entries from the others when it hears them again.
-        """
-        if self.gate.accept != self.keep:
-            log, committed = self.state.log, self.state.committed
-            size = log.size - log.size_at(committed)
-            is_full = log.last - committed > self._most_uncommitted or size > self._most_uncommitted_bytes
-            self.gate.accept = self._refuse if is_full else self.accept
-
-    def _refuse(self, request: Request) -> None:
-        self.note_wait(request)
-        self.group.ignore("request beyond what may be uncommitted")
-
     def answer_range(self, first: int, last: int) -> None:
         """Answer the clients of the entries from position `first` to `last` that are the last of their sessions.
 
@@ -250,7 +225,6 @@ class PeerReplica(Replica):
         return self.merge(votes)
 
     def _look(self) -> None:
-        self.limit_uncommitted()
         self.resting.look()
 
     def _suspect_leader(self) -> None:

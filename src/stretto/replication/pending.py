@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from stretto.core.node import Address
 from stretto.replication.messages import Request
 from stretto.replication.sessions import identity, slot
 
@@ -19,7 +21,9 @@ class PendingRequests:
 
     def __init__(self, limit: int, accept: Callable[[Request], None]) -> None:
         self.accept = accept
-        self._requests: dict[tuple[int, int], Request] = {}
+        self._requests: OrderedDict[tuple[int, int], Request] = OrderedDict()
+        self._current: dict[Address, dict[tuple[int, int], Request]] = {}
+        """By client, the newest request of each session slot, in the order of arrival."""
         self._limit = limit
         self._bytes = 0
 
@@ -29,23 +33,70 @@ class PendingRequests:
     def __iter__(self) -> Iterator[Request]:
         return iter(self._requests.values())
 
+    def __contains__(self, request: Request) -> bool:
+        return identity(request) in self._requests
+
+    def newest(self) -> Request | None:
+        """The request that arrived last, if there is any."""
+        return next(reversed(self._requests.values()), None)
+
     def add(self, request: Request) -> bool:
         """Keep a request. False if there is no room for it."""
-        if identity(request) not in self._requests:
+        if request not in self:
             if len(self._requests) >= self._limit or self._bytes >= MAX_BYTES:
                 return False
-            self._bytes += _size_of(request)
-        self._requests[identity(request)] = request
+            self._append(request)
         return True
 
-    def _replace(self, requests: Iterable[Request]) -> None:
-        self._requests = {identity(request): request for request in requests}
-        self._bytes = sum(map(_size_of, self))
+    def _append(self, request: Request) -> None:
+        self._requests[identity(request)] = request
+        self._bytes += _size_of(request)
+        current, key = self._current.setdefault(request.client, {}), slot(request)
+        if key not in current or current[key].number < request.number:
+            current.pop(key, None)
+            current[key] = request
 
-    def put_before(self, removed: Iterable[Request], placed: Iterable[Request]) -> None:
+    def _discard(self, request: Request) -> None:
+        kept = self._requests.pop(identity(request), None)
+        if kept is None:
+            return
+        self._bytes -= _size_of(kept)
+        current = self._current.get(kept.client, {})
+        if current.get(slot(kept)) is kept:
+            del current[slot(kept)]
+            if not current:
+                del self._current[kept.client]
+
+    def _take_all(self) -> list[Request]:
+        requests = list(self)
+        self._requests.clear()
+        self._current.clear()
+        self._bytes = 0
+        return requests
+
+    def put_before(self, removed: Sequence[Request], placed: Iterable[Request]) -> None:
         """Keep `removed`, the requests that were rolled back, before all others. Drop those in `placed`, which the log has now."""
-        gone = {identity(request) for request in placed}
-        self._replace([request for request in (*removed, *self) if identity(request) not in gone])
+        if removed:
+            for request in (*removed, *self._take_all()):
+                if request not in self:
+                    self._append(request)
+        for request in placed:
+            self._discard(request)
+
+    def in_turn(self) -> Iterator[Request]:
+        """Remove and yield the requests that are here now. Each client's requests keep their order.
+
+        A request is dropped if its session has a newer one, since its client has given it up. Its turn goes to that client's next request.
+        Otherwise a queue that is longer than the clients' timeout would serve nobody.
+        """
+        left = len(self)
+        while left > 0 and self._requests:
+            first = next(iter(self))
+            served = next(iter(self._current.get(first.client, {}).values()), first)
+            self._discard(first)
+            self._discard(served)
+            left -= 1 if served is first else 2
+            yield served
 
     def forget_superseded(self) -> None:
         """Keep only the newest request of each session. Only for a new view: within a view, other replicas may have appended older ones.
@@ -59,13 +110,12 @@ class PendingRequests:
 
     def keep(self, is_wanted: Callable[[Request], bool]) -> None:
         """Keep only the requests that `is_wanted` is true for."""
-        self._replace([request for request in self if is_wanted(request)])
+        for request in [request for request in self if not is_wanted(request)]:
+            self._discard(request)
 
     def accept_all(self) -> None:
         """Accept all of them, as if they had arrived now."""
-        requests = list(self)
-        self._replace(())
-        for request in requests:
+        for request in self._take_all():
             self.accept(request)
 
 

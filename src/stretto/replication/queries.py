@@ -21,6 +21,7 @@ from stretto.core.framing import HEADER_BYTES
 from stretto.core.membership import short_life
 from stretto.core.node import Address
 from stretto.core.state_machine import Interrupted
+from stretto.replication.admission import Admission
 from stretto.replication.messages import Query, QueryReply
 from stretto.replication.part import Part, Shared
 
@@ -39,8 +40,9 @@ class Queries(Part):
     The results fit one datagram. Larger ones need a place in the log, so that one replica can send them.
     """
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: Shared, admission: Admission) -> None:
         super().__init__(shared)
+        self.admission = admission
         self.answered = 0
         self.answering: Sequence[bytes] = ()
         self._query: Callable[[bytes], bytes | None] = getattr(shared.state.machine, "query", _needs_log)
@@ -51,16 +53,19 @@ class Queries(Part):
         """Execute the operations on our present state, and answer.
 
         A client of another life of the cluster gets no results. It sends the operations in a session then, and so learns of the new life.
+        Nor are there results while admission is closed, so that reads wait in the same queue as writes.
         """
         log, life = self.state.log, short_life(self.group.life)
         results: tuple[bytes | None, ...] = (None,) * len(message.operations)
-        if message.life in (0, life):
+        if message.life in (0, life) and self.admission.is_open():
+            began_ns = self.port.now_ns
             self.answering = message.operations
             try:  # noqa: SIM105 (`suppress` is slow)
                 results = self._results(message.operations)
             except Interrupted:
                 pass
             self.answering = ()
+            self.admission.charge(self.port.now_ns - began_ns)
         self.answered += len(results)
         self.port.send(source, QueryReply(self.group.view, message.number, log.last, log.last_hash, results, 0 if message.life else life))
 

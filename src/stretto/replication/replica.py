@@ -2,7 +2,7 @@
 
     message ---> Gate ---> a part's handler
                    |
-                   +-----> accept(request) ---> place(request)             a request that the log does not have yet
+                   +-----> accept(request) ---> place(request)             a request that the log does not have yet, once it is admitted
                                           +---> on_retransmission(...)     a request that the log has
 
     end of the call ---> advance()                                         acts on the news of commits, in a fixed order
@@ -23,6 +23,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port, Standing
 from stretto.core.protocol import Start
 from stretto.core.state_machine import Interrupted, InterruptibleMachine, StateMachine
+from stretto.replication.admission import Admission
 from stretto.replication.checkpoint import Checkpoint
 from stretto.replication.clock import ClusterClock
 from stretto.replication.events import Events
@@ -95,7 +96,8 @@ class Replica(ABC):
         self.startup = self.add(Startup(shared, self.on_first_start))
         self.clock = self.add(ClusterClock(shared))
         self.stamps = self.clock.stamps
-        self.queries = self.add(Queries(shared))
+        self.admission = self.add(Admission(shared, self.on_backlog))
+        self.queries = self.add(Queries(shared, self.admission))
         self.results = self.add(LargeResults(shared))
         self.events = self.add(Events(shared, self.hasten, self.cut_off_ns))
         self.reader = self.add(CheckpointReader(shared, self.on_checkpoint_read, self._compact))
@@ -163,6 +165,9 @@ class Replica(ABC):
 
     def hasten(self) -> None:  # noqa: B027, a hook that not every protocol needs
         """If we lead, commit the log soon. For a protocol that commits at intervals."""
+
+    def on_backlog(self) -> None:  # noqa: B027, likewise
+        """Requests wait for admission, so replicas may take them in different orders. Called repeatedly while that lasts."""
 
     def cut_off_ns(self) -> int:
         """For how long this replica has not heard a majority, or has failed to get its commits. 0 for one without peers."""
@@ -304,17 +309,14 @@ class Replica(ABC):
             return self.group.ignore("stamped far ahead of the cluster's time")
         record = self.state.sessions.records.get(request.session)
         if record is not None and request.number > record.number:
-            try:
-                return self.place(request)  # nearly always; `append` refuses it if the session is another client's
-            except Interrupted as interrupted:
-                return self.on_interrupted(request, interrupted.operation)
+            return self._admit(request)  # nearly always; `append` refuses it if the session is another client's
         record = self.state.sessions.record_for(request)
         if record is None:
             refused_at = self.state.sessions.refused_at(request)
             if refused_at is not None:
                 self.on_retransmission(request, refused_at, None)
             elif not self.tell_of_other_life(request):
-                self.place(request)
+                self._admit(request)
         elif request.number < record.number:
             self.group.ignore("superseded request")
         else:
@@ -322,6 +324,20 @@ class Replica(ABC):
                 self.note_wait(request)
             self.on_retransmission(request, record.position, record.results)
         return None
+
+    def _admit(self, request: Request) -> None:
+        """Place a new request, or queue it if admission is closed."""
+        admission, port = self.admission, self.port
+        if not admission.is_open():
+            if admission.is_log_full():
+                self.note_wait(request)
+            return admission.defer(request)
+        began_ns = port.now_ns
+        try:
+            self.place(request)
+        except Interrupted as interrupted:
+            return self.on_interrupted(request, interrupted.operation)
+        return admission.charge(port.now_ns - began_ns)
 
     def note_wait(self, request: Request) -> None:
         """Note a retransmission of an uncommitted request. One such request is watched, for as long as its client retransmits it."""

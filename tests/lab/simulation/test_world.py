@@ -336,7 +336,7 @@ def test_executed_operations_are_charged_to_the_burst() -> None:
     world.run(1_500, 100)
     send(one, 1, 3)
     world.run(10_000, 100)
-    assert two.node.seen == [1_000, 1_000, 2_500]
+    assert two.node.seen == [1_000, 1_700, 2_500]
     send(one, 1, 4)
     world.run(20_000, 100)
     assert two.node.seen[3:] == [11_000]

@@ -7,7 +7,7 @@ from itertools import pairwise
 from random import Random
 
 from stretto import catalog
-from stretto.core.config import Durability
+from stretto.core.config import Durability, Timeouts
 from stretto.lab.simulation.load import OpenLoop
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
@@ -38,14 +38,14 @@ def measure(
     clients: int = 200,
     seed: int = 0,
     *,
-    seconds: float = 16,
+    timeout_ms: float = 5_000,
     execute_ns: int = 2_000_000,
     durability: Durability = "memory",
 ) -> OverloadResult:
-    """Offer a cluster with default settings `factor` times its capacity, for `seconds` of virtual time.
+    """Offer a cluster with default settings `factor` times its capacity, for three times the calls' timeout.
 
-    Half of `seconds` should exceed the request timeout, since a collapse begins only when calls expire. Raises ConfigurationError for an
-    unknown protocol or an invalid size.
+    A collapse begins only when calls expire, so a shorter `timeout_ms` shows it sooner. `execute_ns` is the time of one operation. Raises
+    ConfigurationError for an unknown protocol or an invalid size.
     """
     definition = catalog.protocol(protocol)
     spec = SimulationSpec(
@@ -57,6 +57,7 @@ def measure(
         durability=durability,
         seed=seed,
         checks=False,
+        timeouts=Timeouts(request_timeout_ms=timeout_ms),
         costs=Costs(2_000, 2_000, 2_000, 1_000, execute_ns=execute_ns, burst=MAX_BURST_MESSAGES),
     )
     simulation = Simulation(spec.validate(), definition)
@@ -65,7 +66,7 @@ def measure(
     world.run(spec.settle_ns, _MAX_EVENTS)
 
     capacity, first_view = _SECOND_NS / execute_ns, _last_view(simulation)
-    began_ns, half_ns = world.now_ns, round(seconds * _SECOND_NS / 2)
+    began_ns, half_ns = world.now_ns, 3 * spec.timeouts.ns("request_timeout") // 2
     load = OpenLoop(world, simulation.clients, factor * capacity, Random(f"{seed}/arrivals"))
     world.run(began_ns + 2 * half_ns, _MAX_EVENTS)
 

@@ -31,8 +31,8 @@ MUTANTS = (
         "query-of-another-life-answered",
         "A client that knows an earlier life of the cluster gets no answer to a query",
         "stretto.replication.queries",
-        "if message.life in (0, life):",
-        "if True:",
+        "if message.life in (0, life) and",
+        "if",
         scenario("test_cluster_started_anew.py::test_a_client_that_reads_again_in_another_life_is_told"),
     ),
 )

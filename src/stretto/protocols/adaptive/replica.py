@@ -140,6 +140,10 @@ class AdaptiveReplica(SpeculatingReplica):
         """A request came too late for its deadline. It is at the end of our log, and belongs to position `first`."""
         self.mending.mend(first)
 
+    def on_backlog(self) -> None:
+        """Let the leader order the backlog: followers would execute it in their own order, and roll it back."""
+        self.slow_path.need()
+
     def on_differs(self) -> None:
         """Our log has another order than the leader's."""
         self.mending.on_difference()

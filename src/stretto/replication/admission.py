@@ -1,0 +1,183 @@
+"""Admission control: a replica executes in time slices, and reads its sockets between them.
+
+    request ---> open? --yes--> place it, and charge its time to the slice
+                   | no
+                   +--> pending requests ---> timer "slice": the event loop has come round, and the next slice begins
+
+So a backlog waits in the replica and not in the kernel, where heartbeats would wait behind it. Admission is closed while the slice is over,
+while too much of the log is uncommitted, and while earlier requests wait. To the protocol, a request that waits is late, and one that is
+dropped is lost, so safety does not depend on this module.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from stretto.replication.messages import Request
+from stretto.replication.part import Part, Shared
+
+_SYNCHRONISATIONS, _MIN_UNCOMMITTED = 4, 100
+"""The limit on uncommitted entries, beyond which requests wait: as a multiple of `sync_operations`, and its minimum."""
+
+_UNCOMMITTED_BYTES = 33_554_432
+"""The bytes of uncommitted entries beyond which requests wait. It is at most half of what a stream carries besides one request, since the
+votes of a view change have all of them."""
+
+MAX_SLICES_AHEAD = 10
+"""The slices of a backlog that may be uncommitted. Without this limit, the backlog would move to the sockets of slower followers."""
+
+_NEXT_ITERATION_NS = 1
+"""The delay of a timer that fires once the host has sent and received. With 0, it would fire within the burst."""
+
+_RECENT_NS = 1_000_000_000
+"""For how long after a backlog its delay is still reported."""
+
+
+class Admission(Part):
+    """The part of a replica that decides whether a request is executed now. `on_backlog` is called repeatedly while requests wait."""
+
+    def __init__(self, shared: Shared, on_backlog: Callable[[], None]) -> None:
+        super().__init__(shared)
+        limits = shared.config.limits
+        self.pending = shared.pending
+        self.max_uncommitted = max(_MIN_UNCOMMITTED, _SYNCHRONISATIONS * limits.sync_operations)
+        self.max_uncommitted_bytes = min(_UNCOMMITTED_BYTES, (limits.max_stream_bytes - limits.max_request_bytes) // 2)
+        self._on_backlog = on_backlog
+        self._interval_ns = shared.config.timeouts.ns("sync_interval")
+        self._slice_ns = 2 * self._interval_ns
+        self.has_backlog = False
+        """Whether pending requests wait for a slice. If so, the timer is set."""
+        self.executed_ns = 0
+        """The time that operations have taken in this slice. `_normal.c` adds to it too."""
+        self._has_timer = False
+        self._slice_ends: deque[int] = deque(maxlen=MAX_SLICES_AHEAD)  # the log's last position after each recent slice of the backlog
+        self._delay = QueueDelay(shared)
+        self.timers = {"slice": self.on_timer}
+
+    # Whether to execute
+
+    def is_open(self) -> bool:
+        """Whether a request that arrives now may be placed."""
+        return not self.has_backlog and self.executed_ns <= self._slice_ns and not self.is_log_full()
+
+    def is_log_full(self) -> bool:
+        """Whether too much is uncommitted. Those entries cost memory, and each view change sends them."""
+        log, committed = self.state.log, self.state.committed
+        return log.last - committed > self.max_uncommitted or log.size - log.size_at(committed) > self.max_uncommitted_bytes
+
+    @property
+    def due_ns(self) -> int:
+        """The `executed_ns` beyond which `charge` sets the timer, or the slice is over.
+
+        The timer is set only after a quarter of the slice, so that light load hardly ever pays for it.
+        """
+        return self._slice_ns if self._has_timer else self._slice_ns // 4
+
+    def charge(self, duration_ns: int) -> None:
+        """Count this time against the slice."""
+        self.executed_ns += duration_ns
+        if not self._has_timer and 4 * self.executed_ns > self._slice_ns:
+            self._set_timer(_NEXT_ITERATION_NS)
+
+    def _set_timer(self, delay_ns: int) -> None:
+        self._has_timer = True
+        self.port.set_timer("slice", delay_ns)
+
+    # The backlog
+
+    def defer(self, request: Request) -> None:
+        """Queue a request for a later slice, if there is room."""
+        if not self.pending.add(request):
+            self.group.ignore("request beyond max_pending_requests")
+        if not self.has_backlog:
+            self._wait(_NEXT_ITERATION_NS)
+
+    def _wait(self, delay_ns: int) -> None:
+        self.has_backlog = True
+        self._set_timer(delay_ns)
+        self._delay.sample()
+        self._on_backlog()
+
+    def on_timer(self) -> None:
+        """Begin the next slice, and spend it on the backlog unless commits lag."""
+        self.executed_ns, self._has_timer = 0, False
+        if not self.has_backlog:
+            return
+        if not self.pending or not self.group.accepting:  # the end of a repair accepts the pending requests
+            self._end_backlog()
+        elif self._awaits_commits():
+            self._wait(self._interval_ns)
+        else:
+            self._serve()
+
+    def _awaits_commits(self) -> bool:
+        state, ends = self.state, self._slice_ends
+        return self.is_log_full() or (len(ends) == MAX_SLICES_AHEAD and state.committed < min(ends[0], state.log.last))
+
+    def _serve(self) -> None:
+        """Accept pending requests until admission closes. Each is tried once, since a protocol may keep it pending."""
+        self.has_backlog = False
+        for request in self.pending.in_turn():
+            self.pending.accept(request)
+            if self.pending and not self.is_open():
+                self._slice_ends.append(self.state.log.last)
+                self._wait(_NEXT_ITERATION_NS)
+                return
+        self._end_backlog()
+
+    def _end_backlog(self) -> None:
+        self.has_backlog = False
+        self._slice_ends.clear()
+        self._delay.end()
+
+    def leave_view(self) -> None:
+        """See `Part`. The requests stay pending, and the next view accepts them."""
+        self._end_backlog()
+        self.executed_ns, self._has_timer = 0, False
+        self.port.cancel_timer("slice")
+
+    # Watching
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`. The length of the backlog, and the recent wait in it."""
+        return {"queued_requests": len(self.pending) if self.has_backlog else 0, "queue_delay_ns": self._delay.recent_ns()}
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return [self.has_backlog, self.executed_ns, self._has_timer, list(self._slice_ends)]
+
+    def check_invariants(self) -> None:
+        """See `Part`."""
+        assert self._has_timer or not (self.has_backlog or self.executed_ns > self._slice_ns), "no timer will reopen admission"
+
+
+class QueueDelay:
+    """Measures the wait in the backlog, by timing one request at a time from the tail until it leaves."""
+
+    def __init__(self, shared: Shared) -> None:
+        self._port = shared.port
+        self._pending = shared.pending
+        self._timed: Request | None = None
+        self._began_ns = self._ended_ns = self._last_delay_ns = 0
+
+    def sample(self) -> None:
+        """Time the newest request, unless the previous one still waits."""
+        if self._timed is None or self._timed not in self._pending:
+            self.end()
+            self._last_delay_ns = self.recent_ns()
+            self._timed, self._began_ns = self._pending.newest(), self._port.now_ns
+
+    def end(self) -> None:
+        """The timed request waits no longer."""
+        if self._timed is not None:
+            self._timed, self._ended_ns = None, self._port.now_ns
+            self._last_delay_ns = self._ended_ns - self._began_ns
+
+    def recent_ns(self) -> int:
+        """The last measured wait, or the present one if that is longer; 0 if no request has waited recently."""
+        now_ns = self._port.now_ns
+        if self._timed is not None:
+            return max(self._last_delay_ns, now_ns - self._began_ns)
+        return self._last_delay_ns if now_ns - self._ended_ns < _RECENT_NS else 0
