@@ -76,6 +76,7 @@ def run_spec(spec: SimulationSpec) -> SimulationResult:
 @click.option("--durability", type=click.Choice(("memory", "disk")), help="Always this.  [default: drawn]")
 @faults_option("In each run most of these.  [default: some of all]")
 @weather_option("In each run most of these, or all: what is not healed.  [default: rarely some]")
+@click.option("--overload", is_flag=True, help="In each run, more calls than the replicas can execute.  [default: in some]")
 @settings_option("A setting of stretto simulate, which is not drawn.")
 @json_option
 def command(

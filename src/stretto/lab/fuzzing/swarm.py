@@ -27,6 +27,7 @@ class Fixed(msgspec.Struct, frozen=True):
     - `faults`: the possible faults, of which each run has most, with their usual strength; empty if faults are drawn. A run is without
       those that do not go with its protocol or its durability;
     - `weather`: the same for weather;
+    - `overload`: whether every run is overloaded;
     - `settings`: dotted name to value, as in `SimulationSpec.with_settings`.
     """
 
@@ -36,6 +37,7 @@ class Fixed(msgspec.Struct, frozen=True):
     faults: tuple[str, ...] = ()
     weather: tuple[str, ...] = ()
     settings: dict[str, str] = {}
+    overload: bool = False
 
 
 DRAW_ALL = Fixed()
@@ -46,6 +48,9 @@ through, however long they last; but the longest time is long enough for what re
 
 _SHARE_OF_RESTORES = 0.1
 """The share of runs with a restore, if the faults are drawn. Such a run takes twice as long."""
+
+_SHARE_OF_OVERLOAD = 0.08
+"""The share of runs with a backlog of requests, if the faults are drawn."""
 
 _SHARE_OF_OLD_FILES = 0.5
 """The share of runs with old files, among those whose members change."""
@@ -118,7 +123,7 @@ def draw_spec(
 
 
 def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixed: Fixed, *, has_deadlines: bool) -> SimulationSpec:
-    """Add what only some runs have: changes of members, no multicast, another order, identity files, a crowd, faults of time, a restore."""
+    """Add what only some runs have, such as changes of members, another order, a crowd, faults of time, a restore, or overload."""
     seed, likely = spec.seed, _likelihood(fixed)
     if MEMBER in possible and (strike := Random(f"{MEMBER}/{seed}")).random() < likely:
         spec = _with_fault(_without(spec, APART_FROM_MEMBER), MEMBER, strike, fixed)
@@ -137,7 +142,34 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)
     if RESTORE in possible and (strike := Random(f"{RESTORE}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
         spec = _with_fault(spec, RESTORE, strike, fixed)
+    load = Random(f"overload/{seed}")
+    if load.random() < (0 if fixed.faults else _SHARE_OF_OVERLOAD) or fixed.overload:
+        spec = _overloaded(spec, load, fixed.operations)
     return spec
+
+
+def _overloaded(spec: SimulationSpec, random: Random, operations: int | None) -> SimulationSpec:
+    """The same with so many callers, and such slow operations, that the outstanding calls fill several time slices.
+
+    In half of the runs, the calls' timeout is about the time that the backlog takes, so that requests are given up while they wait.
+    """
+    sessions = random.randint(20, 60)
+    backlog_ns = round(spec.timeouts.ns("sync_interval") * log_uniform(random, 8, 60))
+    timeouts = spec.timeouts
+    if random.random() < 0.5 and not spec.weather:  # in bad weather, even a single call may take longer
+        timeout_ms = max(backlog_ns / 1e6 * random.uniform(0.5, 2), 10 * timeouts.client_retransmit_ms)
+        timeouts = msgspec.structs.replace(timeouts, request_timeout_ms=round(timeout_ms, 3))
+    return msgspec.structs.replace(
+        spec,
+        clients=random.randint(3, 8),
+        sessions=sessions,
+        operations=operations or sessions * random.randint(3, 8),
+        think_ns=0,
+        fault_ns=4 * backlog_ns,
+        timeouts=timeouts,
+        limits=msgspec.structs.replace(spec.limits, max_sessions=max(spec.limits.max_sessions, sessions)),
+        costs=msgspec.structs.replace(spec.costs, execute_ns=backlog_ns // sessions),
+    )
 
 
 def _likelihood(fixed: Fixed) -> float:

@@ -12,6 +12,7 @@ class MeteredMachine(Wrapper):
     def __init__(self, machine: StateMachine, host: Machine) -> None:
         super().__init__(machine)
         self._execute = machine.execute
+        self._query = getattr(machine, "query", None)
         self._host = host
         self.undo = machine.undo
         self.snapshot = machine.snapshot
@@ -21,3 +22,10 @@ class MeteredMachine(Wrapper):
         """See `stretto.core.state_machine.StateMachine`."""
         self._host.executes(entropy)
         return self._execute(operation, time_ns, entropy)
+
+    def query(self, operation: bytes) -> bytes | None:
+        """The machine's result, or None if the operation needs a place in the log. Only a result is charged."""
+        result: bytes | None = self._query(operation) if self._query else None
+        if result is not None:
+            self._host.executes(None)
+        return result

@@ -433,10 +433,10 @@ class Machine:
 
     # Working
 
-    def executes(self, entropy: int) -> None:
-        """The node executes the operation with this entropy, which is charged to the present burst."""
+    def executes(self, entropy: int | None) -> None:
+        """The node executes the operation with this entropy, or a query, which has none. It is charged to the present burst."""
         self._executing_ns += self._costs.execute_ns
-        if self.slow_operation_ns and entropy % _OPERATIONS_TO_A_SLOW_ONE == 0:
+        if self.slow_operation_ns and entropy is not None and entropy % _OPERATIONS_TO_A_SLOW_ONE == 0:
             self._executing_ns += self.slow_operation_ns
         self._min_clock_ns = self.now_ns
 
