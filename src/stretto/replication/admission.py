@@ -12,9 +12,10 @@ dropped is lost, so safety does not depend on this module.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any
 
+from stretto.core.node import Port
 from stretto.replication.messages import Request
 from stretto.replication.part import Part, Shared
 
@@ -28,7 +29,7 @@ votes of a view change have all of them."""
 MAX_SLICES_AHEAD = 10
 """The slices of a backlog that may be uncommitted. Without this limit, the backlog would move to the sockets of slower followers."""
 
-_NEXT_ITERATION_NS = 1
+NEXT_ITERATION_NS = 1
 """The delay of a timer that fires once the host has sent and received. With 0, it would fire within the burst."""
 
 _RECENT_NS = 1_000_000_000
@@ -53,7 +54,7 @@ class Admission(Part):
         """The time that operations have taken in this slice. `_normal.c` adds to it too."""
         self._has_timer = False
         self._slice_ends: deque[int] = deque(maxlen=MAX_SLICES_AHEAD)  # the log's last position after each recent slice of the backlog
-        self._delay = QueueDelay(shared)
+        self._delay = QueueDelay(self.port)
         self.timers = {"slice": self.on_timer}
 
     # Whether to execute
@@ -61,6 +62,10 @@ class Admission(Part):
     def is_open(self) -> bool:
         """Whether a request that arrives now may be placed."""
         return not self.has_backlog and self.executed_ns <= self._slice_ns and not self.is_log_full()
+
+    def is_slice_over(self) -> bool:
+        """Whether execution has to pause until the timer fires."""
+        return self.executed_ns > self._slice_ns
 
     def is_log_full(self) -> bool:
         """Whether too much is uncommitted. Those entries cost memory, and each view change sends them."""
@@ -79,7 +84,7 @@ class Admission(Part):
         """Count this time against the slice."""
         self.executed_ns += duration_ns
         if not self._has_timer and 4 * self.executed_ns > self._slice_ns:
-            self._set_timer(_NEXT_ITERATION_NS)
+            self._set_timer(NEXT_ITERATION_NS)
 
     def _set_timer(self, delay_ns: int) -> None:
         self._has_timer = True
@@ -92,12 +97,12 @@ class Admission(Part):
         if not self.pending.add(request):
             self.group.ignore("request beyond max_pending_requests")
         if not self.has_backlog:
-            self._wait(_NEXT_ITERATION_NS)
+            self._wait(NEXT_ITERATION_NS)
 
     def _wait(self, delay_ns: int) -> None:
         self.has_backlog = True
         self._set_timer(delay_ns)
-        self._delay.sample()
+        self._delay.sample(self.pending, self.pending.newest())
         self._on_backlog()
 
     def on_timer(self) -> None:
@@ -123,7 +128,7 @@ class Admission(Part):
             self.pending.accept(request)
             if self.pending and not self.is_open():
                 self._slice_ends.append(self.state.log.last)
-                self._wait(_NEXT_ITERATION_NS)
+                self._wait(NEXT_ITERATION_NS)
                 return
         self._end_backlog()
 
@@ -150,24 +155,23 @@ class Admission(Part):
 
     def check_invariants(self) -> None:
         """See `Part`."""
-        assert self._has_timer or not (self.has_backlog or self.executed_ns > self._slice_ns), "no timer will reopen admission"
+        assert self._has_timer or not (self.has_backlog or self.is_slice_over()), "no timer will reopen admission"
 
 
 class QueueDelay:
     """Measures the wait in the backlog, by timing one request at a time from the tail until it leaves."""
 
-    def __init__(self, shared: Shared) -> None:
-        self._port = shared.port
-        self._pending = shared.pending
-        self._timed: Request | None = None
+    def __init__(self, port: Port) -> None:
+        self._port = port
+        self._timed: object = None
         self._began_ns = self._ended_ns = self._last_delay_ns = 0
 
-    def sample(self) -> None:
+    def sample(self, queue: Container[Any], newest: object) -> None:
         """Time the newest request, unless the previous one still waits."""
-        if self._timed is None or self._timed not in self._pending:
+        if self._timed is None or self._timed not in queue:
             self.end()
             self._last_delay_ns = self.recent_ns()
-            self._timed, self._began_ns = self._pending.newest(), self._port.now_ns
+            self._timed, self._began_ns = newest, self._port.now_ns
 
     def end(self) -> None:
         """The timed request waits no longer."""

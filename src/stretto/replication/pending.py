@@ -33,8 +33,8 @@ class PendingRequests:
     def __iter__(self) -> Iterator[Request]:
         return iter(self._requests.values())
 
-    def __contains__(self, request: Request) -> bool:
-        return identity(request) in self._requests
+    def __contains__(self, request: object) -> bool:
+        return isinstance(request, Request) and identity(request) in self._requests
 
     def newest(self) -> Request | None:
         """The request that arrived last, if there is any."""

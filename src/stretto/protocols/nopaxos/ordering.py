@@ -9,6 +9,8 @@
 The leader's log only grows within its view, so a follower may take entries from it without a vote. In the paper, the leader waits for
 acknowledgements of a no-op. Here it does not: the hashes of all later positions cover the no-op, so f+1 equal answers acknowledge it.
 Source: Li et al., OSDI 2016, section 5.2.
+
+A stamped request has its position already. So a backlog waits here instead of among the pending requests, and none of it is dropped.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from typing import Any
 from stretto.core.node import Address
 from stretto.protocols.nopaxos.messages import NO_OP, GapCommit, GapRequest, SequencerAlive, Stamped, StampRequest
 from stretto.protocols.nopaxos.session import SequencerSession
+from stretto.replication.admission import NEXT_ITERATION_NS, Admission, QueueDelay
 from stretto.replication.messages import Commit, Request
 from stretto.replication.part import Part, Shared
 from stretto.replication.patience import Backoff
@@ -40,7 +43,7 @@ class Ordering(Part):
 
     - `origin`: the last position of the log with which the view started; the next one belongs to number 1;
     - `known`: the highest position for which a request was stamped, as far as we know; at or before our last position if none is missing;
-    - `out_of_order`: stamped requests after a gap, by position;
+    - `out_of_order`: stamped requests after a gap, or that wait for a time slice, by position;
     - `asked`: at the leader, the last position that it has asked the others for;
     - `matched`: the position up to which our log is known to be that of our view's leader. It never goes down within the view.
 
@@ -53,6 +56,7 @@ class Ordering(Part):
         view_change: ViewChange,
         session: SequencerSession,
         time_stamps: Stamps,
+        admission: Admission,
         append: Callable[[Request], None],
         answer_range: Callable[[int, int], None],
     ) -> None:
@@ -61,13 +65,15 @@ class Ordering(Part):
         self.view_change = view_change
         self.session = session
         self.time_stamps = time_stamps
+        self.admission = admission
         self.origin = 0
         self.known = 0
         self.out_of_order: dict[int, Request] = {}
         self.asked = 0
         self.matched = 0
         self.no_ops = 0
-        self._append = append
+        self._place = append
+        self._delay = QueueDelay(self.port)
         self._answer_range = answer_range
         self._waiting = False
         self._limit = config.limits.max_pending_requests
@@ -94,6 +100,7 @@ class Ordering(Part):
     def leave_view(self) -> None:
         """See `Part`."""
         self.out_of_order.clear()
+        self._delay.end()
         self.known = self.asked = 0
         self._close()
 
@@ -124,7 +131,8 @@ class Ordering(Part):
         if time_ns > self.time_stamps.limit_ns and not self.time_stamps.allows(time_ns):
             group.ignore("stamped far ahead of the cluster's time")
             return self.notice(position)  # as if it were lost
-        if position == next_position and group.accepting:
+        if position == next_position and group.accepting and not self.admission.is_slice_over():
+            self.out_of_order.pop(position, None)
             self._append(message.request)
             if self._waiting:
                 self.go_on()
@@ -160,14 +168,28 @@ class Ordering(Part):
         """
         log = self.state.log
         former = log.last
-        while (request := self.out_of_order.pop(log.last + 1, None)) is not None:
-            self._append(request)
+        while self._has_backlog():
+            if self.admission.is_slice_over():
+                self._delay.sample(self.out_of_order, next(reversed(self.out_of_order)))
+                self._wait(NEXT_ITERATION_NS)
+                return
+            self._append(self.out_of_order.pop(log.last + 1))
+        self._delay.end()
         if self.known <= log.last:
             self._close()
         elif log.last > former:
             self._wait(0)
         else:
             self.notice(self.known)
+
+    def _has_backlog(self) -> bool:
+        """Whether the next request is here, and waits only for its execution."""
+        return self.state.log.last + 1 in self.out_of_order
+
+    def _append(self, request: Request) -> None:
+        began_ns = self.port.now_ns
+        self._place(request)
+        self.admission.charge(self.port.now_ns - began_ns)
 
     def _forget_placed(self) -> None:
         """The log has grown by other entries: drop the waiting requests for positions that it now has."""
@@ -189,6 +211,9 @@ class Ordering(Part):
         group = self.group
         self._waiting = False
         if not group.accepting:
+            return
+        if self._has_backlog():
+            self.go_on()
             return
         first, last = self._gap()
         if not group.is_leader:
@@ -265,18 +290,19 @@ class Ordering(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
-        return {"no_ops": self.no_ops}
+        """See `Part`. The figures of the backlog replace those of `Admission`."""
+        queued = len(self.out_of_order) if self._has_backlog() else 0
+        return {"no_ops": self.no_ops, "queued_requests": queued, "queue_delay_ns": self._delay.recent_ns()}
 
     def snapshot(self) -> Any:
         """See `Part`."""
         return [self.origin, self.known, sorted(self.out_of_order.items()), self.asked, self.matched, self._waiting]
 
     def check_invariants(self) -> None:
-        """See `Part`. If requests wait, there is a gap before them, and the timer for it runs."""
+        """See `Part`. If requests wait, the timer runs."""
         last = self.state.log.last
         assert not self.out_of_order or self.known >= max(self.out_of_order)
         if self.group.accepting:
-            assert all(position > last + 1 for position in self.out_of_order)
+            assert all(position > last for position in self.out_of_order)
             assert self.matched <= last
             assert self._waiting == (self.known > last)
