@@ -52,3 +52,16 @@ def test_only_the_newest_request_of_a_session_is_kept() -> None:
     pending, _ = holding(9, request(1, 2), request(1, 1), request(2, 1), request(1, 3), request(0, 7), request(0, 5))
     pending.forget_superseded()
     assert list(pending) == [request(2, 1), request(1, 3), request(0, 7), request(0, 5)]
+
+
+def test_a_superseded_request_gives_its_turn_to_the_next_of_its_client() -> None:
+    other = Request(CLIENT + 1, 9, 1, 0, 0, ())
+    pending, _ = holding(9, request(1, 1), other, request(2, 1), request(1, 2))
+    assert list(pending.in_turn()) == [request(2, 1), other, request(1, 2)]
+    assert not pending
+
+
+def test_requests_that_stay_pending_get_one_turn_and_keep_their_order() -> None:
+    pending, _ = holding(9, request(1, 0), A, B, C)
+    assert [pending.add(one) for one in pending.in_turn()] == [True] * 3
+    assert list(pending) == [A, B, C]

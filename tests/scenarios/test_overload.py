@@ -6,6 +6,7 @@ import pytest
 
 from stretto.catalog import protocol
 from stretto.core.config import Limits
+from stretto.lab.bench.simulated_overload import measure
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
@@ -50,3 +51,12 @@ def completed_a_second(name: str, sessions: int) -> float:
 def test_more_callers_than_a_cluster_can_carry_do_not_make_it_slower(name: str) -> None:
     """They see long round trips, and wait for them. If they sent again, the cluster would do little else than answer twice."""
     assert completed_a_second(name, 300) >= 0.8 * completed_a_second(name, 20)
+
+
+@pytest.mark.parametrize("name", [name if name == "adaptive" else pytest.param(name, marks=pytest.mark.thorough) for name in PROTOCOLS])
+def test_goodput_holds_under_open_loop_overload(name: str) -> None:
+    result = measure(name, 4, clients=30, seconds=3, timeout_ms=1_000, execute_ns=4_000_000)
+    share = 0.5 if name == "speculative" else 0.9  # it executes again after each reordering
+    assert result.goodput >= share * result.capacity, result
+    assert result.longest_stall_s < 1, result
+    assert result.view_changes == 0, result

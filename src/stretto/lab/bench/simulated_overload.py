@@ -29,7 +29,9 @@ class OverloadResult:
     longest_stall_s: float
     """The longest time in which no call returned a result."""
     view_changes: int
-    """The views that began under load, including reconciliations."""
+    """How often the leader changed under load."""
+    reconciliations: int
+    """How many views began under load, with the same leader or another."""
 
 
 def measure(
@@ -38,14 +40,15 @@ def measure(
     clients: int = 200,
     seed: int = 0,
     *,
+    seconds: float = 16,
     timeout_ms: float = 5_000,
     execute_ns: int = 2_000_000,
     durability: Durability = "memory",
 ) -> OverloadResult:
-    """Offer a cluster with default settings `factor` times its capacity, for three times the calls' timeout.
+    """Offer a cluster with default settings `factor` times its capacity, for `seconds` of virtual time.
 
-    A collapse begins only when calls expire, so a shorter `timeout_ms` shows it sooner. `execute_ns` is the time of one operation. Raises
-    ConfigurationError for an unknown protocol or an invalid size.
+    A collapse begins only when calls expire, so half of `seconds` should exceed their `timeout_ms`. `execute_ns` is the time of one
+    operation. Raises ConfigurationError for an unknown protocol or an invalid size.
     """
     definition = catalog.protocol(protocol)
     spec = SimulationSpec(
@@ -65,15 +68,17 @@ def measure(
     simulation.load.begin_afresh()  # every client opens a session
     world.run(spec.settle_ns, _MAX_EVENTS)
 
-    capacity, first_view = _SECOND_NS / execute_ns, _last_view(simulation)
-    began_ns, half_ns = world.now_ns, 3 * spec.timeouts.ns("request_timeout") // 2
+    capacity, views_before = _SECOND_NS / execute_ns, _view_counters(simulation)
+    began_ns, half_ns = world.now_ns, round(seconds * _SECOND_NS / 2)
     load = OpenLoop(world, simulation.clients, factor * capacity, Random(f"{seed}/arrivals"))
     world.run(began_ns + 2 * half_ns, _MAX_EVENTS)
 
     completed = sum(time_ns > began_ns + half_ns for time_ns in load.completions_ns)
     stall_ns = max(later - earlier for earlier, later in pairwise([began_ns, *load.completions_ns, world.now_ns]))
-    return OverloadResult(capacity, completed * _SECOND_NS / half_ns, stall_ns / _SECOND_NS, _last_view(simulation) - first_view)
+    view_changes, reconciliations = (now - before for now, before in zip(_view_counters(simulation), views_before, strict=True))
+    return OverloadResult(capacity, completed * _SECOND_NS / half_ns, stall_ns / _SECOND_NS, view_changes, reconciliations)
 
 
-def _last_view(simulation: Simulation) -> int:
-    return max(int(machine.node.view) for machine in simulation.lifecycle.replicas)
+def _view_counters(simulation: Simulation) -> list[int]:
+    metrics = [machine.node.metrics() for machine in simulation.lifecycle.replicas]
+    return [max(of_replica[name] for of_replica in metrics) for name in ("view_changes", "reconciliations")]
