@@ -8,9 +8,11 @@ from random import Random
 import msgspec
 import pytest
 
+from stretto import catalog
 from stretto.core.errors import ConfigurationError
 from stretto.lab.fuzzing.swarm import Fixed, cross, draw_spec
 from stretto.lab.simulation.faults import OF_SECONDS, faults_for
+from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 
 SERVICE = "a.module:Class"
@@ -88,3 +90,18 @@ def test_a_neighbour_has_most_of_the_one_and_some_of_the_other() -> None:
             assert getattr(near, name) in (getattr(one, name), getattr(other, name))
             same[name] += getattr(near, name) == getattr(one, name)
     assert all(100 < same[name] < 200 for name in ("sessions", "operations", "faults", "timeouts", "links"))
+
+
+def test_some_runs_are_overloaded() -> None:
+    assert 2 < sum(draw_spec("adaptive", SERVICE, seed).costs.execute_ns > 0 for seed in range(100)) < 20
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_overloaded_run_forms_a_backlog(seed: int) -> None:
+    spec = draw_spec("adaptive", SERVICE, seed, fixed=Fixed(replicas=3, faults=("duplication",), overload=True))
+    simulation = Simulation(msgspec.structs.replace(spec, checks=False).validate(), catalog.protocol("adaptive"))
+    world, leader = simulation.world, simulation.lifecycle.replicas[0].node
+    world.watch = lambda _: world.stop() if leader.admission.has_backlog else None
+    simulation.load.begin(spec.operations)
+    world.run(spec.fault_ns, 1_000_000)
+    assert leader.metrics()["queued_requests"] > 0, spec.command()
