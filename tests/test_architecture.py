@@ -79,7 +79,7 @@ OUTSIDE_THE_RULES = {
     *("stretto.services.interruption", "stretto.services.threads"),
     *("stretto.redis.gateway", "stretto.redis.connection", "stretto.redis.information", "stretto.redis.events", "stretto.redis.waiting"),
     *("stretto.redis.copying", "stretto.redis.together", "stretto.redis.pause", "stretto.redis.refusals", "stretto.redis.access_commands"),
-    *("stretto.redis.outlet", "stretto.redis.unanswered", "stretto.redis.tracking", "stretto.redis.lua.c_stack"),
+    *("stretto.redis.backlog", "stretto.redis.outlet", "stretto.redis.unanswered", "stretto.redis.tracking", "stretto.redis.lua.c_stack"),
 }
 """Modules of pure packages that use what is forbidden there, so that nothing else has to: their docstrings say why."""
 CORE_DEPENDENCIES = {"msgspec"}

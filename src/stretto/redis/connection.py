@@ -101,7 +101,7 @@ class Client(Outlet):
     __slots__ = (
         *("_ahead", "_alone", "_asked", "_catching_up", "_has_ended", "_is_fenced", "_is_busy", "_is_changing", "_is_paused", "_parser"),
         *("_queue", "_unparsed", "began", "database", "gateway", "last_name", "library", "name", "number", "subscriptions", "tracking"),
-        *("_repeaters", "transaction", "user", "waiter", "watched"),
+        *("_backlog", "_repeaters", "transaction", "user", "waiter", "watched"),
     )
 
     def __init__(self, gateway: Gateway) -> None:
@@ -111,6 +111,7 @@ class Client(Outlet):
         self._queue: deque[Command] = deque()
         self._unparsed = bytearray()  # what comes after the queue
         self._asked: tuple[float, Sequence[Any]] = (0.0, ())
+        self._backlog = gateway.write_backlog  # that of its present call
         self._is_busy = self._is_paused = self._has_ended = False
         self._is_changing = False  # whether the cluster has a call that may change something
         self._catching_up = 0  # the bytes of its commands that wait for earlier messages
@@ -236,9 +237,19 @@ class Client(Outlet):
 
     def fence(self) -> None:
         """Let the later calls of all clients wait for the present one, if it may change something."""
+        if self.number in self._backlog:
+            self._leave_backlog()
         if self._is_changing and not self._is_fenced:
             self._is_fenced = True
             self.gateway.unanswered.add()
+
+    def _leave_backlog(self) -> None:
+        """Send the queued call now or never, since later calls could overtake it in the backlog."""
+        if self._is_closing or (self._has_ended and self._backlog.duration_s > GIVEN_UP_SECONDS):
+            self._backlog.abandon(self.number)
+            self.close()
+        else:
+            self._backlog.send_now(self.number)
 
     def pause_writing(self) -> None:
         """See asyncio.Protocol."""
@@ -415,13 +426,22 @@ class Client(Outlet):
     def ask(self, call: Sequence[Any], done: Callable[[bytes], None]) -> None:
         """Make a call of the store, as its name and arguments. `done` takes the result; then the next command is taken."""
         self._is_busy = True
+        self._backlog = self.gateway.read_backlog if call[0] in QUERIES else self.gateway.write_backlog
+        if self._backlog.try_acquire():
+            self._begin(call, done)
+        else:
+            self._backlog.add(self.number, partial(self._begin, call, done))
+
+    def _begin(self, call: Sequence[Any], done: Callable[[bytes], None]) -> None:
         self._asked = monotonic(), call
         self.gateway.unanswered.when_known(partial(self._send, call, done))
 
     def _send(self, call: Sequence[Any], done: Callable[[bytes], None]) -> None:
         if self._has_ended and self.gateway.unanswered.held_seconds > GIVEN_UP_SECONDS:
             self.drop("it has gone before its command was sent")
-        elif not self._is_closing:
+        if self._is_closing:
+            self._backlog.release(monotonic() - self._asked[0])
+        else:
             if call[0] not in QUERIES:
                 self.note_sent()
             self.gateway.call(call, partial(self._on_result, done))
@@ -430,7 +450,9 @@ class Client(Outlet):
         self._is_busy = False
         self.note_answered()
         began, call = self._asked
-        self.gateway.note_time(self, call, monotonic() - began)
+        took_s = monotonic() - began
+        self._backlog.release(took_s)
+        self.gateway.note_time(self, call, took_s)
         if self._is_closing:
             return
         if isinstance(outcome, bytes):

@@ -18,6 +18,7 @@ from stretto.client.subscription import Event, Feed
 from stretto.core.config import ClusterConfig, is_ipv4
 from stretto.core.errors import ClusterReset, ConfigurationError, StrettoError
 from stretto.core.protocol import ProtocolDefinition
+from stretto.redis.backlog import Backlog
 from stretto.redis.connection import Client
 from stretto.redis.events import Events
 from stretto.redis.information import unix_time
@@ -95,6 +96,7 @@ class Gateway:
         self.most_clients = allow_connections(MOST_CLIENTS)
         self.waiting = Waiting()
         self.unanswered = Unanswered()
+        self.read_backlog, self.write_backlog = Backlog(), Backlog()  # replicas with full disks still answer reads
         self.liveness = Liveness(self._probe, self.largest_command, config.limits.client_sessions)
         self.pause = Pause(self._go_on)
         self.refusals = Refusals()
