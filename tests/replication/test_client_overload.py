@@ -11,7 +11,7 @@ import pytest
 from stretto.core.config import ClusterConfig, Limits, Member, Timeouts
 from stretto.core.errors import ClusterOverloaded, ClusterUnavailable, RequestTimeout
 from stretto.replication.client import LeaderClient
-from stretto.replication.messages import Query, Reply, Request
+from stretto.replication.messages import Query, Reply, Request, TimeReply
 from stretto.testing.port import RecordingPort
 
 MS = 1_000_000
@@ -142,6 +142,19 @@ def test_a_cluster_that_died_under_overload_is_not_called_overloaded():
     bench.call(1_000)
     bench.run(TIMEOUT_STEPS + 5)
     assert {type(bench.outcomes[number]) for number in range(1_000, 2_000)} == {ClusterUnavailable}
+
+
+@pytest.mark.parametrize(
+    ("has_backlog", "commits", "error"), [(True, 1, ClusterOverloaded), (True, 0, ClusterUnavailable), (False, 1, ClusterUnavailable)]
+)
+def test_a_lone_call_learns_of_overload_from_a_leader_that_commits(has_backlog, commits, error):
+    bench = Bench(speed=0)
+    bench.call()
+    for number in range(5):
+        bench.client.on_message(0, TimeReply(bench.port.now_ns, 1, committed=7 + number * commits, has_backlog=has_backlog))
+        bench.run(TIMEOUT_STEPS // 4)
+    assert type(bench.outcomes[0]) is error
+    assert "may have happened" in str(bench.outcomes[0])
 
 
 def test_handlers_of_either_timeout_catch_overload():

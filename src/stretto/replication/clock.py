@@ -9,7 +9,7 @@ without jumps (`stretto.replication.timekeeping`). A client's wall clock does no
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from stretto.core.node import Address, Message
@@ -47,10 +47,12 @@ class ClusterClock(Part):
     """The part of a replica that tells the time, and asks the other replicas for theirs. Without a wall clock at its host, it never asks.
 
     `samples`: the wall clocks; `keeper`: the cluster's time; `stamps`: judges requests by that time.
+    Replies also tell clients whether the replica `has_backlog`.
     """
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: Shared, has_backlog: Callable[[], bool] = lambda: False) -> None:
         super().__init__(shared)
+        self._has_backlog = has_backlog
         group = self.group
         self.samples = ClockSamples(group.quorums.majority)
         self.keeper = Timekeeper(group, self.samples)
@@ -178,6 +180,7 @@ class ClusterClock(Part):
             view=group.view,
             slack_ns=keeper.slack_ns,
             was_shared=keeper.was_shared(now_ns),
+            has_backlog=group.is_leader and self._has_backlog(),
         )
         self.port.send(asker, answer)
 

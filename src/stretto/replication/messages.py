@@ -536,6 +536,8 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     view: View | None = None
     slack_ns: Nanoseconds = 0
     was_shared: bool = False
+    has_backlog: bool = False
+    """Whether the sender leads, and requests wait for admission."""
 
 
 class GetResult(Message, frozen=True, array_like=True, tag=81, gc=False):
