@@ -1,4 +1,4 @@
-"""The experiments on real processes. Each gets a new cluster, so that none inherits a backlog. docs/performance.md has the method."""
+"""The experiments. Each gets a new cluster, so that none inherits a backlog. docs/performance.md has the method."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from stretto.catalog import check, protocol
 from stretto.core.config import ClusterConfig, Durability, Limits, Timeouts
+from stretto.lab.bench import simulated_overload
 from stretto.lab.bench.clients import LoadFailure
 from stretto.lab.bench.measure import Progress, own_cluster, refuse_the_dead
 from stretto.lab.bench.overload.calls import Call, answer_times, longest_stall_s, outcomes, recovery_s, steady_state, throughput
@@ -26,6 +27,7 @@ _WORK = "stretto.lab.bench.overload.service:Work"
 _REDIS = "stretto.redis.store:RedisStore"
 _GENERATORS = 2
 _CAPACITY_TASKS = 16
+_SIMULATED_CLIENTS = 200
 _BASE_LOAD, _SPIKE_LOAD = 0.7, 10
 _GREEDY_CPU_MS = 2
 _LARGE_BYTES, _LARGE_REQUEST_BYTES = 1_000_000, 1_040_000
@@ -118,6 +120,22 @@ def steady_load(settings: Settings, progress: Progress, system: str, load: float
             "calls": outcomes(calls),
             **trial.views(),
         }
+
+
+def simulated_load(settings: Settings, progress: Progress, load: float) -> dict[str, Any]:
+    """As `steady_load`, in virtual time. There the capacity is constant, and every call begins when it is due."""
+    progress(f"simulating {_SIMULATED_CLIENTS} clients", None)
+    result = simulated_overload.measure(settings.protocol, load, _SIMULATED_CLIENTS, settings.seed, seconds=settings.seconds)
+    return {
+        "load": load,
+        "offered": load,
+        "goodput": result.goodput / result.capacity,
+        "capacity_before_ops_s": result.capacity,
+        "capacity_after_ops_s": result.capacity,
+        "goodput_ops_s": result.goodput,
+        "longest_stall_s": result.longest_stall_s,
+        "view_changes": result.view_changes,
+    }
 
 
 def spike(settings: Settings, progress: Progress) -> dict[str, Any]:

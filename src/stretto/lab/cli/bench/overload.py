@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import asdict
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -13,9 +14,9 @@ from stretto.lab.cli.bench.measurement import Measurement, Options, count, numbe
 if TYPE_CHECKING:
     from stretto.lab.bench.overload.experiments import Settings
 
-_CURVES = {"memory": (0.5, 0.9, 2, 10), "disk": (2, 10), "redis": (2, 10)}
+_CURVES = {"memory": (0.5, 0.9, 2, 10), "disk": (2, 10), "redis": (2, 10), "simulated": (2, 10)}
 """The parts that measure goodput, with their loads as multiples of the capacity."""
-PARTS = (*_CURVES, "spike", "greedy", "large")
+PARTS = (*_CURVES, "spike", "greedy", "large", "waiters")
 
 _MAX_SECONDS = 600
 
@@ -64,8 +65,13 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
 
 
 def _measure_part(name: str, settings: Settings, progress: Progress) -> Any:
+    from stretto.lab.bench import waiters
     from stretto.lab.bench.overload import experiments
 
+    if name == "waiters":
+        return asdict(waiters.measure(progress))
+    if name == "simulated":
+        return [experiments.simulated_load(settings, prefixed(f"{load:g}x: ", progress), load) for load in _CURVES[name]]
     if name in _CURVES:
         return [experiments.steady_load(settings, prefixed(f"{load:g}x: ", progress), name, load) for load in _CURVES[name]]
     return {"spike": experiments.spike, "greedy": experiments.greedy, "large": experiments.large_values}[name](settings, progress)
@@ -103,10 +109,18 @@ def _facts(found: dict[str, Any]) -> Iterator[Fact]:
         yield "greedy", f"longest wait beside {found['greedy_calls']:,} gathered calls: {_result(greedy, 'longest_wait_s')}"
     if large := parts.get("large"):
         yield "large", f"first answer after {found['burst_s']:g} s of 1 MB values: {_result(large, 'first_answer_s')}"
+    if costs := parts.get("waiters"):
+        yield "job", f"with {costs['workers']} idle workers: {_operations(costs, 'operations_per_job')}"
+        yield "lock turn", f"with {costs['waiters']} waiters: {_operations(costs, 'operations_per_turn')}"
+        yield "open files", f"for {costs['watches']} watches: {costs['open_files']}"
     for name, error in found["failures"].items():
         yield name, f"failed: {error}"
     yield "settings", f"{found['protocol']}, loads of {found['seconds']:g} s, timeout {found['timeout_s']:g} s, seed {found['seed']}"
     yield "machine", f"{count(machine['cores'], 'core')}, {machine['python']}"
+
+
+def _operations(costs: dict[str, Any], key: str) -> str:
+    return f"{costs[key]:.1f} operations; {costs[f'{key}_own_clients']:.1f} with a client each"
 
 
 def _result(part: dict[str, Any], key: str) -> str:
