@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 _SCRIPT = "local sum = 0 for i = 1, tonumber(ARGV[1]) do sum = sum + i end return redis.call('INCR', KEYS[1])"
 _ITERATIONS_PER_MS = 40_000
 """A script cannot read the CPU clock, so its duration depends on the machine."""
-_GATEWAY_GRACE_S = 1.0
-"""How long after the cluster's timeout a Redis client still waits for the gateway's error."""
 
 
 class Client(Protocol):
@@ -49,7 +47,7 @@ class RedisClient:
 
     def __init__(self, port: int, timeout_s: float) -> None:
         self._port = port
-        self._timeout_s = timeout_s + _GATEWAY_GRACE_S
+        self._timeout_s = timeout_s
         self._idle: list[Connection] = []
 
     async def work(self, cpu_ms: int, value: bytes) -> Outcome:
