@@ -132,3 +132,34 @@ def test_wrong_use_is_one_line_and_status_2(arguments: tuple[str, ...], said: st
     assert said in result.stderr
     assert result.stderr.count("\n") == 1 or arguments[0] == "reorder"  # which says first what it is going to do
     assert "Traceback" not in result.stderr
+
+
+def openflow(directory: Path, *options: str, port: int = 48) -> Result:
+    """The bundles for members on two of three leaves, below one spine."""
+    ends = [("a:1", "l1:1"), ("b:1", "l2:1"), ("c:1", f"l2:{port}"), *((f"l{n}:49", f"s:{n}") for n in (1, 2, 3))]
+    switches = ", ".join(f'{{name = "{name}", level = {1 + (name == "s")}}}' for name in ("l1", "l2", "l3", "s"))
+    links = ", ".join(f'{{ends = ["{a}", "{b}"], rate_gbps = 25}}' for a, b in ends)
+    topology, groups = directory / "network.toml", directory / "groups.toml"
+    topology.write_text(f'switches = [{switches}]\nhosts = ["a", "b", "c"]\nlinks = [{links}]')
+    groups.write_text('groups = [{address = "239.1.1.1", members = ["a", "b", "c"]}]')
+    return invoke("rules", "--topology", str(topology), "--groups", str(groups), "--openflow", *options)
+
+
+def test_every_switch_gets_a_bundle_that_deletes_first(tmp_path: Path) -> None:
+    deletions = [f"flow delete table={table},ip,nw_dst=239.1.1.1" for table in (0, 1)]
+    bundles = [text.splitlines() for text in openflow(tmp_path).stdout.split("# ")[1:]]
+    assert [bundle[:3] for bundle in bundles] == [[switch, *deletions] for switch in ("l1", "l2", "l3", "s")]
+
+
+def test_a_difference_has_whole_bundles_of_changed_switches_and_warns_of_missing_paths(tmp_path: Path) -> None:
+    result = openflow(tmp_path, "--failed", "c", "--difference")
+    assert result.stdout == openflow(tmp_path, "--failed", "c", "--switch", "l2").stdout
+    assert "no path from a, b to c" in result.stderr
+    assert "no path" not in result.stdout
+
+
+def test_only_reserved_port_numbers_are_refused(tmp_path: Path) -> None:
+    assert "output:1,output:65279" in openflow(tmp_path, port=65_279).stdout
+    refused = openflow(tmp_path, port=65_280)
+    assert (refused.exit_code, refused.stdout) == (2, "")
+    assert "l2:65280 is not an OpenFlow port" in refused.stderr

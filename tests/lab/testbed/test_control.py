@@ -50,10 +50,12 @@ def test_changes_by_others_are_detected_and_corrected(
     testbed: Fabric, client: ControllerClient, capsys: pytest.CaptureFixture[str]
 ) -> None:
     ovs_ofctl(testbed, "leaf0", "del-flows", f"ip,nw_dst={GROUP.address}")
+    ovs_ofctl(testbed, "leaf0", "add-group", "group_id=7,type=all,bucket=output:1")
     assert run(["testbed", "verify", "--name", testbed.plan.name]) == 1
     assert "leaf0" in capsys.readouterr().out
     found = client.verify()
     assert {deviation.switch for deviation in found.deviations} == {"leaf0"}
+    assert {deviation.kind for deviation in found.deviations} == {"missing flow", "unexpected group"}
     assert {violation.kind for violation in found.violations} >= {"no rule"}
     client.set_groups((GROUP,))
     assert client.verify().good
@@ -67,7 +69,6 @@ def test_the_rules_as_text_give_the_same_table(testbed: Fabric, client: Controll
     file = tmp_path / "flows"
     file.write_text("\n".join(bundle_lines(table_of(rules[root], addresses, {}))))
     ovs_ofctl(testbed, root, "del-flows", f"ip,nw_dst={GROUP.address}")
-    ovs_ofctl(testbed, root, "del-groups")
     assert not client.verify().good
     ovs_ofctl(testbed, root, "bundle", str(file))
     assert client.verify().good

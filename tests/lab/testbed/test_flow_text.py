@@ -20,12 +20,12 @@ from stretto.multicast.topologies import named
 def test_a_root_that_sends_a_copy_back_to_the_port_of_arrival() -> None:
     rule = Rule(Match("239.0.0.1", label=256), (1, 3), set_label=1, queue=PRIORITY)
     cookie = f"cookie={cookie_of(rule):#x}"
-    actions = "set_field:02:53:54:01:00:01->eth_src,set_field:46->ip_dscp,group:5"
+    match = "dl_src=02:53:54:01:01:00,nw_dst=239.0.0.1"
+    actions = "set_field:02:53:54:01:00:01->eth_src,set_field:46->ip_dscp"
     assert list(bundle_lines(table_of([rule], {}, {}))) == [
-        "group add group_id=5,type=all,bucket=output:1,bucket=output:3",
-        f"flow add {cookie},table=0,priority=1001,ip,in_port=1,dl_src=02:53:54:01:01:00,nw_dst=239.0.0.1,actions={actions},in_port",
-        f"flow add {cookie},table=0,priority=1001,ip,in_port=3,dl_src=02:53:54:01:01:00,nw_dst=239.0.0.1,actions={actions},in_port",
-        f"flow add {cookie},table=0,priority=1000,ip,dl_src=02:53:54:01:01:00,nw_dst=239.0.0.1,actions={actions}",
+        f"flow add {cookie},table=0,priority=1001,ip,in_port=1,{match},actions={actions},output:3,in_port",
+        f"flow add {cookie},table=0,priority=1001,ip,in_port=3,{match},actions={actions},output:1,in_port",
+        f"flow add {cookie},table=0,priority=1000,ip,{match},actions={actions},output:1,output:3",
     ]
 
 

@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from stretto.core.errors import ConfigurationError
 from stretto.lab.testbed import openflow
 from stretto.lab.testbed.flows import Table, rules_of, table_of
 from stretto.lab.testbed.plan import Plan
@@ -24,7 +23,7 @@ from stretto.multicast.topology import Topology
 TOPOLOGIES = [twelve_switches(), fat_tree(4), leaf_spine(4, 3, 3), three_level(2, 3, 3, 3, 2), leaf_spine(1, 1, 5)]
 HOSTS = {f"10.83.0.{number}": name for number, name in enumerate("abc", 1)}
 ADDRESSES = {name: address for address, name in HOSTS.items()}
-PORTS = range(1, 5)
+PORTS = (1, 2, 32, 200)
 Done: TypeAlias = tuple[list[int], int, str]
 """What becomes of a packet: the ports that its copies leave by, their label and their queue."""
 
@@ -124,12 +123,9 @@ def carried_out(table: Table, group: str, port: int, label: int, sender: str) ->
         if best is None:
             break
         assert sum(flow.priority == best.priority for flow in flows) == 1
-        actions = list(best.actions)
-        for action in actions:
+        for action in best.actions:
             if isinstance(action, openflow.SetField):
                 packet[action.field.kind] = action.field.value
-            elif isinstance(action, openflow.ToGroup):
-                actions += [action for bucket in table.groups[action.group].buckets for action in bucket]
             elif isinstance(action, openflow.Output) and action.port != port:
                 copies.append(port if action.port == openflow.PORT_IN else action.port)
         stage = best.goto
@@ -149,9 +145,3 @@ def test_a_change_of_one_rule_does_not_change_the_flows_of_others() -> None:
     before, after = (table_of(rules["p0t0"], addresses, {}) for rules in (one, other))
     assert len(before.flows.items() - after.flows.items()) == 1
     assert not after.flows.items() - before.flows.items()
-
-
-def test_ports_beyond_the_bits_of_a_group_are_refused() -> None:
-    rule = Rule(Match("239.0.0.1"), (1, 32))
-    with pytest.raises(ConfigurationError, match="1 to 31"):
-        table_of([rule], ADDRESSES, {})

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from stretto.lab.testbed.flows import Table
-from stretto.lab.testbed.openflow import GROUP_ADD, GROUP_DELETE, GROUP_MODIFY, IN_PORT, Field, Flow, FlowMod, GroupMod, Message
+from stretto.lab.testbed.openflow import GROUP_DELETE, IN_PORT, Field, Flow, FlowMod, GroupMod, Message
 
 
 def steps(installed: Table, wanted: Table, host_ports: Collection[int]) -> tuple[list[Message], ...]:
@@ -25,16 +25,14 @@ def steps(installed: Table, wanted: Table, host_ports: Collection[int]) -> tuple
     entrances = {port.to_bytes(4, "big") for port in host_ports}
     new = [wanted.flows[key] for key in wanted.flows if installed.flows.get(key) != wanted.flows[key]]
     gone = [flow for key, (flow, _) in installed.flows.items() if key not in wanted.flows]
-    groups = [group for number, group in wanted.groups.items() if installed.groups.get(number) != group]
     inside = [entry for entry in new if not _enters(entry[0], entrances)]
     hiding = [flow for flow in gone if not _enters(flow, entrances) and any(_hides(flow, other) for other, _ in inside)]
-    first: list[Message] = [GroupMod(group, GROUP_MODIFY if group.number in installed.groups else GROUP_ADD) for group in groups]
-    first += [FlowMod(flow, delete=True) for flow in hiding]
+    first: list[Message] = [FlowMod(flow, delete=True) for flow in hiding]
     first += [FlowMod(flow, cookie=cookie) for flow, cookie in inside]
     second: list[Message] = [FlowMod(flow, delete=True) for flow in gone if _enters(flow, entrances)]
     second += [FlowMod(flow, cookie=cookie) for flow, cookie in new if _enters(flow, entrances)]
     third: list[Message] = [FlowMod(flow, delete=True) for flow in gone if not _enters(flow, entrances) and flow not in hiding]
-    third += [GroupMod(group, GROUP_DELETE) for number, group in installed.groups.items() if number not in wanted.groups]
+    third += [GroupMod(group, GROUP_DELETE) for group in installed.groups.values()]
     return first, second, third
 
 
@@ -49,8 +47,6 @@ def applied(table: Table, messages: Iterable[Message]) -> Table:
                 flows[flow.key] = flow, cookie
             case GroupMod(group, command) if command == GROUP_DELETE:
                 groups.pop(group.number, None)
-            case GroupMod(group):
-                groups[group.number] = group
             case _:
                 pass
     return Table(flows, groups)

@@ -18,7 +18,7 @@ from stretto.lab.testbed.changes import steps
 from stretto.lab.testbed.channel import Channel, Lost, Refused
 from stretto.lab.testbed.commands import Change, State, Verification
 from stretto.lab.testbed.deviations import deviations
-from stretto.lab.testbed.flows import Table, cookie_of, group_number, rules_of, table_of
+from stretto.lab.testbed.flows import Table, check_ports, cookie_of, rules_of, table_of
 from stretto.lab.testbed.openflow import Message
 from stretto.lab.testbed.plan import Plan
 from stretto.lab.testbed.unicast import ports_towards
@@ -37,12 +37,11 @@ _REMEMBERED = 1_000
 
 
 class TestbedController:
-    """Controls the switches of a testbed while `run` is active. Raises ConfigurationError if a switch has too many ports."""
+    """Controls the switches of a testbed while `run` is active. Raises ConfigurationError if a port number is too high."""
 
     def __init__(self, plan: Plan) -> None:
         self.topology = plan.topology
-        for wires in self.topology.wires.values():
-            group_number(wires)
+        check_ports(self.topology)
         self.model = Controller(self.topology, _FIRST_DESIGN)
         self._channels = {s.name: Channel(plan.management_socket(s.name), self._on_change) for s in self.topology.switches}
         self._host_ports: dict[str, list[int]] = {}

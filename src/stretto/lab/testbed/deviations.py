@@ -20,7 +20,7 @@ _NAMES = {
 
 
 def deviations(switch: str, wanted: Table, held: Table) -> Iterator[Deviation]:
-    """The flows and groups that are missing on a switch, unexpected, or wrong."""
+    """The flows that are missing on a switch, unexpected, or wrong; and its OpenFlow groups, since no rule uses one."""
     for key in sorted(wanted.flows.keys() | held.flows.keys()):
         should, does = wanted.flows.get(key), held.flows.get(key)
         if should is None and does is not None:
@@ -29,14 +29,8 @@ def deviations(switch: str, wanted: Table, held: Table) -> Iterator[Deviation]:
             yield Deviation(switch, "missing flow", describe_flow(should[0]))
         elif should is not None and does is not None and should != does:
             yield Deviation(switch, "wrong flow", f"{describe_flow(does[0])}, should be {describe_flow(should[0])}")
-    for number in sorted(wanted.groups.keys() | held.groups.keys()):
-        group, other = wanted.groups.get(number), held.groups.get(number)
-        if group is None and other is not None:
-            yield Deviation(switch, "unexpected group", describe_group(other))
-        elif group is not None and other is None:
-            yield Deviation(switch, "missing group", describe_group(group))
-        elif group is not None and other is not None and group != other:
-            yield Deviation(switch, "wrong group", f"{describe_group(other)}, should be {describe_group(group)}")
+    for _, group in sorted(held.groups.items()):
+        yield Deviation(switch, "unexpected group", describe_group(group))
 
 
 def describe_flow(flow: Flow) -> str:

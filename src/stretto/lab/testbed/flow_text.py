@@ -1,12 +1,12 @@
-"""Flows and groups in the text format of ovs-ofctl(8), for the user's own switches."""
+"""Flows in the text format of ovs-ofctl(8), for the user's own switches."""
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from stretto.core.config import is_ipv4
-from stretto.lab.testbed.flows import Table, table_of
+from stretto.lab.testbed.flows import FIRST_TABLE, SENDER_TABLE, Table, check_ports, table_of
 from stretto.lab.testbed.openflow import (
     ETH_SRC,
     ETH_TYPE,
@@ -19,7 +19,6 @@ from stretto.lab.testbed.openflow import (
     Field,
     Output,
     SetField,
-    ToGroup,
 )
 from stretto.lab.testbed.plan import Plan
 from stretto.multicast.controller import Controller
@@ -28,21 +27,23 @@ _MATCHED = {IN_PORT: "in_port", ETH_SRC: "dl_src", IPV4_SRC: "nw_src", IPV4_DST:
 _SET = {ETH_SRC: "eth_src", IP_DSCP: "ip_dscp"}
 
 
-def bundle_of(controller: Controller, switch: str) -> Iterator[str]:
-    """The lines for one switch of a controller.
+def bundles(controller: Controller, switches: Iterable[str]) -> dict[str, list[str]]:
+    """For each switch, the lines for `ovs-ofctl bundle` that replace all flows of the controller's multicast groups.
+
+    A switch without rules gets the deletions too, since it may have had rules for another root or other members.
 
     Only plain multicast can need hosts' addresses. A host that is named by an IPv4 address has it, any other has its address in a testbed.
+    Raises ConfigurationError if a port number is too high.
     """
-    plan = Plan(controller.topology)
+    check_ports(controller.topology)
+    plan, rules = Plan(controller.topology), controller.rules
     addresses = {host: host if is_ipv4(host) else plan.address(host) for host in controller.topology.hosts}
-    return bundle_lines(table_of(controller.rules.get(switch, ()), addresses, {}))
+    deletions = [f"flow delete table={table},ip,nw_dst={group}" for group in controller.groups for table in (FIRST_TABLE, SENDER_TABLE)]
+    return {switch: [*deletions, *bundle_lines(table_of(rules.get(switch, ()), addresses, {}))] for switch in switches}
 
 
 def bundle_lines(table: Table) -> Iterator[str]:
-    """The lines for `ovs-ofctl bundle`: groups before the flows that use them, flows by table and descending priority."""
-    for number, group in sorted(table.groups.items()):
-        buckets = ",".join(f"bucket={_actions(bucket)}" for bucket in group.buckets)
-        yield f"group add group_id={number},type=all,{buckets}"
+    """The lines for `ovs-ofctl bundle` that add the flows, by table and descending priority."""
     for flow, cookie in sorted(table.flows.values(), key=lambda entry: (entry[0].table, -entry[0].priority, entry[0].match)):
         fields = [_matched(field) for field in flow.match if field.kind != ETH_TYPE]
         words = [f"cookie={cookie:#x}", f"table={flow.table}", f"priority={flow.priority}", "ip", *fields]
@@ -63,8 +64,6 @@ def _action(action: Action) -> str:
     match action:
         case Output(port):
             return "in_port" if port == PORT_IN else f"output:{port}"
-        case ToGroup(number):
-            return f"group:{number}"
         case SetField(Field(kind, value)):
             return f"set_field:{_value(kind, value)}->{_SET[kind]}"
         case _:

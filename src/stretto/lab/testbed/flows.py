@@ -4,7 +4,9 @@
     label          eth_src: 02:53:54:01:LL:LL; any other prefix means no label
     sender         ipv4_src
     queue          DSCP: 46 (expedited forwarding) for the priority queue, 0 for the other; every rule sets it, so hosts cannot
-    out-ports      one: an output; several: a group of kind `all`, whose number has one bit for each port
+    out-ports      an output action for each
+
+No OpenFlow groups are written. Their numbers are shared by all users of a switch, and could not be deleted by multicast address.
 
 The first matching rule decides. Of two rules that can match the same packet, the earlier one therefore gets the higher priority. The number
 of priorities is minimal, so that a change of one rule leaves the flows of the others unchanged.
@@ -44,9 +46,10 @@ from stretto.lab.testbed.openflow import (
 )
 from stretto.multicast.routes import weight
 from stretto.multicast.rules import PRIORITY, SHARED, UNLABELLED, Match, Rule
+from stretto.multicast.topology import Topology
 
-HIGHEST_PORT = 31
-"""The highest port number, because each port is a bit of a group's number."""
+MAX_PORT = 0xFEFF
+"""The highest port number of Open vSwitch. It reads higher numbers as reserved ports, such as FLOOD."""
 FIRST_TABLE, SENDER_TABLE = 0, 1
 LOWEST_PRIORITY = 1_000
 UNICAST_PRIORITY = 1
@@ -71,15 +74,20 @@ def table_of(rules: Iterable[Rule], addresses: Mapping[str, str], unicast: Mappi
     """The table that implements these rules.
 
     `addresses` are the IPv4 addresses of all hosts; `unicast` has the port towards each host. The cookie of a flow is the hash of its rule.
-    Raises ConfigurationError if a port number is too high.
     """
     by_group: dict[str, list[Rule]] = {}
     for rule in rules:
         by_group.setdefault(rule.match.group, []).append(rule)
     flows = [flow for group in by_group.values() for flow in _group_flows(group, addresses)]
     flows += [_unicast_flow(addresses[host], port) for host, port in unicast.items()]
-    ports = {rule.out_ports for group in by_group.values() for rule in group if len(rule.out_ports) > 1}
-    return Table({flow.key: (flow, cookie) for flow, cookie in flows}, {group.number: group for group in map(_group, ports)})
+    return Table({flow.key: (flow, cookie) for flow, cookie in flows}, {})
+
+
+def check_ports(topology: Topology) -> None:
+    """Raise ConfigurationError if a switch has a port that flows cannot name."""
+    for switch in topology.switches:
+        if (port := max(topology.wires[switch.name])) > MAX_PORT:
+            raise ConfigurationError(f"{switch.name}:{port} is not an OpenFlow port; number ports from 1 to {MAX_PORT}", key="topology")
 
 
 def table_from(flows: Iterable[FlowEntry], groups: Iterable[Group]) -> Table:
@@ -200,25 +208,10 @@ def _labelled(label: int) -> bytes:
 def _actions(match: Match, rule: Rule) -> tuple[Action, ...]:
     actions: list[Action] = [] if rule.set_label is None else [SetField(Field(ETH_SRC, _labelled(rule.set_label)))]
     actions.append(SetField(Field(IP_DSCP, bytes([_DSCP[rule.queue]]))))
-    if len(rule.out_ports) > 1:
-        actions.append(ToGroup(group_number(rule.out_ports)))
-    elif rule.out_ports and rule.out_ports[0] != match.in_port:
-        actions.append(Output(rule.out_ports[0]))
+    actions += [Output(port) for port in rule.out_ports if port != match.in_port]
     if match.in_port in rule.out_ports:
         actions.append(Output(PORT_IN))
     return tuple(actions)
-
-
-def group_number(ports: Iterable[int]) -> int:
-    """The number of the group that makes a copy for each of these ports. Raises ConfigurationError if a port number is too high."""
-    for port in ports:
-        if not 1 <= port <= HIGHEST_PORT:
-            raise ConfigurationError(f"{port} is not a valid port of a switch; 1 to {HIGHEST_PORT}", key="port")
-    return sum({1 << port - 1 for port in ports})
-
-
-def _group(ports: tuple[int, ...]) -> Group:
-    return Group(group_number(ports), tuple((Output(port),) for port in sorted(ports)), ALL)
 
 
 def _unicast_flow(address: str, port: int) -> tuple[Flow, int]:
@@ -338,6 +331,6 @@ def _sorted(rules: Sequence[Rule]) -> list[Rule]:
     def order(pair: tuple[int, Rule]) -> tuple[int, int, int, str]:
         level, rule = pair
         match = rule.match
-        return (-level, HIGHEST_PORT + 1 if match.in_port is None else match.in_port, match.label or 0, match.sender or "")
+        return (-level, MAX_PORT + 1 if match.in_port is None else match.in_port, match.label or 0, match.sender or "")
 
     return [rule for _, rule in sorted(zip(_levels([rule.match for rule in rules]), rules, strict=True), key=order)]

@@ -26,7 +26,7 @@ from stretto.multicast.topologies import named
 @json_option
 @click.option("--switch", help="Only this switch.")
 @click.option("--counts", is_flag=True, help="How many rules each switch has, instead of the rules.")
-@click.option("--openflow", is_flag=True, help="As OpenFlow 1.3, in the syntax of ovs-ofctl bundle, for switches of your own.")
+@click.option("--openflow", is_flag=True, help="As OpenFlow 1.3 for ovs-ofctl bundle. A bundle replaces the groups' earlier flows.")
 @click.option("--difference", is_flag=True, help="What to remove and install when --failed fails, instead of all rules.")
 def command(
     topology: str,
@@ -44,7 +44,10 @@ def command(
     openflow: bool,
     difference: bool,
 ) -> None:
-    """The rules of one switch or of all."""
+    """The rules of one switch or of all.
+
+    With --openflow, --difference leaves out the switches whose rules do not change.
+    """
     network = named(topology)
     if switch is not None and not network.level.get(switch):
         raise ConfigurationError(f"{switch!r} is not a switch of {topology}", key="--switch")
@@ -52,7 +55,8 @@ def command(
     controller.set_groups(chosen_groups(network, groups_file, group_count, senders, receivers, seed))
     update = controller.fail(*failed)
     if openflow:
-        _print_openflow(controller, [switch] if switch else sorted(controller.rules))
+        switches = {*update.change.remove, *update.change.install} if difference else {each.name for each in network.switches}
+        _print_openflow(controller, sorted(name for name in switches if switch in (None, name)))
         return
     lines: list[dict[str, Any]]
     if difference:
@@ -70,10 +74,10 @@ def command(
 
 
 def _print_openflow(controller: Controller, switches: list[str]) -> None:
-    from stretto.lab.testbed.flow_text import bundle_of
+    from stretto.lab.testbed.flow_text import bundles
 
-    lines = []
-    for switch in switches:
-        lines += [f"# {switch}", *bundle_of(controller, switch)]
-    for line in lines:  # all of them or none, since a part of a network's rules is worse than none
-        echo(line)
+    for switch, lines in bundles(controller, switches).items():
+        for line in (f"# {switch}", *lines):
+            echo(line)
+    for address, cut in controller.cut.items():
+        print_cut(address, cut, stderr=True)

@@ -20,9 +20,9 @@ def flat_rule(line: Mapping[str, Any]) -> dict[str, Any]:
     return first | {"group": match.pop("group")} | match | rest
 
 
-def print_cut(address: str, cut: Mapping[str, tuple[str, ...]]) -> None:
-    """Say on stdout which members of a group no path leads to, by sender."""
+def print_cut(address: str, cut: Mapping[str, tuple[str, ...]], *, stderr: bool = False) -> None:
+    """Say which members of a group no path leads to, by sender."""
     for members, senders in groupby(sorted(cut, key=lambda sender: cut[sender]), key=lambda sender: cut[sender]):
         names = list(senders)
         who = ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
-        Console().print(f"group {address}: no path from {who} to {', '.join(members)}", style="red")
+        Console(stderr=stderr).print(f"group {address}: no path from {who} to {', '.join(members)}", style="red")
