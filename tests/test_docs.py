@@ -134,7 +134,7 @@ def test_commands_and_metrics_are_listed():
 
 
 @pytest.mark.parametrize(
-    "page", ["guide", "operations", "services", "batteries", "security", "storage", "reliability", "performance", "redis"]
+    "page", ["guide", "operations", "services", "batteries", "security", "storage", "reliability", "performance", "redis", "network"]
 )
 def test_commands_and_options_that_are_named_exist(page):
     text = (ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8")
