@@ -38,7 +38,7 @@ _COMMANDS = {
 }
 """What programs and operators need, with a summary."""
 _LABORATORY = {
-    "demo": "Run three replicas under load and kill one; then measure all protocols side by side.",
+    "demo": "Kill one of three replicas under load; then compare protocols and multicast designs.",
     "bench": "Measure throughput and latency of real processes.",
     "calibrate": "Measure what the runtime spends on this machine, for simulations.",
     "compare": "Compare results of bench with each other.",

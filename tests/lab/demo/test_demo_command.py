@@ -20,7 +20,7 @@ from stretto.cli.main import run
 from stretto.core.config import ClusterConfig
 from stretto.lab.bench.plan import Plan
 from stretto.lab.bench.protocols import measure_protocols
-from stretto.lab.demo.display import print_comparison
+from stretto.lab.demo.display import print_comparison, print_designs
 from stretto.lab.demo.load import Phase
 from stretto.runtime.local_cluster import ClusterFailure
 
@@ -35,7 +35,7 @@ def test_service_goes_on_after_a_kill(capsys: pytest.CaptureFixture[str]) -> Non
     assert result["phases"][3]["phase"].endswith("frozen")
     assert result["wrong_answers"] == []
     assert f"{result['killed']} died" in output.err
-    assert result["comparison"] == []
+    assert result["comparison"] == result["simulated_designs"] == []
 
 
 @pytest.mark.thorough
@@ -68,20 +68,34 @@ def test_redis_clients_find_what_they_stored_after_a_kill(tmp_path: Path) -> Non
 
 
 @pytest.mark.thorough
-def test_it_ends_with_all_protocols_side_by_side(
+def test_it_ends_with_protocols_and_designs_side_by_side(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("stretto.catalog.protocol_names", lambda: ("speculative", "unreplicated"))
     monkeypatch.setattr("stretto.lab.cli.demo._COMPARED_SECONDS", 0.3)
     picture = tmp_path / "protocols.svg"
     assert run(["demo", "--seconds", "1.5", "--sessions", "4", "--plot", str(picture), "--json"]) == 0
-    speculative, unreplicated = json.loads(capsys.readouterr().out)["comparison"]
+    result = json.loads(capsys.readouterr().out)
+    speculative, unreplicated = result["comparison"]
     assert (speculative["protocol"], speculative["replicas"]) == ("speculative", 3)
     assert (unreplicated["protocol"], unreplicated["replicas"]) == ("unreplicated", 1)
     assert 0 < speculative["p50_us"] <= speculative["p99_us"]
     assert all(speculative[name] > 0 for name in ("throughput_ops_s", "leader_cpu_us_per_op", "follower_cpu_us_per_op"))
     assert unreplicated["follower_cpu_us_per_op"] is None
     assert "<svg" in picture.read_text()
+
+    plain, aware, prioritised, serialised = designs = result["simulated_designs"]
+    assert plain["overtaken"] > aware["overtaken"] > prioritised["overtaken"] > serialised["overtaken"] == 0
+    speed_ups = [row["speculative"]["throughput_ops_s"] / row["multipaxos"]["throughput_ops_s"] for row in designs]
+    assert speed_ups[0] < 1 < 2.5 < speed_ups[-1]
+
+
+def test_the_table_of_designs_is_labelled_as_simulated(capsys: pytest.CaptureFixture[str]) -> None:
+    speeds = {"speculative": {"throughput_ops_s": 5_000, "p50_us": 10}, "multipaxos": {"throughput_ops_s": 2_000, "p50_us": 30}}
+    print_designs([{"design": "topology_aware", "overtaken": 0.0125, **speeds}], "12 clients")
+    text = " ".join(capsys.readouterr().out.split())
+    assert text.startswith("Simulated")
+    assert text.endswith("topology-aware 1.25% 5,000 10 2,000 30 2.5x 12 clients")
 
 
 def test_a_protocol_that_cannot_be_measured_is_named_and_the_others_are(

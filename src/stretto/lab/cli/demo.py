@@ -1,4 +1,4 @@
-"""`stretto demo`: three replica processes under load; one is killed and restarted; then all protocols side by side."""
+"""`stretto demo`: three replica processes under load; one is killed and restarted; then protocols and multicast designs are compared."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ _COMPARED_SECONDS, _COMPARED_WARM_UP_S = 1.0, 0.3
 @click.option("--sessions", default=32, show_default=True, type=click.IntRange(min=1), help="How many calls are outstanding at any time.")
 @click.option("--kill", type=click.Choice(["leader", "follower"]), default="leader", show_default=True, help="Which replica is killed.")
 @multicast_option
-@click.option("--comparison/--no-comparison", default=True, help="Measure all protocols in the end.  [default: comparison]")
+@click.option("--comparison/--no-comparison", default=True, help="Compare protocols and designs in the end.  [default: comparison]")
 @click.option("--redis", is_flag=True, help="Instead, serve Redis clients until Ctrl-C, and start replicas again that you kill.")
-@plot_option("the comparison")
+@plot_option("the comparison of protocols")
 @json_option
 def command(
     protocol: str,
@@ -49,9 +49,10 @@ def command(
 
     The replicas are processes that replicate a key-value store over UDP multicast on the loopback interface. Every session counts, and
     checks each answer. For comparison, a replica is also frozen, which the others notice only by their timeouts. Then every protocol is
-    measured for a second on this machine, as by stretto bench, with an operation that does nothing. All processes that were started are
-    ended. Exit status 1 if an answer was wrong, if the service did not continue, if the killed replica did not come back, or if a protocol
-    could not be measured.
+    measured for a second on this machine, as by stretto bench, with an operation that does nothing. Last, a simulation shows how many
+    messages each design of multicast reorders, and how fast Speculative Paxos is with it. All processes that were started are ended. Exit
+    status 1 if an answer was wrong, if the service did not continue, if the killed replica did not come back, or if a protocol could not be
+    measured.
     """
     if redis:
         _serve_redis(replicas, protocol, multicast)
@@ -76,10 +77,12 @@ def command(
         print_phases(f"{protocol}, {replicas} replicas, {sessions} sessions", outcome.phases)
         echo(outcome.conclusion())
     rows = _measured(replicas, sessions, multicast) if comparison else []
+    if rows and not as_json:
+        print_comparison(f"Measured on this machine: {sessions} sessions, an operation that does nothing", rows)
+    designs = _compare_designs(quiet=as_json) if comparison else []
     if as_json:
-        print_json({"protocol": protocol, "replicas": replicas, "sessions": sessions, **outcome.report(), "comparison": rows})
-    elif rows:
-        print_comparison(f"All protocols on this machine, {sessions} sessions, an operation that does nothing", rows)
+        compared = {"comparison": rows, "simulated_designs": designs}
+        print_json({"protocol": protocol, "replicas": replicas, "sessions": sessions, **outcome.report(), **compared})
     if plot is not None:
         from stretto.lab.bench.plots import plot_protocols
 
@@ -125,6 +128,18 @@ def _serve_redis(replicas: int, protocol: str, multicast: bool) -> None:
         finally:
             with uninterrupted():
                 cluster.stop()
+
+
+def _compare_designs(*, quiet: bool) -> list[dict[str, Any]]:
+    """Simulate each design of multicast. Returns the rows, and prints them unless `quiet`."""
+    from stretto.lab.demo.display import print_designs
+    from stretto.lab.reproduction.preview import CONDITIONS, simulate_designs
+
+    with ended_by_signals(), progress_line() as progress:
+        rows = simulate_designs(progress)
+    if not quiet:
+        print_designs(rows, CONDITIONS)
+    return rows
 
 
 def _measured(replicas: int, sessions: int, multicast: bool) -> list[dict[str, Any]]:

@@ -1,4 +1,4 @@
-"""What the demonstration shows: a live picture on a terminal, a line a second elsewhere, and tables at the end."""
+"""What the demonstration shows: a live picture on a terminal, a line for each phase elsewhere, and tables at the end."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from stretto.cli.console import Console
 from stretto.lab.demo.load import Load, Phase
 
 _BARS = " ▁▂▃▄▅▆▇█"
-_BAR_WIDTH = 26
+_BAR_WIDTH = 12
+_UPDATES_PER_LINE = 20
+"""Without a terminal, a long phase gets another line after this many updates."""
+_SPEED = ("throughput_ops_s", "p50_us", "p99_us")
 _METRICS = ("view", "leader", "committed", "reconciliations", "datagrams_received")
 
 
@@ -42,7 +45,7 @@ class Display:
         self._throughputs.append(throughput)
         if self._live is not None:
             self._live.update(self._picture(status), refresh=True)
-        elif len(self._throughputs) % 4 == 0 or self._phases_shown < len(self._load.phases):
+        elif len(self._throughputs) % _UPDATES_PER_LINE == 0 or self._phases_shown < len(self._load.phases):
             self._phases_shown = len(self._load.phases)
             states = ", ".join(f"{replica['index']} {_in_words(replica)}" for replica in status)
             self._console.print(f"{self._headline()}; replicas: {states}")
@@ -67,57 +70,55 @@ class Display:
 
 def print_phases(title: str, phases: list[Phase]) -> None:
     """The figures of all phases, on standard output."""
-    table = Table(title=title, title_justify="left")
-    for column in ("", "ops/s", "p50 us", "p99 us", "longest gap ms", "operations"):
-        table.add_column(column, justify="right" if column else "left")
+    table = _table("phase", "ops/s", "p50 us", "p99 us", "longest gap ms")
     for phase in phases:
         row = phase.row()
-        names = ("throughput_ops_s", "p50_us", "p99_us", "longest_gap_ms", "operations")
-        table.add_row(phase.name, *(f"{row[name]:,}" for name in names))
-    Console().print(table)
+        table.add_row(phase.name, *(f"{row[name]:,}" for name in (*_SPEED, "longest_gap_ms")))
+    _print(title, table)
 
 
 def print_comparison(title: str, rows: list[dict[str, Any]]) -> None:
-    """On standard output, a row of figures and two bars for each protocol that was measured, and the errors of the others."""
+    """On standard output, figures and a bar of throughput for each protocol that was measured, and the errors of the others."""
     measured = [row for row in rows if "error" not in row]
-    console = Console()
-    table = Table(title=title, title_justify="left")
-    table.add_column("protocol", no_wrap=True)
-    columns = {
-        "throughput_ops_s": "ops/s",
-        "p50_us": "p50 us",
-        "p99_us": "p99 us",
-        "leader_cpu_us_per_op": "leader\nCPU us/op",
-        "follower_cpu_us_per_op": "follower\nCPU us/op",
-    }
-    for heading in columns.values():
-        table.add_column(heading, justify="right")
+    highest = max((row["throughput_ops_s"] for row in measured), default=0)
+    table = _table("protocol", "", "ops/s", "p50 us", "p99 us")
     for row in measured:
-        digits = {name: 1 if "cpu" in name else 0 for name in columns}
         replicas = "" if row["replicas"] == rows[0]["replicas"] else f" ({row['replicas']} replica{'' if row['replicas'] == 1 else 's'})"
-        table.add_row(row["protocol"] + replicas, *(_number(row[name], digits[name]) for name in columns))
-    console.print(table)
-    console.print(_bars(measured))
+        bar = Bar(highest or 1, 0, row["throughput_ops_s"], width=_BAR_WIDTH, color="green")
+        table.add_row(row["protocol"] + replicas, bar, *(_number(row[name]) for name in _SPEED))
+    _print(title, table)
     for row in rows:
         if "error" in row:
-            console.print(f"{row['protocol']} could not be measured: {row['error']}")
+            Console().print(f"{row['protocol']} could not be measured: {row['error']}")
 
 
-def _bars(rows: list[dict[str, Any]]) -> Table:
-    """A bar of throughput and one of median latency for each row, in proportion to the greatest."""
-    table = Table(box=None, header_style="bold")
-    table.add_column("", no_wrap=True)
-    shown = {"throughput_ops_s": ("ops/s", "green"), "p50_us": ("p50 us", "cyan")}
-    for heading, _ in shown.values():
-        table.add_column(heading, width=_BAR_WIDTH)
+def print_designs(rows: list[dict[str, Any]], conditions: str) -> None:
+    """On standard output, the simulated reordering and the speed of both protocols for each design of multicast."""
+    table = _table("multicast", "reordered", "Speculative\nPaxos ops/s", "p50 us", "Paxos\nops/s", "p50 us", "speed-up")
     for row in rows:
-        bars = (Bar(max(other[name] or 0 for other in rows) or 1, 0, row[name] or 0, color=colour) for name, (_, colour) in shown.items())
-        table.add_row(row["protocol"], *bars)
+        speculative, paxos = row["speculative"], row["multipaxos"]
+        speeds = (_number(each[name]) for each in (speculative, paxos) for name in ("throughput_ops_s", "p50_us"))
+        ratio = speculative["throughput_ops_s"] / paxos["throughput_ops_s"]
+        table.add_row(row["design"].replace("_", "-"), f"{row['overtaken']:.2%}", *speeds, f"{ratio:.1f}x")
+    _print("Simulated: what order in the network is worth", table)
+    Console().print(conditions)
+
+
+def _table(label: str, *figures: str) -> Table:
+    table = Table(box=None, header_style="bold")
+    table.add_column(label, no_wrap=True)
+    for heading in figures:
+        table.add_column(heading, justify="right")
     return table
 
 
-def _number(value: float | None, digits: int) -> str:
-    return "-" if value is None else f"{value:,.{digits}f}"
+def _print(title: str, table: Table) -> None:
+    Console().print(Text(f"\n{title}", "bold"))
+    Console().print(table)
+
+
+def _number(value: float | None) -> str:
+    return "-" if value is None else f"{value:,.0f}"
 
 
 def _in_words(replica: dict[str, Any]) -> str:

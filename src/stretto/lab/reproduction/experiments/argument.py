@@ -28,7 +28,7 @@ _HOP = Links(transit=Delay("constant", 35_000), skew=Delay("constant"))
 _DEAR_NS = 1_000_000
 """How much longer messages take between replicas, in nanoseconds, for a reconciliation to cost the 5 ms that the paper's figures imply."""
 
-_TOPOLOGY, _TRAFFIC, _RATE = "testbed(pod_gbps=1)", 0.03, 60_000
+TOPOLOGY, _TRAFFIC, RATE = "testbed(pod_gbps=1)", 0.03, 60_000
 _DESIGNS = ("plain", "topology_aware", "serialised")
 _SPECULATIVE, _PAXOS, _BATCHED, _ADAPTIVE = "speculative", "multipaxos", "multipaxos-batched", "adaptive"
 _OF_THE_PAPER = (*((_SPECULATIVE, each) for each in _DESIGNS), (_PAXOS, "plain"))
@@ -49,23 +49,23 @@ def _points(scope: Scope) -> Iterator[AnyPoint]:
     for seed in scope.seeds(2, 5):
         for protocol, design in _PAIRS:
             factors: dict[str, Any] = {"part": _WORTH, "protocol": protocol, "design": design, "load": _TRAFFIC, "seed": seed}
-            yield Simulated(factors, _spec(protocol, _CALLERS, 2_000, seed, fabric=Fabric(_TOPOLOGY, design, load=_TRAFFIC)))
+            yield Simulated(factors, paper_spec(protocol, _CALLERS, 2_000, seed, fabric=Fabric(TOPOLOGY, design, load=_TRAFFIC)))
     yield from _disorders(scope)
     yield from _many_callers(scope)
     for protocol in _PROTOCOLS:
         for callers in (1, 2, 4, 8, 12, 16, 32, 64):
             factors = {"part": _LOAD, "protocol": protocol, "sessions": callers, "seed": scope.seed}
-            yield Simulated(factors, _spec(protocol, callers, 150 * callers, scope.seed, links=_HOP, client_costs=_CLIENT))
+            yield Simulated(factors, paper_spec(protocol, callers, 150 * callers, scope.seed, links=_HOP, client_costs=_CLIENT))
 
 
 def _orders(scope: Scope) -> Iterator[AnyPoint]:
     """The order of multicasts alone, by their rate."""
     for seed in scope.seeds(5, 10):
-        for load, rates in ((0.0, (_RATE,)), (_TRAFFIC, (3_000, 10_000, 30_000, _RATE, 100_000, 200_000))):
+        for load, rates in ((0.0, (RATE,)), (_TRAFFIC, (3_000, 10_000, 30_000, RATE, 100_000, 200_000))):
             for rate in rates:
                 for design in _DESIGNS:
                     switch_us = 0.0 if load else _SWITCH_US
-                    setting = Setting(_TOPOLOGY, design, load=load, senders=3, receivers=3, rate=rate, seed=seed, switch_us=switch_us)
+                    setting = Setting(TOPOLOGY, design, load=load, senders=3, receivers=3, rate=rate, seed=seed, switch_us=switch_us)
                     yield Ordering({"part": _ORDER, "design": design, "load": load, "rate": rate, "seed": seed}, setting)
 
 
@@ -81,7 +81,7 @@ def _disorders(scope: Scope) -> Iterator[AnyPoint]:
                 links = msgspec.structs.replace(IN_ORDER, reorder=rate, between_replicas_ns=dear_ns)
                 for seed in seeds if multicasts else seeds[:1]:
                     factors = {"part": _DISORDER, "protocol": protocol, "replicas": replicas, "dear": bool(dear_ns), "rate": rate}
-                    spec = _spec(protocol, _DISORDER_CALLERS, operations, seed, links=links, replicas=replicas)
+                    spec = paper_spec(protocol, _DISORDER_CALLERS, operations, seed, links=links, replicas=replicas)
                     yield Simulated(factors | {"disturbance": "reorder", "seed": seed}, spec)
 
 
@@ -91,11 +91,12 @@ def _many_callers(scope: Scope) -> Iterator[AnyPoint]:
         for rate in scope.chosen((0.0, 2e-1), _RATES[0]):
             for protocol in (_ADAPTIVE, _SPECULATIVE, _BATCHED):
                 links = msgspec.structs.replace(IN_ORDER, reorder=rate)
-                spec = _spec(protocol, _MANY_CALLERS, 8_000 if rate else 3_000, scope.seed, links=links, replicas=replicas)
+                spec = paper_spec(protocol, _MANY_CALLERS, 8_000 if rate else 3_000, scope.seed, links=links, replicas=replicas)
                 yield Simulated({"part": _MANY, "protocol": protocol, "replicas": replicas, "rate": rate, "seed": scope.seed}, spec)
 
 
-def _spec(protocol: str, callers: int, operations: int, seed: int, **more: Any) -> SimulationSpec:
+def paper_spec(protocol: str, callers: int, operations: int, seed: int, **more: Any) -> SimulationSpec:
+    """A simulation with machines as fast as those of the paper, and one client machine for each caller."""
     settings: dict[str, Any] = {"links": IN_ORDER, "fault_ns": 400_000_000, "checks": False, "costs": _PROTOTYPE} | more
     return SimulationSpec(protocol, clients=callers, sessions=callers, operations=operations, seed=seed, **settings)
 
@@ -109,10 +110,10 @@ def _repeating(*selections: Rows) -> tuple[str, ...]:
 
 
 def _ordered(rows: Rows) -> Finding:
-    mine = rows.where(part=_ORDER, load=_TRAFFIC, rate=_RATE)
+    mine = rows.where(part=_ORDER, load=_TRAFFIC, rate=RATE)
     plain, aware = (mine.where(design=design).median("overtaken") for design in _DESIGNS[:2])
     idle = rows.where(part=_ORDER, load=0.0, design="topology_aware").median("overtaken")
-    reason = f"At {_RATE:,} messages a second, with {_TRAFFIC:.0%} other traffic, median over placements. Without other traffic, "
+    reason = f"At {RATE:,} messages a second, with {_TRAFFIC:.0%} other traffic, median over placements. Without other traffic, "
     reason += f"switches whose delay varies by {_SWITCH_US} us leave {idle:.2%}."
     commands = _repeating(*(mine.where(design=design) for design in _DESIGNS[:2]))
     return Finding(plain / aware if aware else float("inf"), f"from {plain:.0%} to {aware:.2%}", reason, commands)
@@ -121,7 +122,7 @@ def _ordered(rows: Rows) -> Finding:
 def _serial(rows: Rows) -> Finding:
     mine = rows.where(part=_ORDER, design="serialised")
     worst, reason = mine.spread("overtaken")[1], "The most at any rate and placement, with and without other traffic."
-    return Finding(worst, f"{worst:.3%}" if worst else "none", reason, _repeating(mine.where(load=_TRAFFIC, rate=_RATE)))
+    return Finding(worst, f"{worst:.3%}" if worst else "none", reason, _repeating(mine.where(load=_TRAFFIC, rate=RATE)))
 
 
 def _throughput(rows: Rows) -> Finding:
@@ -222,7 +223,7 @@ def _worth(rows: Rows) -> Table | None:
     for protocol, design in _PAIRS:
         mine = rows.where(part=_WORTH, protocol=protocol, design=design)
         try:
-            reordered = rows.where(part=_ORDER, load=_TRAFFIC, rate=_RATE, design=design).median("overtaken")
+            reordered = rows.where(part=_ORDER, load=_TRAFFIC, rate=RATE, design=design).median("overtaken")
             low, high = mine.spread("throughput_ops_s")
             speed = f"{mine.median('throughput_ops_s'):,.0f} ({low:,.0f} to {high:,.0f})"
             network = ("not used", "-") if protocol == _PAXOS else (label_of(design), f"{reordered:.2%}" if reordered else "none")
@@ -232,7 +233,7 @@ def _worth(rows: Rows) -> Table | None:
         table.append((label_of(protocol) + (", Stretto's own" if protocol == _ADAPTIVE else ""), *cells))
     columns = ("protocol", "multicast", "out of order", "operations/s", "median, us")
     note = f"{_CALLERS} clients and three replicas on twelve switches with {_TRAFFIC:.0%} other traffic; medians and spread over seeds. "
-    note += f"Out of order: of {_RATE:,} messages a second. Plain multicast takes the shortest paths, topology-aware multicast paths of "
+    note += f"Out of order: of {RATE:,} messages a second. Plain multicast takes the shortest paths, topology-aware multicast paths of "
     note += "equal length, and serialised multicast passes one switch."
     return Table("argument", "What order in the network is worth", columns, tuple(table), note) if table else None
 
