@@ -91,6 +91,10 @@ NOT_IN_SNAPSHOT = {
     "Checkpoints._freed": "only takes memory",
     "Checkpoints.without_undo": "only takes memory",
     "Checkpoints.replaced": "counts to 32 MiB, which no search reaches",
+    **dict.fromkeys(
+        ("Checkpoints._replaced_before", "Checkpoints._measured_log_bytes", "Reclaimer._detector"),
+        "counts only for a SizedMachine, and a search has none",
+    ),
     "Checkpoint.hash": HASHED,
     "Checkpoint.outcome": HASHED,
     "Checkpoint.head": HASHED,

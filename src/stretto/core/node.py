@@ -29,6 +29,9 @@ directory of clients; with keys, from its role and name (`stretto.core.roles`)."
 COMPACT_NOW = "compact now"
 """The timer that a host sets for its replica or observer when room is scarce: the node should call `Port.compact` soon."""
 
+RECLAIMED = "deleted data reclaimed"
+"""The event that a node reports after it has freed much memory. The host then returns free memory to the operating system."""
+
 
 class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The base of all messages. A subclass states its `tag`, a small integer that is unique within its protocol.

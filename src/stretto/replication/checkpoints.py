@@ -4,7 +4,7 @@ A checkpoint is taken of the speculative state when the log reaches certain posi
 dropped if its position is rolled back before. The positions depend only on the log, so replicas take equal checkpoints. The entries up to
 the second newest committed checkpoint are dropped.
 
-One replica may also take an *extra* checkpoint, as for a backup. It neither moves the regular ones nor shortens the log.
+One replica may also take an *extra* checkpoint, as for a backup. It neither moves the regular ones nor, by itself, shortens the log.
 
 The state calls this module when it appends, rolls back and commits entries.
 """
@@ -67,7 +67,7 @@ class Checkpoints:
     __slots__ = (
         *("_bytes_per_operation", "_freed", "_operations", "clock", "droppable", "due_bytes", "due_operations"),
         *("effects", "has_work", "kept_after", "longest_pause_ns", "most_replaced", "newest", "readers", "replaced", "size"),
-        *("uncommitted", "upgrade_written", "without_undo", "_extra", "_last_regular"),
+        *("uncommitted", "upgrade_written", "without_undo", "_extra", "_last_regular", "_measured_log_bytes", "_replaced_before"),
     )
 
     def __init__(self, effects: Effects, operations: int, bytes_per_operation: int) -> None:
@@ -91,6 +91,8 @@ class Checkpoints:
         self._freed: list[Checkpoint] = []  # checkpoints whose reading has ended; they are freed in steps
         self._extra: Checkpoint | None = None  # until it is committed
         self._last_regular = 0  # the position of the last committed checkpoint that was not extra
+        self._measured_log_bytes = 0  # the log's total at the checkpoint that has `size`
+        self._replaced_before = 0  # the sum of `replaced` up to the last checkpoint
 
     def begin(self, effects: Effects, checkpoint: Checkpoint, size: int) -> None:
         """Start from a received checkpoint of `size` bytes, which has replaced the state. `effects`: those of the log after it."""
@@ -98,7 +100,7 @@ class Checkpoints:
         self.effects = effects
         self.newest = checkpoint
         self.droppable = self._last_regular = checkpoint.position
-        self.measure(size)
+        self.measure(size, checkpoint.head.log_bytes)
         self.schedule(checkpoint.head.operations)
 
     def note_upgrade(self, position: int) -> None:
@@ -108,10 +110,21 @@ class Checkpoints:
 
     # When a checkpoint is due
 
-    def measure(self, size: int) -> None:
-        """Note the size, in bytes, of a checkpoint that has been read whole."""
+    def measure(self, size: int, log_bytes: int = 0) -> None:
+        """Note the size, in bytes, of a checkpoint that has been read whole. `log_bytes`: the log's total up to it."""
         self.size = size
+        self._measured_log_bytes = log_bytes
         self.most_replaced = doubled(LOG_BYTES, size)
+
+    @property
+    def stored_bytes(self) -> int:
+        """The bytes of the last checkpoint that was read whole and of the log after it: what a disk holds."""
+        return self.size + self.effects.log.size - self._measured_log_bytes
+
+    @property
+    def total_replaced(self) -> int:
+        """The estimated bytes of all undo data so far."""
+        return self._replaced_before + self.replaced
 
     def schedule(self, operations: int) -> None:
         """Make the next checkpoint due at the next multiple of the interval after `operations`, so that all replicas choose alike."""
@@ -129,6 +142,7 @@ class Checkpoints:
     def add(self, checkpoint: Checkpoint, began_ns: int) -> None:
         """Add a checkpoint that has just been taken. `began_ns`: when taking it began."""
         self.uncommitted.append(checkpoint)
+        self._replaced_before += self.replaced
         self.replaced = 0
         self.schedule(checkpoint.head.operations)
         self._measure_pause(began_ns)
@@ -233,6 +247,20 @@ class Checkpoints:
         return checkpoint.noted == last
 
     # What is kept
+
+    def allow_dropping(self, position: int) -> None:
+        """Let the entries up to `position` go, which the newest checkpoint covers, without waiting for a further checkpoint."""
+        self.droppable = max(self.droppable, position)
+        self.has_work = True
+
+    def drop_some(self) -> bool:
+        """Drop some old entries and undo data, as a commit would. Returns whether another call may drop more."""
+        undone, end = self.relieve(0, 0)
+        start = self.effects.log.start
+        self.effects.drop_undos(undone)
+        if end > start:
+            self.effects.compact_to(end)
+        return bool(undone or end > start or self._freed)
 
     def relieve(self, operations: int, replaced: int) -> tuple[range, int]:
         """Choose what to drop now. Returns the positions whose undo data can go, and the log's new start.

@@ -59,6 +59,7 @@ from stretto.replication.part import Handler, Shared, ignore_event
 from stretto.replication.pauses import Pauses
 from stretto.replication.pending import PendingRequests
 from stretto.replication.reader import CheckpointReader
+from stretto.replication.reclaiming import Reclaimer
 from stretto.replication.reconfiguration import JOIN_INTERVAL_NS
 from stretto.replication.state import ReplicatedState
 from stretto.replication.transfer import StateTransfer
@@ -130,7 +131,9 @@ class Observer:
         self.reads = Reads(own_port, config.observed_at(place), self)
         shared = Shared(port, config, Group(port, config, 0), self.state, PendingRequests(0, ignore_event))
         self._reader = CheckpointReader(shared, ignore_event, self._compact)
-        self._timers = self._reader.timers | {COMPACT_NOW: self._reader.compact_now}
+        reclaimer = Reclaimer(shared, self._reader, ignore_event, lambda: self._on_joined is not None)
+        reclaimer.start()
+        self._timers = self._reader.timers | reclaimer.timers | {COMPACT_NOW: self._reader.compact_now}
         if port.durable:
             self.state.persist = port.persist
         self._say_join()

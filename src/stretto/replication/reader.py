@@ -27,6 +27,7 @@ class CheckpointReader(Part):
     """The part of a replica that reads whole checkpoints.
 
     - `checkpoint`: the one that is being read, if any; `place`: where its next piece begins; `digest`: the checksum of its pieces so far.
+    - `last_read`: the position of the last checkpoint that was read, and so went to the disk if there is one.
 
     Parameters: `on_read(checkpoint, digest)` is called when a checkpoint has been read; with a disk, so is `compact(pieces)`, whose pieces
     can replace all earlier records.
@@ -41,7 +42,7 @@ class CheckpointReader(Part):
         self.digest = 0
         self._size = 0
         self._has_begun = False
-        self._compacted = 0  # the position of the last checkpoint that went to the disk
+        self.last_read = 0
         self._pieces: list[StoredChunk] = []
         self._room = max(1, min(shared.config.limits.max_transfer_bytes // 2, PIECE_BYTES))
         self._on_read = on_read
@@ -74,7 +75,7 @@ class CheckpointReader(Part):
         """Read a checkpoint at the end of the log once it is committed, though none is due. The host repeats its request."""
         state, checkpoints = self.state, self.state.checkpoints
         is_busy = state.is_sealed or state.arrival is not None or self.checkpoint is not None
-        if is_busy or self._compacted == state.log.last:
+        if is_busy or self.last_read == state.log.last:
             return
         last = checkpoints.uncommitted[-1] if checkpoints.uncommitted else checkpoints.newest
         if last is not None and (last.position == state.log.last or checkpoints.uncommitted):
@@ -104,10 +105,10 @@ class CheckpointReader(Part):
         return self.port.set_timer("checkpoint", max(_PAUSE_NS, _SHARE * (self.port.now_ns - began_ns)))
 
     def _finish(self, checkpoint: Checkpoint) -> None:
-        self.state.checkpoints.measure(self._size)
+        self.state.checkpoints.measure(self._size, checkpoint.head.log_bytes)
+        self.last_read = checkpoint.position
         if self.port.durable:
             self._compact(self._pieces)
-            self._compacted = checkpoint.position
             if self.state.checkpoints.upgrade_written is None:
                 self.state.checkpoints.upgrade_written = self.port.written or 0
         self._end()
@@ -132,4 +133,4 @@ class CheckpointReader(Part):
     def snapshot(self) -> Any:
         """See `Part`."""
         checkpoints, position = self.state.checkpoints, self.checkpoint and self.checkpoint.position
-        return [checkpoints.size, checkpoints.upgrade_written, position, self.place, self._has_begun, self._compacted]
+        return [checkpoints.size, checkpoints.upgrade_written, position, self.place, self._has_begun, self.last_read]

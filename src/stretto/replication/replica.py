@@ -35,6 +35,7 @@ from stretto.replication.part import Handler, Part, Shared, Timer, Wish
 from stretto.replication.pending import PendingRequests
 from stretto.replication.queries import Queries
 from stretto.replication.reader import CheckpointReader
+from stretto.replication.reclaiming import Reclaimer
 from stretto.replication.records import Committed, EpochBegan, EventHistory, Outcome, RolledBack
 from stretto.replication.replay_check import ReplayCheck
 from stretto.replication.results import LargeResults
@@ -101,6 +102,7 @@ class Replica(ABC):
         self.results = self.add(LargeResults(shared))
         self.events = self.add(Events(shared, self.hasten, self.cut_off_ns))
         self.reader = self.add(CheckpointReader(shared, self.on_checkpoint_read, self._compact))
+        self.reclaimer = self.add(Reclaimer(shared, self.reader, self.results.expire, self._is_accepting))
         self.versions = self.add(Versions(shared, self.clock))
         self.skipping = self.add(Skipping(shared, self._accept_again))
 
@@ -291,6 +293,9 @@ class Replica(ABC):
         """Replace the persisted records by this checkpoint and the records after it."""
         before, after = self._surrounding_records()
         self.port.compact([*before, *pieces, *self.state.records_after(pieces[-1].position), *after])
+
+    def _is_accepting(self) -> bool:
+        return self.group.accepting
 
     def now_ns(self) -> int:
         """The time in nanoseconds."""

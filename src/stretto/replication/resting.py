@@ -33,8 +33,8 @@ _WAKES = 4
 
 WATCHES = ("heartbeat", "sync", "leader", "path", "resolve", "watch")
 """The periodic timers of a view, in all protocols. They wait until the rest is over."""
-CHORES = ("clock", "versions", "hearing", "written")
-"""The timers of the replicas' once-a-second reports. During a rest they fire together with an offer, and share its datagrams."""
+CHORES = ("clock", "versions", "hearing", "written", "reclaim")
+"""The timers of the replicas' once-a-second reports and checks. During a rest they fire with an offer, and share its datagrams."""
 WAKING: tuple[type[Message], ...] = (Request, DatedRequest, Query, Prepare, GetLog, Suspect, Busy, Ended, GetIncarnations, GetWritten)
 """The messages that end a rest. Anything else that changes the log ends it with the next offer."""
 

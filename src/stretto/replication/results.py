@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from stretto.core.node import Address
+from stretto.core.node import RECLAIMED, Address
 from stretto.core.results import has_changed, is_reference
 from stretto.replication.messages import GetResult, ResultReply
 from stretto.replication.part import Part, Shared
@@ -29,6 +29,7 @@ class LargeResults(Part):
 
     `_kept`: by reference, the oldest first. Results of operations that changed something are kept apart: those cannot run again.
     `_aging`: those of them that the running timer may drop; None without a timer.
+    `_expiring`: the results that go when the timer "expire" fires, even within the budget.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -37,8 +38,9 @@ class LargeResults(Part):
         self._bytes = {False: 0, True: 0}
         self._limit = max(_KEPT_BYTES, 2 * shared.config.limits.max_result_bytes)
         self._aging: set[bytes] | None = None
+        self._expiring: set[bytes] = set()
         self.handlers = {GetResult: self.on_get_result}
-        self.timers = {"results": self.on_timer}
+        self.timers = {"results": self.on_timer, "expire": self._drop_expired}
         shared.state.on_large_result = self.keep
 
     def take_over(self, former: LargeResults) -> None:
@@ -73,9 +75,22 @@ class LargeResults(Part):
         self._aging = None
         self._watch_burst()
 
+    def expire(self) -> None:
+        """Drop the present results once no client has asked for any of them for a while. They may be copies of deleted data."""
+        self._expiring = {*self._kept[False], *self._kept[True]}
+        if self._expiring:
+            self.port.set_timer("expire", _BURST_NS)
+
+    def _drop_expired(self) -> None:
+        before = sum(self._bytes.values())
+        for reference in list(self._expiring):
+            self._drop(reference)
+        self.port.report(RECLAIMED, result_bytes=before - sum(self._bytes.values()))
+
     def _drop(self, reference: bytes) -> None:
         changed = has_changed(reference)
         self._bytes[changed] -= len(self._kept[changed].pop(reference, b""))
+        self._expiring.discard(reference)
         if self._aging:
             self._aging.discard(reference)
 
@@ -83,6 +98,8 @@ class LargeResults(Part):
         """Send a client the result that it asks for."""
         reference = message.reference
         result = self._kept[has_changed(reference)].get(reference) if is_reference(reference) else None
+        if reference in self._expiring:
+            self.port.set_timer("expire", _BURST_NS)
         self.group.port.send(source, ResultReply(reference, result))
 
     def metrics(self) -> dict[str, Any]:
@@ -91,4 +108,4 @@ class LargeResults(Part):
 
     def snapshot(self) -> Any:
         """See `Part`."""
-        return [*map(list, self._kept.values()), None if self._aging is None else sorted(self._aging)]
+        return [*map(list, self._kept.values()), None if self._aging is None else sorted(self._aging), sorted(self._expiring)]

@@ -9,6 +9,7 @@ Older objects are not scanned again. Values of a state do not change, so they ca
 
 from __future__ import annotations
 
+import ctypes
 import gc
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -27,6 +28,13 @@ _MANY = 50_000
 """The number of new objects that triggers a scan even during an operation; they are scanned once more after it."""
 
 _NEVER = 1 << 30
+
+
+def trim_heap() -> None:
+    """Return free pages to the operating system. By itself, glibc returns only those at the top of the heap; musl needs no such call."""
+    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if malloc_trim is not None:
+        malloc_trim(ctypes.c_size_t(0))
 
 
 @contextmanager
