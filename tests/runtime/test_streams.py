@@ -71,6 +71,24 @@ def test_a_large_multicast_reaches_every_replica_once(play: Play, multicast: boo
     play(local_config(3, multicast=multicast), scenario)
 
 
+@pytest.mark.usefixtures("patient")
+def test_a_member_gets_as_much_input_as_all_busy_clients_together(play: Play) -> None:
+    async def scenario(hosting: Hosting) -> None:
+        receiver, member = hosting.replica(0), hosting.replica(1)
+        senders = [*(hosting.client() for _ in range(8)), member]
+        for sender in senders:
+            sender.port.send(0, Note(0, LARGE))
+        await hosting.until(lambda: len(receiver.got) == len(senders))
+        receiver.got.clear()
+        for sender in senders:
+            for number in range(1, 31):
+                sender.port.send(0, Note(number, LARGE))
+        await hosting.until(lambda: len(receiver.got) == 30 * len(senders))
+        assert receiver.got.index((1, Note(30, LARGE))) < len(receiver.got) // 2
+
+    play(local_config(3), scenario)
+
+
 def test_only_frames_to_a_peer_that_is_down_are_lost(play: Play) -> None:
     async def scenario(hosting: Hosting) -> None:
         one = hosting.replica(0)

@@ -5,6 +5,9 @@ answers over its own connection. The exception is a question to the runtime itse
 same connection. If a peer is down, only the frames to that peer are lost. A message is not sent while an equal one is still on its way:
 nodes retransmit unanswered messages, and over a slow link that would fill the queue with copies of what the connection delivers anyway. The
 queues have limits in bytes, for each peer and in total, which are checked before a message is packed.
+
+Clients that send much are read in turn, one in each iteration of the event loop. Otherwise an iteration would grow with their number and
+delay heartbeats, and replication would get only one connection's share of the input. TCP's flow control makes the others wait.
 """
 
 from __future__ import annotations
@@ -44,6 +47,8 @@ _RETRANSMITS = 2
 _BUSY_MS = 10_000
 """The time, in milliseconds, after which a peer is given up whose machine acknowledges, but whose process reads nothing."""
 _PIECE_BYTES = 262_144
+_BULK_BYTES = 65_536
+"""The size of a read after which a client's connection waits for its turn."""
 _QUEUED_BYTES = 16_777_216
 """The limit of one peer's queue, in bytes. Beyond it, further messages to that peer are dropped."""
 _ALL_QUEUED_BYTES = 67_108_864
@@ -74,6 +79,9 @@ class StreamOwner(Protocol):
 
     def on_frame(self, host: int, frame: bytes) -> None:
         """Handle a frame from a peer at this IPv4 address. Of a frame of another cluster only the header is passed, to be refused."""
+
+    def is_from_member(self, header: bytes) -> bool:
+        """Whether a frame with this header claims to come from a member. That only decides how soon it is read."""
 
     @property
     def questions(self) -> Questions:
@@ -118,6 +126,7 @@ class Streams:
         self.largest_segment = 0
         self.queued_bytes = 0
         """The bytes queued for all peers together."""
+        self._paused: deque[asyncio.Transport] = deque()  # while there are any, `_resume_next` is scheduled
         self._listener = listener
         self._taking: set[asyncio.Task[Any]] = set()
         self._accepting = Accepting(loop, listener, self.take, owner.failures, self.make_room)
@@ -142,6 +151,20 @@ class Streams:
         except OSError as error:
             connection.close()
             self.owner.failures.bear("a connection", error)
+
+    def wait_for_turn(self, transport: asyncio.Transport) -> None:
+        """Read no more from a connection until those that already wait have been read."""
+        transport.pause_reading()
+        if not self._paused:
+            self.loop.call_soon(self._resume_next)
+        self._paused.append(transport)
+
+    def _resume_next(self) -> None:
+        transport = self._paused.popleft()
+        if self._paused:
+            self.loop.call_soon(self._resume_next)
+        if not transport.is_closing():
+            transport.resume_reading()
 
     def _close_silent(self) -> None:
         """Close incoming connections that have long been silent: a live peer would have closed them itself."""
@@ -253,6 +276,8 @@ class _Incoming(asyncio.Protocol):
         if self._streams.incoming.pop(self, self) is None:
             self._streams.incoming[self] = None  # move it to the end
         self._buffer += data
+        if len(data) >= _BULK_BYTES:
+            self._yield_to_others()
         while self._take_frame():
             pass
         if self._end_of_patience is not None:
@@ -260,6 +285,11 @@ class _Incoming(asyncio.Protocol):
             self._end_of_patience = None
         if self._buffer:
             self._wait_for_the_rest()
+
+    def _yield_to_others(self) -> None:
+        assert self._transport is not None
+        if not self._streams.owner.is_from_member(bytes(self._buffer[LENGTH_BYTES : LENGTH_BYTES + HEADER_BYTES])):
+            self._streams.wait_for_turn(self._transport)
 
     def _wait_for_the_rest(self) -> None:
         """Wait for the rest of a partly received frame. Any sender can begin a frame, so both the time and the memory are limited."""

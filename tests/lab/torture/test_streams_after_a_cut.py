@@ -31,6 +31,9 @@ class Owner:
     def on_frame(self, host: int, frame: bytes) -> None:
         self.frames += 1
 
+    def is_from_member(self, header: bytes) -> bool:
+        return True
+
     def refuse(self, reason: str) -> None:
         raise AssertionError(reason)
 
