@@ -104,6 +104,7 @@ NOT_IN_SNAPSHOT = {
     "Checkpoint._groups": FOLLOWED,
     "Checkpoint._last": FOLLOWED,
     "Checkpoint._machine": HASHED,
+    **dict.fromkeys(("ViewChange._offered_until_ns", "LeaderLog._in_transit"), "only for large messages, and a search has none"),
     "Backoff._about": PATIENCE,
     "Backoff._times": PATIENCE,
     "Checkpoints.longest_pause_ns": STATISTIC,

@@ -212,7 +212,7 @@ FORGOTTEN = {
     "Forwarding": {"lacking", "relayed"},
     "LeaderLog": {
         *("out_of_order", "slow_path", "announced", "diverged"),
-        *("acknowledged", "_spoken", "_waits_for_gap"),
+        *("acknowledged", "_spoken", "_in_transit", "_waits_for_gap"),
     },
     "PreparePipeline": {"in_flight"},
     "SlowPath": {"leader_only", "next_sync_position", "_unanswered"},

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from stretto.core.node import Address
 from stretto.replication.messages import CONFIGURATION, Forward, Request
 from stretto.replication.part import Part, Shared
-from stretto.replication.patience import Backoff
+from stretto.replication.patience import Backoff, transfer_ns
 from stretto.replication.pending import PendingRequests
 from stretto.replication.sessions import identity
 
@@ -86,7 +86,8 @@ class Forwarding(Part):
         again = [request for request in requests if identity(request) in before]
         if again and self.port.now_ns >= self._next_ns:
             group = self.group
-            self._next_ns = self.port.now_ns + self._backoff.after(identity(again[0]))
+            size = sum(len(operation) for request in again for operation in request.operations)  # the leader may still be receiving them
+            self._next_ns = self.port.now_ns + self._backoff.after(identity(again[0])) + transfer_ns(size)
             self.port.send(group.leader, Forward(group.incarnations, group.view, tuple(self._chunk_of(again))))
 
     def _chunk_of(self, requests: list[Request]) -> list[Request]:

@@ -28,7 +28,7 @@ from stretto.replication.messages import (
 )
 from stretto.replication.outcomes import OutcomeComparison
 from stretto.replication.part import Part, Shared, ignore_event
-from stretto.replication.patience import Backoff
+from stretto.replication.patience import LARGE_BYTES, Backoff, transfer_ns
 from stretto.replication.quorums import reached_by
 from stretto.replication.records import Matched
 from stretto.replication.sessions import identity
@@ -37,6 +37,9 @@ from stretto.replication.view_change import ViewChange
 
 MAX_OUT_OF_ORDER = 1_000
 """The number of Prepares that a follower keeps until those before them have arrived."""
+
+_MAX_QUEUED_NS = 750_000_000
+"""The longest time that a large Prepare is assumed to wait behind earlier ones: `transfer_ns` of a stream's full queue."""
 
 _UNKNOWN = b""
 
@@ -114,6 +117,7 @@ class LeaderLog(Part):
         self.acknowledged: dict[int, int] = {}
         self._matched = 0
         self._spoken: dict[int, int] = {}
+        self._in_transit: dict[int, int] = {}  # by first position, until when each large Prepare may be on its way
         self._waits_for_gap = False
         self._interval_ns = config.timeouts.ns("sync_interval")
         self._backoff = Backoff(config.timeouts.ns("sync_patience"))
@@ -157,6 +161,7 @@ class LeaderLog(Part):
         self.diverged = False
         self.acknowledged = {}
         self._spoken = {}
+        self._in_transit = {}
         self._waits_for_gap = False
         for name in ("heartbeat", "gap"):
             self.port.cancel_timer(name)
@@ -169,11 +174,23 @@ class LeaderLog(Part):
 
     def prepare(self, last: int) -> None:
         """Send all followers the entries up to `last` that have not been sent yet."""
+        log = self.state.log
         while self.prepared < last:
-            entries = self.state.log.chunk(self.prepared + 1, last, self._max_bytes)
+            entries = log.chunk(self.prepared + 1, last, self._max_bytes)
             self.group.send_to_peers(self._prepare(self.prepared + 1, entries))
+            if (size := log.size_at(self.prepared + len(entries)) - log.size_at(self.prepared)) >= LARGE_BYTES:
+                self._note_in_transit(self.prepared + 1, size)
             self.prepared += len(entries)
         self._commit_alone()
+
+    def _note_in_transit(self, first: int, size: int) -> None:
+        """Heartbeats overtake a large Prepare, so followers ask for it. A copy would only lengthen the queue in which it waits."""
+        now_ns, in_transit = self.port.now_ns, self._in_transit
+        in_transit.pop(first, None)
+        while in_transit and in_transit[oldest := next(iter(in_transit))] <= now_ns:
+            del in_transit[oldest]
+        leaves_ns = min(next(reversed(in_transit.values()), now_ns), now_ns + _MAX_QUEUED_NS)
+        in_transit[first] = leaves_ns + transfer_ns(size)
 
     def prepare_again_from(self, position: int) -> None:
         """Forget that the entries after `position` have been sent."""
@@ -238,7 +255,8 @@ class LeaderLog(Part):
     def on_get_log(self, source: Address, message: GetLog) -> None:
         """Send a follower the entries that it lacks."""
         assert self.group.is_leader
-        self.send_log(source, message.first)
+        if self.port.now_ns >= self._in_transit.get(message.first, self.port.now_ns):
+            self.send_log(source, message.first)
         self.events.log_requested()
 
     def send_log(self, follower: Address, first: int) -> None:

@@ -14,6 +14,14 @@ _DEVIATION_SCALE = 4
 BYTES_A_TICK = 65_536
 """The bytes, sent or asked for, for which a client waits one tick longer."""
 
+LARGE_BYTES, _TRANSFER_NS = 65_536, 3_000_000
+"""The size from which a message between replicas gets time for its transfer, and the time for each multiple of that size."""
+
+
+def transfer_ns(size: int) -> int:
+    """How much longer a replica waits before it takes a message of `size` bytes for lost: 0 for a datagram, and about 50 ms a megabyte."""
+    return size // LARGE_BYTES * _TRANSFER_NS
+
 
 class Patience:
     """A retransmission timeout: the smoothed round trip plus four times its mean deviation.

@@ -39,7 +39,7 @@ from stretto.replication.messages import (
 )
 from stretto.replication.outcomes import OutcomeComparison
 from stretto.replication.part import Part, Shared, Wish
-from stretto.replication.patience import Backoff
+from stretto.replication.patience import Backoff, transfer_ns
 from stretto.replication.sealing import Sealing
 from stretto.replication.startup import Startup
 from stretto.replication.transfer import StateTransfer
@@ -116,6 +116,7 @@ class ViewChange(Part):
         self._retransmit_ns = config.timeouts.ns("retransmit")
         self._timeout_ns = config.timeouts.ns("view_change_timeout")
         self._last_asked_ns = self.port.now_ns - self._retransmit_ns
+        self._offered_until_ns: dict[Address, int] = {}  # until when our StartView may be on its way to each replica
         self._backoff = Backoff(self._retransmit_ns, _MOST_DOUBLINGS)
         self.handlers = {
             Recover: self.on_recover,
@@ -140,9 +141,16 @@ class ViewChange(Part):
     def offer_start_view(self, source: Address, _: GetStartView | None = None) -> None:
         """Send our StartView to a replica that has fallen behind, and may have asked for it, if we have entered our view."""
         if self.group.status in ENTERED:
-            self.port.send(source, self.start_view)
+            if self.port.now_ns >= self._offered_until_ns.get(source, 0):  # each of its messages of an older view leads here
+                self.port.send(source, self.start_view)
+                self._note_offered([source])
         else:
             self.group.ignore("asks for a view that has not started")
+
+    def _note_offered(self, replicas: Sequence[Address]) -> None:
+        size = sum(len(operation) for request in self.start_view.entries for operation in request.operations)
+        if duration_ns := transfer_ns(size):
+            self._offered_until_ns |= dict.fromkeys(replicas, self.port.now_ns + 2 * duration_ns)
 
     # Leaving a view: the part of every replica
 
@@ -269,7 +277,12 @@ class ViewChange(Part):
 
     def _repeat_later(self) -> None:
         """Set the timer that retransmits our messages about the view."""
-        self.port.set_timer("view_change", self._backoff.after((self.group.view, self.group.status)))
+        self.port.set_timer("view_change", self._backoff.after((self.group.view, self.group.status)) + self._vote_ns())
+
+    def _vote_ns(self) -> int:
+        """The time for transferring our uncommitted entries. It doubles with each view that has failed, in case the link is slower."""
+        log = self.state.log
+        return transfer_ns(log.size - log.size_at(self.state.committed)) << min(self.attempts, _MOST_DOUBLINGS)
 
     def on_busy(self, source: Address) -> None:
         """Restart the view's timeout: the view may be waiting for this busy member."""
@@ -281,7 +294,7 @@ class ViewChange(Part):
         self.port.set_timer("escalate", self._patience_ns())
 
     def _patience_ns(self) -> int:
-        return self._timeout_ns << min(self.attempts, MAX_BACKOFF_DOUBLINGS)
+        return (self._timeout_ns << min(self.attempts, MAX_BACKOFF_DOUBLINGS)) + 2 * self._vote_ns()  # a vote, then the StartView
 
     def on_escalate_timer(self) -> None:
         """The view did not start in time. Try the next one, if we may.
@@ -446,6 +459,7 @@ class ViewChange(Part):
             self.view_changes += group.leader != group.last_normal_view % group.n
             self.reconciliations += 1
         self.start_view = start_view
+        self._note_offered(group.peers)  # by the leader
         self.sealing.remember(start_view)
         self.votes = {}
         self.merging = None
