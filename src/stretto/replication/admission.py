@@ -22,9 +22,9 @@ from stretto.replication.part import Part, Shared
 _SYNCHRONISATIONS, _MIN_UNCOMMITTED = 4, 100
 """The limit on uncommitted entries, beyond which requests wait: as a multiple of `sync_operations`, and its minimum."""
 
-_UNCOMMITTED_BYTES = 33_554_432
-"""The bytes of uncommitted entries beyond which requests wait. It is at most half of what a stream carries besides one request, since the
-votes of a view change have all of them."""
+_UNCOMMITTED_BYTES = 4_194_304
+"""The bytes of uncommitted entries beyond which requests wait. It is small, and at most half of what a stream carries besides one request,
+since the votes of a view change have all of them. The request that crosses it may have any size."""
 
 MAX_SLICES_AHEAD = 10
 """The slices of a backlog that may be uncommitted. Without this limit, the backlog would move to the sockets of slower followers."""
