@@ -152,6 +152,7 @@ def _overloaded(spec: SimulationSpec, random: Random, operations: int | None) ->
     """The same with so many callers, and such slow operations, that the outstanding calls fill several time slices.
 
     In half of the runs, the calls' timeout is about the time that the backlog takes, so that requests are given up while they wait.
+    Faults are rarer, since a backlog forms only while the cluster serves.
     """
     sessions = random.randint(20, 60)
     backlog_ns = round(spec.timeouts.ns("sync_interval") * log_uniform(random, 8, 60))
@@ -159,8 +160,10 @@ def _overloaded(spec: SimulationSpec, random: Random, operations: int | None) ->
     if random.random() < 0.5 and not spec.weather:  # in bad weather, even a single call may take longer
         timeout_ms = max(backlog_ns / 1e6 * random.uniform(0.5, 2), 10 * timeouts.client_retransmit_ms)
         timeouts = msgspec.structs.replace(timeouts, request_timeout_ms=round(timeout_ms, 3))
+    rarer = {name: msgspec.structs.replace(drawn, frequency=round(drawn.frequency / 5, 4)) for name, drawn in spec.strengths.items()}
     return msgspec.structs.replace(
         spec,
+        strengths=rarer,
         clients=random.randint(3, 8),
         sessions=sessions,
         operations=operations or sessions * random.randint(3, 8),
