@@ -13,7 +13,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from time import monotonic
 
-MIN_WINDOW, INITIAL_WINDOW = 32, 256
+MIN_WINDOW, INITIAL_WINDOW = 32, 64
 """Limits on the calls that are outstanding."""
 OLDEST_EVERY = 16
 """One in this many calls is the oldest, even while the newest leave first."""
