@@ -87,6 +87,24 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: a replica is in one operation for long, or waits for its disk; stretto status says which."
+      - alert: StrettoOverloaded
+        expr: max by (job) (stretto_warning{kind="overloaded"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: requests arrive faster than they are executed; reduce the load, or make operations cheaper."
+      - alert: StrettoMemoryAlarm
+        expr: max by (job) (stretto_warning{kind="memory_alarm"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: operations that grow the state are refused for lack of memory; delete data, or raise the limit."
+      - alert: StrettoMemoryHigh
+        expr: max by (job) (stretto_warning{kind="memory_high"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a replica uses more than 70% of its memory limit; delete data, or raise the limit."
       - alert: StrettoSlowSync
         expr: max by (job) (stretto_warning{kind="slow_sync"}) > 0
         for: 1m

@@ -80,7 +80,7 @@ def test_share_is_within_five_points_of_the_clients_count(took_one_round_trip, c
     assert reported == pytest.approx(mean(took_one_round_trip), abs=0.05)
 
 
-@pytest.mark.parametrize("skew_ns", [25, 20_000])
+@pytest.mark.parametrize("skew_ns", [pytest.param(25, marks=pytest.mark.thorough), 20_000])
 def test_share_is_true_while_clients_fall_back_to_unicast(took_one_round_trip, monkeypatch, skew_ns):
     carry, dropped = DirectNetwork.carry, []
 

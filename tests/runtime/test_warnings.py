@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,6 +28,7 @@ from stretto.core.membership import Membership
 from stretto.dashboard.history import History
 from stretto.dashboard.server import data
 from stretto.lab.torture.namespaces import CLIENTS, host_address, replica_port
+from stretto.runtime.exposition import Exposition
 from stretto.runtime.local_cluster import LocalCluster, loopback_config
 from stretto.runtime.status import ask_members
 from stretto.runtime.warnings import KINDS, Seen, alerts, completes_calls, is_whole, warned
@@ -221,6 +224,69 @@ def test_dead_multicast_is_an_outage_only_with_sequencers(protocol, members, kin
     found = warned_of(*[{"multicast_silence_s": 5.0}] * members, protocol=protocol)
     assert [kind.name for kind, _ in found] == kinds
     assert completes_calls(found) == is_whole(found) == (protocol != "nopaxos")
+
+
+OVERLOADED = {"queued_requests": 80, "queue_delay_ns": 400_000_000}
+MEMORY_HIGH = {"memory_used_bytes": 710_000_000, "memory_limit_bytes": 1_000_000_000}
+MEMORY_ALARM = {"memory_alarm": 1}
+
+
+@pytest.mark.parametrize(
+    ("metrics", "said"),
+    [
+        (OVERLOADED, "overloaded: requests wait 0.4 s in the leader's queue, which holds 80;"),
+        (MEMORY_HIGH, "replica 0 uses 71% of its memory limit (710 of 1,000 MB);"),
+        (MEMORY_ALARM, "operations that grow the state are refused"),
+    ],
+)
+def test_overload_and_low_memory_are_no_outage(metrics, said):
+    (warning,) = warned_of(metrics, {}, {})
+    assert said in warning.text
+    assert completes_calls([warning])
+    assert is_whole([warning])
+
+
+@pytest.mark.parametrize(
+    "metrics",
+    [
+        OVERLOADED | {"queue_delay_ns": 40_000_000},
+        MEMORY_HIGH | {"memory_used_bytes": 700_000_000},
+        MEMORY_HIGH | {"memory_limit_bytes": 0},
+    ],
+    ids=["a burst", "70%", "no limit"],
+)
+def test_no_warning_below_the_thresholds(metrics):
+    assert warned_of(metrics, metrics, metrics) == []
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("alert", "metrics"),
+    [
+        ("StrettoOverloaded", OVERLOADED),
+        ("StrettoMemoryHigh", MEMORY_HIGH),
+        ("StrettoMemoryAlarm", MEMORY_ALARM),
+        ("StrettoNoMulticast", {"multicast_silence_s": 5.0}),
+    ],
+)
+def test_alert_fires_only_while_its_condition_lasts(alert, metrics, tmp_path):
+    """The condition holds for the first two minutes."""
+    promtool = shutil.which("promtool")
+    if promtool is None:
+        pytest.skip("promtool is not installed (Debian: apt install prometheus)")
+    exposed = Exposition().text(metrics, warned_of(metrics, metrics, metrics))
+    samples = [line.split() for line in exposed.splitlines() if not line.startswith("#")]
+    query, firing = 'count by (alertname) (ALERTS{alertstate="firing"})', [{"labels": f'{{alertname="{alert}"}}', "value": 1}]
+    expected = {"10s": [], "90s": firing, "150s": []}
+    test = {
+        "interval": "5s",
+        "input_series": [{"series": series, "values": f"{value}+0x24 0+0x12"} for series, value in samples],
+        "promql_expr_test": [{"expr": query, "eval_time": time, "exp_samples": result} for time, result in expected.items()],
+    }
+    file = tmp_path / "test.yml"
+    file.write_text(json.dumps({"rule_files": [str(DEPLOY / "prometheus-rules.yml")], "evaluation_interval": "5s", "tests": [test]}))
+    result = subprocess.run([promtool, "test", "rules", file], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def test_members_that_have_begun_separately_are_named():

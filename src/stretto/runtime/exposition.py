@@ -49,6 +49,8 @@ METRICS = (
     Metric("stretto_reconciliations_total", "counter", "view changes that merged logs which differed", "reconciliations"),
     Metric("stretto_repairs_total", "counter", "how often its log was not the committed one, and was replaced", "repairs"),
     Metric("stretto_pending_requests", "gauge", "requests that wait until they can be appended", "pending_requests"),
+    Metric("stretto_queued_requests", "gauge", "requests in the admission queue, which fills under overload", "queued_requests"),
+    Metric("stretto_queue_delay_seconds", "gauge", "how long recent requests waited in that queue", "queue_delay_ns", 1e-9),
     Metric("stretto_sessions", "gauge", "sessions of clients", "sessions"),
     Metric("stretto_subscribers", "gauge", "programs that get events from this replica", "subscribers"),
     Metric("stretto_followers", "gauge", "observers that wait for what is committed next", "followers"),

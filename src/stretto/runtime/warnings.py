@@ -35,6 +35,12 @@ _TIMELESS_SECONDS = 5.0
 _OLD_SECONDS = 10.0
 """The lowest age of an observer's state that is reported, in seconds. An observer renews that age each second."""
 
+_OVERLOAD_DELAY_NS = 100_000_000
+"""The shortest wait in the admission queue that is reported. A burst of a few time slices is no overload."""
+
+_MAX_MEMORY_SHARE = 0.7
+"""The share of its memory limit that a member may use without a warning."""
+
 _DAY_SECONDS = 86_400
 """The time, in seconds, for which a warning says that `--bootstrap` has begun an empty cluster."""
 
@@ -310,6 +316,36 @@ def busy(seen: Seen) -> Iterator[str]:
     for address, metrics in seen.answers.items():
         if _busy_for(metrics) >= _NOTICED_SECONDS:
             yield f"{seen.name(address)} has been busy for {metrics['busy']['for_s']:.1f} s: {_occupation(metrics['busy'])}"
+
+
+@_kind("warning", "1m", "requests arrive faster than they are executed; reduce the load, or make operations cheaper.")
+def overloaded(seen: Seen) -> Iterator[str]:
+    metrics = {} if seen.leader is None else seen.answers[seen.leader]
+    if (delay_ns := metrics.get("queue_delay_ns", 0)) >= _OVERLOAD_DELAY_NS:
+        yield (
+            f"the cluster is overloaded: requests wait {_duration(delay_ns / 1e9)} in the leader's queue, which holds"
+            f" {metrics['queued_requests']}; reduce the load, or make operations cheaper"
+        )
+
+
+@_kind("warning", "15s", "operations that grow the state are refused for lack of memory; delete data, or raise the limit.")
+def memory_alarm(seen: Seen) -> Iterator[str]:
+    if seen.leader is not None and seen.answers[seen.leader].get("memory_alarm"):  # a lagging replica may have an old alarm
+        yield (
+            "the memory alarm is raised: operations that grow the state are refused, while reads and deletes work; delete data, or raise"
+            " the memory limit"
+        )
+
+
+@_kind("warning", "1m", f"a replica uses more than {_MAX_MEMORY_SHARE:.0%} of its memory limit; delete data, or raise the limit.")
+def memory_high(seen: Seen) -> Iterator[str]:
+    for address, metrics in seen.answers.items():
+        used, limit = metrics.get("memory_used_bytes", 0), metrics.get("memory_limit_bytes", 0)
+        if limit and used / limit > _MAX_MEMORY_SHARE:
+            yield (
+                f"{seen.name(address)} uses {used / limit:.0%} of its memory limit ({used / 1e6:,.0f} of {limit / 1e6:,.0f} MB); delete"
+                " data, or raise the limit"
+            )
 
 
 @_kind("warning", "1m", "the disk of a replica takes seconds for a sync, and calls may wait as long.")
