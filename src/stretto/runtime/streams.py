@@ -127,6 +127,7 @@ class Streams:
         self.queued_bytes = 0
         """The bytes queued for all peers together."""
         self._paused: deque[asyncio.Transport] = deque()  # while there are any, `_resume_next` is scheduled
+        self._last_busy: asyncio.Transport | None = None
         self._listener = listener
         self._taking: set[asyncio.Task[Any]] = set()
         self._accepting = Accepting(loop, listener, self.take, owner.failures, self.make_room)
@@ -153,7 +154,10 @@ class Streams:
             self.owner.failures.bear("a connection", error)
 
     def wait_for_turn(self, transport: asyncio.Transport) -> None:
-        """Read no more from a connection until those that already wait have been read."""
+        """Read no more from a connection until those that already wait have been read. The only busy client does not wait."""
+        previous, self._last_busy = self._last_busy, transport
+        if previous is transport and not self._paused:
+            return
         transport.pause_reading()
         if not self._paused:
             self.loop.call_soon(self._resume_next)
