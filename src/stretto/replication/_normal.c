@@ -15,7 +15,8 @@ enum Column { ENTRIES, HASHES, SIZES, RESULTS, MACHINE_UNDOS, SESSION_UNDOS, COL
 /* `normal.Terms`; its tuple owns the objects. */
 typedef struct {
     long long until, until_bytes, limit_ns, clients_from, due_ns;
-    PyObject *state, *log, *records, *times, *columns[COLUMNS], *made_events, *execute, *send, *reply, *view, *rest, *port, *admission;
+    PyObject *state, *log, *records, *times, *columns[COLUMNS], *made_events, *execute, *send, *reply, *view, *rest;
+    PyObject *read_clock, *admission;
 } Terms;
 
 typedef struct {
@@ -31,7 +32,7 @@ typedef struct {
 
 #define NAMES(X)                                                                                                                          \
     X(digest) X(gate) X(last) X(last_hash) X(on_large) X(on_message) X(on_published) X(operations) X(size) X(terms)      \
-    X(time_ns) X(update) X(executed_ns) X(now_ns)
+    X(time_ns) X(update) X(executed_ns)
 #define DECLARE(name) PyObject *name;
 
 static struct {
@@ -78,6 +79,16 @@ read_attribute(PyObject *object, PyObject *name, long long *number)
 }
 
 static int
+read_clock(const Terms *terms, long long *now_ns)
+{
+    PyObject *value = PyObject_CallNoArgs(terms->read_clock);
+    int fits = read_number(value, now_ns);
+
+    Py_XDECREF(value);
+    return fits;
+}
+
+static int
 set_number(PyObject *object, PyObject *name, long long number)
 {
     PyObject *value = PyLong_FromLongLong(number);
@@ -112,7 +123,8 @@ set_terms(NormalCase *self, PyObject *tuple, void *Py_UNUSED(closure))
                           &terms.clients_from, &terms.state, &terms.log, &PyDict_Type, &terms.records, &PyDict_Type, &terms.times,
                           &PyList_Type, column, &PyList_Type, column + 1, &PyList_Type, column + 2, &PyList_Type, column + 3,
                           &PyList_Type, column + 4, &PyList_Type, column + 5, &PyList_Type, &terms.made_events, &terms.execute,
-                          &terms.send, &terms.reply, &terms.view, &PyTuple_Type, &terms.rest, &terms.port, &terms.admission, &terms.due_ns))
+                          &terms.send, &terms.reply, &terms.view, &PyTuple_Type, &terms.rest, &terms.read_clock, &terms.admission,
+                          &terms.due_ns))
         return -1;
     if (PyTuple_GET_SIZE(terms.rest) > MOST_REST) {
         PyErr_Format(PyExc_ValueError, "an answer has at most %d fields after its results", MOST_REST);
@@ -185,7 +197,7 @@ fits(const Terms *terms, PyObject *source, Entry *entry)
           read_attribute(terms->state, names.time_ns, &former_ns) && read_attribute(terms->state, names.operations, &entry->operations) &&
           read_number(last_of(terms->columns[SIZES]), &entry->size) && (entry->encoded = PyObject_CallOneArg(encode_entry, request)) != NULL &&
           (entry->size += PyBytes_GET_SIZE(entry->encoded)) < terms->until_bytes &&
-          read_attribute(terms->port, names.now_ns, &entry->began_ns)))
+          read_clock(terms, &entry->began_ns)))
         return 0;
     entry->is_late = time_ns < former_ns;
     entry->executed_at = entry->is_late ? PyLong_FromLongLong(former_ns) : Py_NewRef(FIELD(request, time_ns));
@@ -279,7 +291,7 @@ charge(NormalCase *self, const Terms *terms, const Entry *entry)
 {
     long long now_ns, executed_ns;
 
-    if (!read_attribute(terms->port, names.now_ns, &now_ns) || !read_attribute(terms->admission, names.executed_ns, &executed_ns)) {
+    if (!read_clock(terms, &now_ns) || !read_attribute(terms->admission, names.executed_ns, &executed_ns)) {
         if (!PyErr_Occurred())
             PyErr_SetString(PyExc_TypeError, "times are integers of 64 bits");
         return -1;

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Container
+from functools import partial
 from typing import Any
 
 from stretto.core.node import Port
@@ -45,6 +46,8 @@ class Admission(Part):
         self.pending = shared.pending
         self.max_uncommitted = max(_MIN_UNCOMMITTED, _SYNCHRONISATIONS * limits.sync_operations)
         self.max_uncommitted_bytes = min(_UNCOMMITTED_BYTES, (limits.max_stream_bytes - limits.max_request_bytes) // 2)
+        self.read_clock: Callable[[], int] = getattr(self.port, "read_clock", partial(getattr, self.port, "now_ns"))
+        """Returns the port's `now_ns`. Each request reads it twice, so a host may offer a faster function."""
         self._on_backlog = on_backlog
         self._interval_ns = shared.config.timeouts.ns("sync_interval")
         self._slice_ns = 2 * self._interval_ns

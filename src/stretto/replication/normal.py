@@ -24,7 +24,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from stretto.core.membership import Place
-from stretto.core.node import Address, Message, Port
+from stretto.core.node import Address, Message
 from stretto.core.protocol import Start
 from stretto.core.state_machine import InterruptibleMachine, Undo
 from stretto.replication.admission import Admission
@@ -71,7 +71,7 @@ class Terms(NamedTuple):
     reply: Callable[..., Message]
     view: int
     rest: tuple[Any, ...]
-    port: Port
+    read_clock: Callable[[], int]
     admission: Admission
     due_ns: int
 
@@ -138,7 +138,7 @@ class SpeculatingReplica(PeerReplica):
             answering.reply,
             group.view,
             answering.rest,
-            self.port,
+            admission.read_clock,
             admission,
             admission.due_ns,
         )

@@ -58,14 +58,14 @@ class Queries(Part):
         log, life = self.state.log, short_life(self.group.life)
         results: tuple[bytes | None, ...] = (None,) * len(message.operations)
         if message.life in (0, life) and self.admission.is_open():
-            began_ns = self.port.now_ns
+            began_ns = self.admission.read_clock()
             self.answering = message.operations
             try:  # noqa: SIM105 (`suppress` is slow)
                 results = self._results(message.operations)
             except Interrupted:
                 pass
             self.answering = ()
-            self.admission.charge(self.port.now_ns - began_ns)
+            self.admission.charge(self.admission.read_clock() - began_ns)
         self.answered += len(results)
         self.port.send(source, QueryReply(self.group.view, message.number, log.last, log.last_hash, results, 0 if message.life else life))
 

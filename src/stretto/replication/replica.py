@@ -332,17 +332,17 @@ class Replica(ABC):
 
     def _admit(self, request: Request) -> None:
         """Place a new request, or queue it if admission is closed."""
-        admission, port = self.admission, self.port
+        admission = self.admission
         if not admission.is_open():
             if admission.is_log_full():
                 self.note_wait(request)
             return admission.defer(request)
-        began_ns = port.now_ns
+        began_ns = admission.read_clock()
         try:
             self.place(request)
         except Interrupted as interrupted:
             return self.on_interrupted(request, interrupted.operation)
-        return admission.charge(port.now_ns - began_ns)
+        return admission.charge(admission.read_clock() - began_ns)
 
     def note_wait(self, request: Request) -> None:
         """Note a retransmission of an uncommitted request. One such request is watched, for as long as its client retransmits it."""

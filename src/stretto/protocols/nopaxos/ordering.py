@@ -187,9 +187,9 @@ class Ordering(Part):
         return self.state.log.last + 1 in self.out_of_order
 
     def _append(self, request: Request) -> None:
-        began_ns = self.port.now_ns
+        began_ns = self.admission.read_clock()
         self._place(request)
-        self.admission.charge(self.port.now_ns - began_ns)
+        self.admission.charge(self.admission.read_clock() - began_ns)
 
     def _forget_placed(self) -> None:
         """The log has grown by other entries: drop the waiting requests for positions that it now has."""
