@@ -39,7 +39,7 @@ class Settings:
 
     protocol: str = "adaptive"
     seed: int = 0
-    seconds: float = 20.0
+    seconds: float = 16.0
     """The duration of a steady load, and of the observation after a spike."""
     timeout_s: float = Timeouts().request_timeout_ms / 1e3
     capacity_s: float = 2.0
