@@ -26,6 +26,12 @@ Address: TypeAlias = int
 are addresses of clients. The runtime computes a client's address from its IPv4 address and port (`ip << 16 | port`), so it needs no
 directory of clients; with keys, from its role and name (`stretto.core.roles`)."""
 
+TRIM_LOG = "trim log"
+"""The timer that a host sets for its replica when memory is scarce: the node should drop old entries early."""
+
+MEMORY_LOW = "memory low"
+"""The timer that a host sets for its replica, at least once a second, while the state must not grow."""
+
 COMPACT_NOW = "compact now"
 """The timer that a host sets for its replica or observer when room is scarce: the node should call `Port.compact` soon."""
 

@@ -77,6 +77,8 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
     skipped: tuple[int, int] | None = None
     max_result_bytes: Annotated[int, Meta(ge=1, lt=1 << 62)] = 1_048_576
     membership: Membership | None = None
+    memory_alarm: bool = False
+    """Whether operations that grow the state fail; see `stretto.replication.memory_alarm`."""
 
 
 class PeerMessage(Message, frozen=True, array_like=True, gc=False):
@@ -263,6 +265,10 @@ class CodeVersion(PeerMessage, frozen=True, array_like=True, tag=74, gc=False):
     version: Annotated[int, Meta(ge=1, lt=1 << 31)]
     signature: tuple[str, ...]
     asks: bool
+
+
+class MemoryLow(PeerMessage, frozen=True, array_like=True, tag=116, gc=False):
+    """A replica to all, repeatedly: I am near my memory limit."""
 
 
 class GetTicket(Message, frozen=True, array_like=True, tag=109, gc=False):
@@ -748,6 +754,7 @@ class WrittenReply(Message, frozen=True, array_like=True, tag=80, gc=False):
 PEER_MESSAGES: tuple[type[Message], ...] = (
     Fetch, Entries, CheckpointChunk, FetchCheckpoint, Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover,
     Suspect, StartViewChange, DoViewChange, StartView, GetStartView, ViewEntered, ViewBegins, Commit, OtherLife,
+    MemoryLow,
     CompareOutcomes, Outcomes, StateDigest, CodeVersion, GetTicket, TicketReply, Upgrade, UpgradeReply, HandOver, HandOverReply,
     Join, JoinReply, Follow, Origin, Reconfigure, ReconfigureReply, NewEpoch,
     Remember, Written, GetWritten, WrittenReply, Heard, Busy, Ended, Rest, Wake, *COMMON_MESSAGES,

@@ -122,6 +122,11 @@ class CheckpointReader(Part):
 
     # Watching
 
+    @property
+    def held_bytes(self) -> int:
+        """The size of the chunks that have been read for the disk, and not handed to it yet."""
+        return self._size if self._pieces else 0
+
     def metrics(self) -> dict[str, Any]:
         """See `Part`."""
         return {

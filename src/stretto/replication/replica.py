@@ -29,6 +29,7 @@ from stretto.replication.clock import ClusterClock
 from stretto.replication.events import Events
 from stretto.replication.gate import Actions, Gate, Rules
 from stretto.replication.group import Group
+from stretto.replication.memory_alarm import MemoryAlarm
 from stretto.replication.messages import OPEN_SESSION, OtherLife, Request, ResultReply, Results, StoredChunk
 from stretto.replication.news import News
 from stretto.replication.part import Handler, Part, Shared, Timer, Wish
@@ -104,6 +105,7 @@ class Replica(ABC):
         self.reader = self.add(CheckpointReader(shared, self.on_checkpoint_read, self._compact))
         self.reclaimer = self.add(Reclaimer(shared, self.reader, self.results.expire, self._is_accepting))
         self.versions = self.add(Versions(shared, self.clock))
+        self.add(MemoryAlarm(shared, self.results))
         self.skipping = self.add(Skipping(shared, self._accept_again))
 
     def _first_state(self, machine: StateMachine, start: Start) -> ReplicatedState:

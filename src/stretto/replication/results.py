@@ -20,6 +20,9 @@ from stretto.replication.part import Part, Shared
 _KEPT_BYTES = 33_554_432
 """The bytes of results that a replica keeps; at least two of the largest. Operations that changed something have a separate budget."""
 
+_TRIMMED_BYTES = 2 << 20
+"""The bytes of repeatable results that `trim` keeps; at least two results."""
+
 _BURST, _BURST_NS = 8, 10_000_000_000
 """The factor by which results that cannot be computed again may exceed their budget, and the least time for that, in nanoseconds."""
 
@@ -80,6 +83,13 @@ class LargeResults(Part):
         self._expiring = {*self._kept[False], *self._kept[True]}
         if self._expiring:
             self.port.set_timer("expire", _BURST_NS)
+
+    def trim(self) -> None:
+        """Memory is scarce: drop most results that can be computed again, and let the others expire."""
+        while self._bytes[False] > _TRIMMED_BYTES and len(self._kept[False]) > 2:
+            self._drop(next(iter(self._kept[False])))
+        if self._kept[True] and not self._expiring:
+            self.expire()
 
     def _drop_expired(self) -> None:
         before = sum(self._bytes.values())

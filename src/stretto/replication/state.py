@@ -6,7 +6,7 @@ it is executed only when it is committed, and has no undo data. Nothing is appen
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, cast
@@ -18,6 +18,7 @@ from stretto.core.membership import Membership
 from stretto.core.node import Message
 from stretto.core.state_machine import (
     SKIPPED,
+    AlarmMachine,
     Copy,
     Interrupted,
     LargeMachine,
@@ -41,6 +42,9 @@ from stretto.replication.sessions import SessionRecord, SessionTable, SessionUnd
 
 _FEW_ENTRIES = 16
 """The number of entries that may always be executed before any of them is committed, however large their undo data."""
+
+TRIMMED_LOG_BYTES, TRIMMED_LOG_ENTRIES = 4 << 20, 4_096
+"""How much of the committed log `trim_log` keeps, so that a replica that lags a little needs no state transfer."""
 
 NEVER = 1 << 62
 """A position that no log reaches."""
@@ -274,10 +278,9 @@ class ReplicatedState:
         is_upgrade = wanted.version > self.configuration.version
         if is_upgrade:
             self.checkpoints.note_upgrade(former)
-        self.configuration = msgspec.structs.replace(wanted, version=version, skipped=None, membership=None)
+        self._set_configuration(msgspec.structs.replace(wanted, version=version, skipped=None, membership=None))
         if wanted.membership is not None:
             self.membership = wanted.membership
-        self.sessions.limit(wanted.max_sessions)
         if wanted.skipped is not None:
             self.sessions.skip(*wanted.skipped, self.log.last, (SKIPPED,))
             self._news.skipped.append(wanted.skipped)
@@ -285,6 +288,12 @@ class ReplicatedState:
         self.checkpoints.release_all()  # earlier checkpoints become unreadable, since a configuration has no undo data
         was_to_be_read = self.checkpoint is not None and self.checkpoint.is_read  # and perhaps has not been yet
         self.take_checkpoint(is_read=is_upgrade or was_to_be_read)
+
+    def _set_configuration(self, configuration: Configuration) -> None:
+        self.configuration = configuration
+        self.sessions.limit(configuration.max_sessions)
+        if isinstance(self.machine, AlarmMachine):
+            self.machine.set_memory_alarm(configuration.memory_alarm)
 
     def time_at(self, position: int) -> int:
         """See `Effects`."""
@@ -460,6 +469,20 @@ class ReplicatedState:
         self.checkpoints.add_extra(self._new_checkpoint(is_read=False), began_ns)
         self._settle(self.committed)
 
+    def trim_log(self) -> None:
+        """Free memory early: drop old entries, and the undo data that keeps deleted values alive. Each call does a bounded part."""
+        if not self._is_large or self.arrival is not None:  # the checkpoint of any other machine is a copy
+            return
+        self.request_checkpoint(self.committed)
+        log, checkpoints = self.log, self.checkpoints
+        if checkpoints.newest is None:
+            return
+        scale = 1 + checkpoints.size // (32 * TRIMMED_LOG_BYTES)  # a larger state takes longer to transfer
+        first = max(log.start, self.committed - scale * TRIMMED_LOG_ENTRIES)
+        first += bisect_left(range(first, self.committed), log.size_at(self.committed) - scale * TRIMMED_LOG_BYTES, key=log.size_at)
+        checkpoints.allow_dropping(min(first, checkpoints.newest.position))
+        self._relieve(self.committed, LOG_BYTES)
+
     def _new_checkpoint(self, *, is_read: bool) -> Checkpoint:
         log = self.log
         head = Head(self.time_ns, self.operations, log.size, self.configuration, self.attempted, self.membership)
@@ -508,8 +531,8 @@ class ReplicatedState:
         if self.committed > 0 and head.attempted > self.attempted:
             self.checkpoints.note_upgrade(position)
         is_read = self.persist is not None and self.checkpoints.upgrade_written is None
-        self.configuration, self.attempted, self.membership = head.configuration, head.attempted, head.membership
-        self.sessions.limit(head.configuration.max_sessions)
+        self.attempted, self.membership = head.attempted, head.membership
+        self._set_configuration(head.configuration)
         self.time_ns, self.operations = head.time_ns, head.operations
         self.log = Log(position, summary, head.log_bytes)
         self.committed = position
@@ -536,7 +559,7 @@ class ReplicatedState:
                 raise msgspec.DecodeError(f"it is of version {newer} of the service, which this code does not know")
         if isinstance(self.machine, RestoredMachine):
             self.machine.restored(former.time_ns, int.from_bytes(self.life))
-        head = Head(former.time_ns, 1, 0, former.configuration, former.attempted)
+        head = Head(former.time_ns, 1, 0, msgspec.structs.replace(former.configuration, memory_alarm=False), former.attempted)
         self._begin_after(1, hash_of_former(self.life, former.log.last_hash), 0, head, former.checkpoints.size)
         if self.persist is not None:
             for piece in self.pieces():

@@ -38,8 +38,13 @@ def trim_heap() -> None:
 
 
 @contextmanager
-def collected_between_turns(loop: DatagramLoop, handled: Callable[[], int] = lambda: 0) -> Iterator[None]:
-    """Collect cycles between turns while the context lasts. `handled`: how many messages and operations the node has handled so far."""
+def collected_between_turns(
+    loop: DatagramLoop, handled: Callable[[], int] = lambda: 0, then: Callable[[], None] = lambda: None
+) -> Iterator[None]:
+    """Collect cycles between turns while the context lasts. `handled`: how many messages and operations the node has handled so far.
+
+    `then` is called between turns too.
+    """
     former, last = gc.get_threshold(), handled()
 
     def collect() -> None:
@@ -47,6 +52,7 @@ def collected_between_turns(loop: DatagramLoop, handled: Callable[[], int] = lam
         if abs(handled() - last) >= _WORK or gc.get_count()[0] > _YOUNG:
             last = handled()
             gc.collect(1)
+        then()
 
     if not gc.get_freeze_count():  # else the replica of an earlier epoch ran in this process, and its state is still here
         gc.collect()

@@ -78,6 +78,7 @@ def metrics_of(host: NodeHost) -> dict[str, Any]:
     ignored = Counter(metrics.get("ignored_messages", {})) + host.refused
     metrics.update({name: getattr(host.wire, name) for name in _COUNTERS})
     metrics.update(host.disk_metrics())
+    metrics.update(host.memory_metrics())
     metrics.update(host.upkeep.metrics())
     metrics["failures"] = dict(sorted({**metrics.get("failures", {}), **host.failures.counts}.items()))  # a client counts failed calls
     metrics["turn_s"] = Histogram(host.wire.turn_counts, host.wire.turns_ns).metrics()

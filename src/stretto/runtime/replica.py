@@ -21,7 +21,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.incarnations import carried_over
 from stretto.core.membership import Membership, Place
-from stretto.core.node import Address, Node, SucceedingReplica
+from stretto.core.node import Address, CheckpointingReplica, Node, SucceedingReplica
 from stretto.core.protocol import Backup, ProtocolDefinition, Start
 from stretto.core.state_machine import StateMachine
 from stretto.runtime.accepting import allow_connections
@@ -42,6 +42,8 @@ from stretto.runtime.leaving import Leaving
 from stretto.runtime.lifetime import Show, ended_by_signals, fail, logger, report, resolve, stop, tell_of_waiting
 from stretto.runtime.logs import JsonLine, logging_to
 from stretto.runtime.loop import DatagramLoop
+from stretto.runtime.memory import MemoryMonitor
+from stretto.runtime.memory_limits import Cgroups
 from stretto.runtime.observer import Observer
 from stretto.runtime.renumbering import ask_life, has_left_former_life, present_config, refuse_former_address
 from stretto.runtime.sealing import holding_keys
@@ -166,6 +168,7 @@ class _Member:
         self._known = known
         self._failures = failures
         self._owner = None if known is None else known.owner
+        self._memory = MemoryMonitor(Cgroups())
         self._tripwires = Tripwires(place)
         self._observer = Observer(definition, machine_factory, place, failures, self._tripwires, show)
         self._sockets: NodeSockets | None = None  # between two epochs: a closed port would look like the end of the process
@@ -202,8 +205,11 @@ class _Member:
             except msgspec.DecodeError as error:
                 reason = f"holds a checkpoint that is not one of {config.service} as it is now ({error}); run the code that wrote it"
                 raise ConfigurationError(reason, file=None if self._disk is None else self._disk.place) from None
+            finally:
+                if isinstance(start.records, list):
+                    start.records.clear()  # they are a copy of the state, and our callers keep `start` for as long as the replica runs
 
-        role = _Role("replica", index, index, self._file, self._show, self._tripwires, self._sockets)
+        role = _Role("replica", index, index, self._file, self._show, self._tripwires, self._sockets, self._memory)
         if self._sockets is None:
             _await_network(config, role)
         identity = self._opened if isinstance(self._opened, IdentityFile) and start.membership is None else None
@@ -300,7 +306,7 @@ def run_sequencer(
 class _Role(NamedTuple):
     """The role of this process: kind (replica or sequencer), number within the kind, address, the file that gave it, and its pages.
 
-    A replica also has tripwires, and its sockets of the epoch before, if there was one.
+    A replica also has tripwires, a memory monitor, and its sockets of the epoch before, if there was one.
     """
 
     kind: str
@@ -310,6 +316,7 @@ class _Role(NamedTuple):
     show: Show
     tripwires: Tripwires | None = None
     sockets: NodeSockets | None = None
+    memory: MemoryMonitor | None = None
 
 
 _NO_REPAIR = (
@@ -359,7 +366,7 @@ async def _serve(
             role.tripwires.follow(host)
         if not ended.done():
             _report_start(host, definition, role)
-        with collected_between_turns(loop, partial(work_of, host)), ExitStack() as threads:
+        with collected_between_turns(loop, partial(work_of, host), _memory_poll(role, host, node)), ExitStack() as threads:
             if role.kind == "replica":
                 patiently(partial(threads.enter_context, Watchdog(host, config, report)))
             opened.callback(loop.create_task(tell_once_recovered(lambda: host.metrics().get("status"), host.version_guard)).cancel)
@@ -374,6 +381,14 @@ async def _serve(
         await write_final_checkpoint(node, disk)
     report(f"{role.kind} ends", {role.kind: role.number, "signal": leaving.signal})
     return None
+
+
+def _memory_poll(role: _Role, host: NodeHost, node: Node) -> Callable[[], None]:
+    """Connect the memory monitor, and return its poll. A sequencer has none, nor has a replica that is not built on the shared core."""
+    if role.memory is None or not isinstance(node, CheckpointingReplica):
+        return lambda: None
+    host.memory_metrics = role.memory.metrics
+    return partial(role.memory.poll, host, node)
 
 
 def _patiently(failures: Failures, patience_s: float, step: Callable[[], _T]) -> _T:

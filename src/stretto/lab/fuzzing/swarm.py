@@ -13,7 +13,17 @@ import msgspec
 
 from stretto.core.config import Limits, Timeouts
 from stretto.lab.simulation.disk import DiskTimes
-from stretto.lab.simulation.faults import APART_FROM_MEMBER, MEMBER, NO_MULTICAST, OF_SECONDS, OLD_FILE, RESTORE, faults_for, weather
+from stretto.lab.simulation.faults import (
+    APART_FROM_MEMBER,
+    LOW_MEMORY,
+    MEMBER,
+    NO_MULTICAST,
+    OF_SECONDS,
+    OLD_FILE,
+    RESTORE,
+    faults_for,
+    weather,
+)
 from stretto.lab.simulation.faults.base import Strength, log_uniform
 from stretto.lab.simulation.network import Delay, Links
 from stretto.lab.simulation.spec import SimulationSpec
@@ -45,6 +55,9 @@ DRAW_ALL = Fixed()
 _FAULT_NS = 100_000_000, 3_000_000_000
 """The shortest and the longest time with faults, if the operations do not end before. Some mixes of faults let hardly any operation
 through, however long they last; but the longest time is long enough for what replicas say once a second."""
+
+_SHARE_OF_ALARMS = 0.15
+"""The share of runs with memory alarms. It is small, since refused writes test little else."""
 
 _SHARE_OF_RESTORES = 0.1
 """The share of runs with a restore, if the faults are drawn. Such a run takes twice as long."""
@@ -87,7 +100,7 @@ def draw_spec(
     faults = tuple(
         name
         for name in possible
-        if name not in (MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS) and random.random() < _likelihood(fixed)
+        if name not in (LOW_MEMORY, MEMBER, NO_MULTICAST, OLD_FILE, RESTORE, *OF_SECONDS) and random.random() < _likelihood(fixed)
     )
     pace = between(0.05, 1)
     timeouts, links, costs = _draw_timeouts(random, pace), _draw_links(random), _draw_costs(random)
@@ -137,6 +150,8 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
         spec = msgspec.structs.replace(spec, identity_files=Random(f"identity_files/{seed}").random() < 0.5)
     if random.random() < 0.5 and "slow_operations" not in spec.weather:  # hundreds of callers would need many minutes
         spec = _crowded(spec, random, fixed.operations)
+    if LOW_MEMORY in possible and (strike := Random(f"{LOW_MEMORY}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_ALARMS):
+        spec = _with_fault(spec, LOW_MEMORY, strike, fixed)
     slow = Random(f"seconds/{seed}")
     if slow.random() < (1 if fixed.faults else _SHARE_OF_SECONDS):
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)

@@ -16,6 +16,7 @@
 - `old_copy`: a disk is exchanged for an older copy of it; `damaged_state`: a state changes without an operation. The replica must notice
   that and stop. Both count as lost state;
 - `roll_out`: replicas restart with newer code of the service, one after the other; `skip`: an operator gives up a request;
+- `low_memory`: a replica nears its memory limit, which raises the memory alarm for a while;
 - `member`: an operator replaces a member by a new process, or lets the cluster grow by two, and shrink again. It does not strike in runs
   with `attacker`, `old_copy` or `damaged_state`;
 - `old_file`, only with `member`: a member without state restarts in an earlier epoch, and hosts do not learn the present members;
@@ -38,6 +39,7 @@ from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, L
 from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
 from stretto.lab.simulation.faults.epochs import NoNews, OldFile
 from stretto.lab.simulation.faults.machines import ClockDrift, DamagedState, Member, Pause, RollOut, Skip, SlowNode, WrongClock
+from stretto.lab.simulation.faults.memory import LowMemory
 from stretto.lab.simulation.faults.network import (
     Deaf,
     Duplication,
@@ -60,6 +62,8 @@ APART_FROM_MEMBER = (ATTACKER, "old_copy", "damaged_state")
 """The members do not change in runs with these faults."""
 
 NO_MULTICAST = "no_multicast"
+
+LOW_MEMORY = "low_memory"
 
 RESTORE = "restore"
 """A run with this fault has two lives of the cluster."""
@@ -102,6 +106,7 @@ FAULTS: dict[str, tuple[type[Fault], ...]] = {
     OLD_FILE: (OldFile, NoNews),
     "notice": (Notice,),
     RESTORE: (LateMessages,),
+    LOW_MEMORY: (LowMemory,),
 }
 """Every fault by its name."""
 

@@ -1,0 +1,123 @@
+"""The memory limits of this process, and its usage of each: cgroups of version 1 and 2, and resource limits."""
+
+from __future__ import annotations
+
+import os
+import re
+import resource
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+_PROC = Path("/proc/self")
+
+_UNLIMITED = 1 << 62
+"""Cgroup v1 shows the absence of a limit as a number near 2**63."""
+
+
+class Limit(NamedTuple):
+    """A limit and its usage. `is_virtual`: whether it counts address space, and not resident pages."""
+
+    name: str
+    limit_bytes: int
+    used_bytes: int
+    is_virtual: bool = False
+
+
+class ProcessSize(NamedTuple):
+    """The sizes of a process. `anonymous_bytes`: its resident memory without mapped files."""
+
+    virtual_bytes: int
+    data_bytes: int
+    anonymous_bytes: int
+
+
+class _Layout(NamedTuple):
+    """The file names of a cgroup version, and the keys in `memory.stat` of reclaimable caches. The file lists exclude tmpfs."""
+
+    limit: str
+    usage: str
+    reclaimable: tuple[str, ...]
+
+
+_LAYOUTS = {
+    "cgroup": _Layout("memory.limit_in_bytes", "memory.usage_in_bytes", ("total_active_file", "total_inactive_file")),
+    "cgroup2": _Layout("memory.max", "memory.current", ("active_file", "inactive_file", "slab_reclaimable")),
+}
+
+
+def process_size() -> ProcessSize:
+    """The present sizes of this process. Raises OSError."""
+    virtual, resident, shared, _, _, data, _ = (int(pages) * resource.getpagesize() for pages in _read(_PROC, "statm").split())
+    return ProcessSize(virtual, data, resident - shared)
+
+
+def resource_limits() -> Iterator[Limit]:
+    """The limits of `ulimit -v` and `ulimit -d`, if they are set. Raises OSError."""
+    if (limit := resource.getrlimit(resource.RLIMIT_AS)[0]) > 0:
+        yield Limit("RLIMIT_AS", limit, process_size().virtual_bytes, is_virtual=True)
+    if (limit := resource.getrlimit(resource.RLIMIT_DATA)[0]) > 0:
+        yield Limit("RLIMIT_DATA", limit, process_size().data_bytes, is_virtual=True)
+
+
+class Cgroups:
+    """The memory cgroup of the process whose directory is `proc`, and its ancestors."""
+
+    def __init__(self, proc: Path = _PROC) -> None:
+        self._proc = proc
+        self._membership = ""
+        self._directories: list[tuple[Path, _Layout]] = []
+
+    def limits(self) -> list[Limit]:
+        """Read the present limits. Absent or forbidden files mean no limit. Raises other OSErrors, as at the limit of open files."""
+        with suppress(FileNotFoundError, PermissionError, ValueError):
+            membership = _read(self._proc, "cgroup")
+            if membership != self._membership:
+                self._directories = list(_directories(membership, _read(self._proc, "mountinfo")))
+                self._membership = membership
+        limits: list[Limit] = []
+        for directory, layout in self._directories:
+            with suppress(FileNotFoundError, PermissionError, ValueError):
+                limits += _limit_of(directory, layout, is_top=(directory.parent, layout) not in self._directories)
+        return limits
+
+
+def _directories(membership: str, mounts: str) -> Iterator[tuple[Path, _Layout]]:
+    """The directories of the cgroup and of its visible ancestors. A container's mount may show only a subtree."""
+    lines = (line.split(":", 2) for line in membership.splitlines())
+    paths = {controller: Path(path) for _, controllers, path in lines for controller in controllers.split(",")}
+    wanted, path = ("cgroup", paths["memory"]) if "memory" in paths else ("cgroup2", paths.get(""))
+    if path is None:
+        return
+    for line in mounts.splitlines():
+        mount, _, filesystem = line.partition(" - ")
+        kind, *_, options = filesystem.split(" ")
+        if kind == wanted and (kind == "cgroup2" or "memory" in options.split(",")):
+            root, mount_point = map(_unescape, mount.split(" ")[3:5])
+            if path.is_relative_to(root) and ".." not in (inner := path.relative_to(root)).parts:
+                yield from ((mount_point / level, _LAYOUTS[kind]) for level in (inner, *inner.parents))
+
+
+def _unescape(field: str) -> Path:
+    return Path(re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), field))
+
+
+def _limit_of(directory: Path, layout: _Layout, *, is_top: bool) -> Iterator[Limit]:
+    text = _read(directory, layout.limit).strip()
+    limit = _UNLIMITED if text == "max" else int(text)
+    may_inherit = is_top and layout is _LAYOUTS["cgroup"] and not (directory / "release_agent").exists()  # only the root has that file
+    if limit >= _UNLIMITED and not may_inherit:
+        return
+    stat: dict[str, str] = {}
+    with suppress(FileNotFoundError):
+        stat.update(re.findall(r"(\w+) (\d+)", _read(directory, "memory.stat")))
+    limit = min(limit, int(stat.get("hierarchical_memory_limit", limit)))  # version 1 shows the limit of invisible ancestors
+    if limit < _UNLIMITED:
+        used = int(_read(directory, layout.usage)) - sum(int(stat.get(key, 0)) for key in layout.reclaimable)
+        yield Limit(f"cgroup {directory}", limit, max(0, used))
+
+
+def _read(directory: Path, name: str) -> str:
+    with open(f"{directory}/{name}", "rb", buffering=0) as file:
+        return os.fsdecode(file.readall())

@@ -1,0 +1,88 @@
+"""Reading memory limits from cgroup files, and what the monitor makes of them."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from stretto.core.node import MEMORY_LOW, TRIM_LOG
+from stretto.runtime import memory
+from stretto.runtime.heap import Heap, measure_heap
+from stretto.runtime.memory import MemoryMonitor, usage_of
+from stretto.runtime.memory_limits import Cgroups, Limit, ProcessSize
+
+MB = 1 << 20
+
+
+def cgroups_in(directory, membership, files, root="/"):
+    kind = "cgroup cgroup rw,memory" if "memory" in membership else "cgroup2 cgroup2 rw"
+    (directory / "cgroup").write_text(membership)
+    (directory / "mountinfo").write_text(f"1 0 0:1 / / rw - ext4  rw\n2 1 0:2 {root} {directory}/c\\040g rw shared:9 - {kind}\n")
+    for name, content in files.items():
+        file = directory / "c g" / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"{content}\n")
+    return Cgroups(directory)
+
+
+def figures(cgroups):
+    return [(limit.limit_bytes, limit.used_bytes) for limit in cgroups.limits()]
+
+
+def test_v2_includes_ancestors_excludes_file_cache_and_is_reread(tmp_path):
+    stat = "file 350\nshmem 50\nactive_file 100\ninactive_file 200"
+    files = {"pod/app/memory.max": "max", "pod/memory.max": 1_000, "pod/memory.current": 900, "pod/memory.stat": stat}
+    cgroups = cgroups_in(tmp_path, "0::/pod/app\n", files)
+    assert figures(cgroups) == [(1_000, 600)]
+    cgroups_in(tmp_path, "0::/pod/other\n", {"pod/other/memory.max": 500, "pod/other/memory.current": 10, "pod/memory.max": 2_000})
+    assert figures(cgroups) == [(500, 10), (2_000, 600)]
+
+
+@pytest.mark.parametrize(("inherited", "expected"), [(1_000, [(1_000, 600)]), (2**63 - 4_096, [])])
+def test_v1_in_a_container_sees_the_limit_of_a_hidden_ancestor(tmp_path, inherited, expected):
+    stat = f"inactive_file 1\nhierarchical_memory_limit {inherited}\ntotal_inactive_file 300"
+    files = {"memory.limit_in_bytes": 2**63 - 4_096, "memory.usage_in_bytes": 900, "memory.stat": stat}
+    assert figures(cgroups_in(tmp_path, "4:memory:/docker/a\n0::/\n", files, root="/docker/a")) == expected
+
+
+@pytest.mark.parametrize(("membership", "limit"), [("", 5), ("nonsense", 5), ("0::/../outside", 5), ("0::/", "nonsense")])
+def test_unusable_files_mean_no_limit(tmp_path, membership, limit):
+    assert figures(Cgroups(tmp_path)) == []
+    assert figures(cgroups_in(tmp_path, membership, {"memory.max": limit, "memory.current": 1})) == []
+
+
+def test_unused_address_space_does_not_enlarge_the_reserve():
+    assert usage_of(Limit("", 2_060 * MB, 2_000 * MB, is_virtual=True), 40 * MB, Heap(), 0).free_reserves == 3
+
+
+@pytest.mark.parametrize(("used", "is_enough"), [(910, True), (990, False)])
+def test_gaps_in_the_heap_count_unless_the_limit_is_very_near(used, is_enough):
+    usage = usage_of(Limit("", 1_000 * MB, used * MB), used * MB, Heap(400 * MB, 0, 500 * MB), 0)
+    assert (usage.free_reserves > 1.5) == is_enough
+
+
+def test_heap_shows_scattered_free_objects():
+    values = [bytes(200) for _ in range(40_000)]
+    before = measure_heap()
+    del values[::2]
+    assert measure_heap().python_free_bytes - before.python_free_bytes > 3 * MB
+
+
+@pytest.mark.parametrize(
+    ("disk", "sizes"), [(None, (790, 810, 910, 860, 840)), (SimpleNamespace(is_compacting=False), (395, 405, 455, 430, 420))]
+)
+def test_monitor_trims_first_and_clears_with_hysteresis(tmp_path, monkeypatch, disk, sizes):
+    size, timers = 0, []
+    monkeypatch.setattr(memory, "measure_heap", Heap)
+    monkeypatch.setattr(memory, "process_size", lambda: ProcessSize(0, 0, size * MB))
+    monitor = MemoryMonitor(Cgroups(tmp_path))
+    host = SimpleNamespace(disk=disk, set_timer=lambda name, delay_ns: timers[-1].append(name))
+    state = SimpleNamespace(
+        log=SimpleNamespace(size=0, start=0, size_at=lambda position: state.log.size), checkpoints=SimpleNamespace(size=400 * MB)
+    )
+    for size in sizes:
+        cgroups_in(tmp_path, "0::/", {"memory.max": 1_000 * MB, "memory.current": size * MB})
+        state.log.size += MB
+        timers.append([])
+        monitor.poll(host, SimpleNamespace(state=state, reader=SimpleNamespace(held_bytes=0)))
+    assert timers == [[], [TRIM_LOG], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG]]
+    assert monitor.metrics() == {"memory_limit_bytes": 1_000 * MB, "memory_used_bytes": 840 * MB}
