@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
@@ -54,14 +54,15 @@ _MOST = 1 << 62
 _AGAIN_S = 0.001
 _YIELD_S = 0.05
 """A caller that asks for a lock within so many seconds of releasing it lets the waiters go first. Else a loop would starve them."""
-_YIELD_INTERVAL_S = 0.005
-"""It does so at most this often, so that a fast loop without rivals rarely pays the round trip."""
+_YIELD_INTERVAL_S = 0.25
+"""While it finds no other waiters, it does so only this often, since that costs a round trip."""
 
 W = TypeVar("W", Wait, AsyncWait)
 
 _last_release: ContextVar[tuple[str, float]] = ContextVar("last_release", default=("", -inf))
 """The lock that this thread or task has released last, and when."""
-_last_yield: ContextVar[float] = ContextVar("last_yield", default=-inf)
+_last_alone: ContextVar[float] = ContextVar("last_alone", default=-inf)
+"""When it has last yielded, and found no other waiter."""
 
 
 class BadLease(ApplicationError):
@@ -260,14 +261,16 @@ def _check_end(name: str, has_begun_again: bool, ended_early: bool) -> None:
         raise LockLost(f"the lease of the lock {name!r} was released or has ended early, so somebody else may hold it")
 
 
-def _wait_for(kind: type[W], name: str, timeout: float | None, places: int) -> W:
+@contextmanager
+def _wait_for(kind: type[W], name: str, timeout: float | None, places: int) -> Iterator[W]:
     """Callers with different `places` have different queues, since one may get the lock while the other cannot."""
     topic, (released, released_at) = changes_of(Locks.lock_holders, name), _last_release.get()
     is_loop = released == name and _now() - released_at < _YIELD_S
-    yields = is_loop and places != MOST_PLACES and _now() - _last_yield.get() > _YIELD_INTERVAL_S
-    if yields:
-        _last_yield.set(_now())
-    return kind(topic, f"{topic} {places}", timeout, ignored=(TAKEN,), yields=yields)
+    yields = is_loop and places != MOST_PLACES and _now() - _last_alone.get() > _YIELD_INTERVAL_S
+    with closing(kind(topic, f"{topic} {places}", timeout, ignored=(TAKEN,), yields=yields)) as wait:
+        yield wait
+    if yields and not wait.was_behind:
+        _last_alone.set(_now())
 
 
 def _not_locked(name: str, timeout: float | None) -> NotLocked:
@@ -275,7 +278,7 @@ def _not_locked(name: str, timeout: float | None) -> NotLocked:
 
 
 def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> _Granted:
-    with closing(_wait_for(Wait, name, timeout, places)) as wait:
+    with _wait_for(Wait, name, timeout, places) as wait:
         while (granted := wait.attempt(cluster, partial(_try, cluster, name, ttl, places, value))) is None:
             if wait.is_over:
                 raise _not_locked(name, timeout)
@@ -335,7 +338,7 @@ async def hold_async(
 
 
 async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> _Granted:
-    with closing(_wait_for(AsyncWait, name, timeout, places)) as wait:
+    with _wait_for(AsyncWait, name, timeout, places) as wait:
         while (granted := await wait.attempt(cluster, partial(_try_async, cluster, name, ttl, places, value))) is None:
             if wait.is_over:
                 raise _not_locked(name, timeout)

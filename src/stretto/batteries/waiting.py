@@ -86,6 +86,7 @@ class _Wait(Generic[S]):
         self._sleeps = yields  # before the next attempt
         self._is_first = not yields
         self._due = Expiry(0)  # the next attempt, if this caller is first
+        self.was_behind = False  # another caller, at any time
         self._has_failed = False  # the last attempt
 
     @property
@@ -105,6 +106,7 @@ class _Wait(Generic[S]):
     def _on_wakeup(self, event: Event) -> None:
         if event is FIRST or event is BEHIND:
             self._is_first = event is FIRST
+            self.was_behind |= event is BEHIND
         elif event.value not in self._ignored:
             self._due.seconds = 0
 
