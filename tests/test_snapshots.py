@@ -112,6 +112,8 @@ NOT_IN_SNAPSHOT = {
     "Events._unwanted": "only saves a search",
     "Subscribers._by_topic": "an index of the requests",
     "Events._bytes": "the size of the history",
+    "WaitQueues._first": "the least entry of each queue",
+    "WaitQueues._heard_ns": "only expires hints",
     "ReplicatedState.events": "follows from the log, whose entries publish the same again",
     "ReplicatedState.made_events": "empty between two messages",
     "Replica._awaited": STATISTIC,
