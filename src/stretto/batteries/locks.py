@@ -55,14 +55,14 @@ _AGAIN_S = 0.001
 _YIELD_S = 0.05
 """A caller that asks for a lock within so many seconds of releasing it lets the waiters go first. Else a loop would starve them."""
 _YIELD_INTERVAL_S = 0.25
-"""While it finds no other waiters, it does so only this often, since that costs a round trip."""
+"""It does so only this often if it found no waiters, or at a semaphore: the queue costs a round trip, and admits one at a time."""
 
 W = TypeVar("W", Wait, AsyncWait)
 
 _last_release: ContextVar[tuple[str, float]] = ContextVar("last_release", default=("", -inf))
 """The lock that this thread or task has released last, and when."""
-_last_alone: ContextVar[float] = ContextVar("last_alone", default=-inf)
-"""When it has last yielded, and found no other waiter."""
+_last_yield: ContextVar[float] = ContextVar("last_yield", default=-inf)
+"""The start of its `_YIELD_INTERVAL_S`."""
 
 
 class BadLease(ApplicationError):
@@ -266,11 +266,11 @@ def _wait_for(kind: type[W], name: str, timeout: float | None, places: int) -> I
     """Callers with different `places` have different queues, since one may get the lock while the other cannot."""
     topic, (released, released_at) = changes_of(Locks.lock_holders, name), _last_release.get()
     is_loop = released == name and _now() - released_at < _YIELD_S
-    yields = is_loop and places != MOST_PLACES and _now() - _last_alone.get() > _YIELD_INTERVAL_S
+    yields = is_loop and _now() - _last_yield.get() > _YIELD_INTERVAL_S
     with closing(kind(topic, f"{topic} {places}", timeout, ignored=(TAKEN,), yields=yields)) as wait:
         yield wait
-    if yields and not wait.was_behind:
-        _last_alone.set(_now())
+    if yields and (places > 1 or not wait.was_behind):
+        _last_yield.set(_now())
 
 
 def _not_locked(name: str, timeout: float | None) -> NotLocked:
