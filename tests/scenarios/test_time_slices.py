@@ -9,8 +9,8 @@ from stretto import catalog
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.nopaxos.messages import Stamped
 from stretto.replication.admission import MAX_SLICES_AHEAD
-from stretto.replication.messages import Query, QueryReply, Request
-from stretto.testing.stage import Stage
+from stretto.replication.messages import GetTime, Query, QueryReply, Request, TimeReply
+from stretto.testing.stage import CLIENT_BASE, Stage, StagePort
 
 PER_SLICE = 6
 """The operations of 4 ms that begin within a slice of 20 ms."""
@@ -67,6 +67,14 @@ def test_the_leader_waits_for_followers_that_lag():
     stage.settle()
     stage.fire(0, "slice")
     assert len(operations(leader, first)) == (2 + MAX_SLICES_AHEAD) * PER_SLICE
+
+
+@pytest.mark.parametrize("calls", [PER_SLICE, PER_SLICE + 1])
+def test_time_replies_report_a_backlog(calls, monkeypatch):
+    stage, leader, _ = burst("adaptive", calls)
+    monkeypatch.setattr(StagePort, "wall_ns", stage.now_ns)
+    leader.on_message(CLIENT_BASE, GetTime(stage.now_ns))
+    assert stage.waiting(TimeReply, source=0)[-1].message.has_backlog == (calls > PER_SLICE)
 
 
 def test_queries_beyond_the_slice_become_operations():
