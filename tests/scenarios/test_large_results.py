@@ -131,7 +131,8 @@ def test_in_one_request_only_those_calls_fail_whose_results_are_too_large(name: 
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
-def test_results_that_are_large_together_are_sent_by_one_replica(name: str) -> None:
+def test_results_that_are_large_together_are_sent_by_one_replica(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("stretto.replication.batching.INITIAL_CALLS", 100)
     cluster = Cluster(name, together=True, client_sessions=1)
     last = cluster.replicas[0].state.log.last
     sent: list[int] = []
