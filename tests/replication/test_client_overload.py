@@ -157,6 +157,17 @@ def test_a_lone_call_learns_of_overload_from_a_leader_that_commits(has_backlog, 
     assert "may have happened" in str(bench.outcomes[0])
 
 
+def test_commits_from_before_a_call_do_not_show_overload():
+    bench = Bench(speed=0)
+    bench.client.on_message(0, TimeReply(0, 1, committed=7, has_backlog=True))
+    bench.run()
+    bench.call()
+    bench.run()
+    bench.client.on_message(0, TimeReply(bench.port.now_ns, 1, committed=8, has_backlog=True))
+    bench.run(TIMEOUT_STEPS)
+    assert type(bench.outcomes[0]) is ClusterUnavailable
+
+
 def test_handlers_of_either_timeout_catch_overload():
     assert issubclass(ClusterOverloaded, RequestTimeout)
     assert issubclass(ClusterOverloaded, ClusterUnavailable)

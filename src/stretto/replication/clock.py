@@ -9,7 +9,7 @@ without jumps (`stretto.replication.timekeeping`). A client's wall clock does no
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from stretto.core.node import Address, Message
@@ -47,12 +47,10 @@ class ClusterClock(Part):
     """The part of a replica that tells the time, and asks the other replicas for theirs. Without a wall clock at its host, it never asks.
 
     `samples`: the wall clocks; `keeper`: the cluster's time; `stamps`: judges requests by that time.
-    Replies also tell clients whether the replica `has_backlog`.
     """
 
-    def __init__(self, shared: Shared, has_backlog: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
-        self._has_backlog = has_backlog
         group = self.group
         self.samples = ClockSamples(group.quorums.majority)
         self.keeper = Timekeeper(group, self.samples)
@@ -180,9 +178,13 @@ class ClusterClock(Part):
             view=group.view,
             slack_ns=keeper.slack_ns,
             was_shared=keeper.was_shared(now_ns),
-            has_backlog=group.is_leader and self._has_backlog(),
+            has_backlog=self._has_backlog(),
         )
         self.port.send(asker, answer)
+
+    def _has_backlog(self) -> bool:
+        """Whether requests wait at a leader that is in service, and not for disk space."""
+        return bool(self.shared.pending) and self.group.is_leader and self.group.accepting and self.port.room_bytes is None
 
     def on_time_reply(self, source: Address, message: TimeReply) -> None:
         """Take another replica's clocks. Report when our wall clock is far from the median, and when it is not any more."""
