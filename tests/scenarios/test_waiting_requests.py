@@ -75,3 +75,12 @@ def test_a_request_beyond_what_may_be_uncommitted_counts_as_waiting(monkeypatch)
     stage.call(stage.client(), b"x")
     stage.run(500 * MS)
     assert (stage.replicas[0].state.log.last, awaited_s(stage) > 0) == (0, True)
+
+
+def test_a_long_wait_is_no_standstill_while_other_requests_are_committed():
+    stage, client = older_than_any_wait(MULTIPAXOS)
+    for _ in range(3):
+        stage.call(client, b"x")
+        stage.run(10 * MS)
+        stage.replicas[0].note_wait(Request(1 << 21, 7, 1, 0, 0, ()))
+    assert awaited_s(stage) == 0

@@ -91,7 +91,7 @@ class Replica(ABC):
         self.state = state = self._first_state(machine, start)
         self.group = group = Group(port, config, index, start.membership, state)
         state.checkpoints.clock = self.now_ns
-        self._awaited: tuple[tuple[int, int], int, int] = ((0, 0), 0, 0)  # a request; its first and last retransmission
+        self._awaited: tuple[tuple[int, int, int], int, int] = ((0, 0, 0), 0, 0)  # a request; its first and last retransmission
         self.pending = PendingRequests(config.limits.max_pending_requests, self.arrive)
         self.shared = shared = Shared(port, config, group, state, self.pending)
         self.parts = shared.parts
@@ -352,7 +352,7 @@ class Replica(ABC):
     def note_wait(self, request: Request) -> None:
         """Note a retransmission of an uncommitted request. One such request is watched, for as long as its client retransmits it."""
         (watched, first_ns, last_ns), now_ns = self._awaited, self.port.now_ns
-        asked = request.session, request.number
+        asked = request.session, request.number, self.state.committed  # a commit restarts the wait: overload is no standstill
         if asked == watched:
             self._awaited = watched, first_ns, now_ns
         elif asked[0] == watched[0] or now_ns - last_ns > _ASKED_AGAIN_NS:  # the watched request has completed, or was given up
@@ -440,7 +440,7 @@ class Replica(ABC):
         return Standing(group.incarnation, group.life, group.last_normal_view, group.led_last_view, self.matched_in_last_view())
 
     def metrics(self) -> dict[str, Any]:
-        """Counters and gauges. `awaited_s`: for how long a client has been retransmitting an uncommitted request."""
+        """Counters and gauges. `awaited_s`: for how long a client has been retransmitting a request while nothing was committed."""
         group, state = self.group, self.state
         _, first_ns, last_ns = self._awaited
         metrics = {
