@@ -96,7 +96,7 @@ class Replica(ABC):
         self.shared = shared = Shared(port, config, group, state, self.pending)
         self.parts = shared.parts
         self.startup = self.add(Startup(shared, self.on_first_start))
-        self.clock = self.add(ClusterClock(shared, self._has_backlog))
+        self.clock = self.add(ClusterClock(shared))
         self.stamps = self.clock.stamps
         self.admission = self.add(Admission(shared, self.on_backlog))
         self.queries = self.add(Queries(shared, self.admission))
@@ -345,9 +345,6 @@ class Replica(ABC):
         except Interrupted as interrupted:
             return self.on_interrupted(request, interrupted.operation)
         return admission.charge(admission.read_clock() - began_ns)
-
-    def _has_backlog(self) -> bool:
-        return self.admission.has_backlog
 
     def note_wait(self, request: Request) -> None:
         """Note a retransmission of an uncommitted request. One such request is watched, for as long as its client retransmits it."""
