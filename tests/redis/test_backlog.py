@@ -66,24 +66,29 @@ def test_calls_that_end_at_once_do_not_recurse():
     assert 4_999 not in backlog
 
 
-@pytest.mark.parametrize("is_long", [False, True], ids=["short backlog", "long backlog"])
-def test_the_queued_write_of_a_client_that_leaves_is_sent_at_once_or_never(is_long):
+@pytest.mark.parametrize(
+    ("backlog_s", "waited_s", "is_sent"), [(0, 0.6, True), (0, 2, False), (2, 0, True)], ids=["short backlog", "timeout", "half-close"]
+)
+def test_the_queued_write_of_a_client_that_leaves_is_sent_at_once_or_never(backlog_s, waited_s, is_sent, monkeypatch):
     async def scenario():
         now_s, sent = 0, []
         host = SimpleNamespace(call=lambda operation, done, reads: sent.append(operation))
         gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
         gateway.write_backlog = Backlog(lambda: now_s)
         assert all(gateway.write_backlog.try_acquire() for _ in range(INITIAL_WINDOW))
+        monkeypatch.setattr("stretto.redis.connection.monotonic", lambda: now_s)
+        gateway.write_backlog.add(-1, Mock())
+        now_s += backlog_s
         writer, reader = Client(gateway), Client(gateway)
         for client, command in ((writer, b"SET key 1\r\n"), (reader, b"GET key\r\n")):
             client.connection_made(Mock(get_extra_info=Transport().get_extra_info))
             client.data_received(command)
         await asyncio.sleep(0)
         assert [b"GET" in operation for operation in sent] == [True]
-        now_s += 2 * is_long
+        now_s += waited_s
         writer.eof_received()
         await asyncio.sleep(0)
         assert writer.number not in gateway.write_backlog
-        assert (b"SET" in sent[-1]) != is_long
+        assert (b"SET" in sent[-1]) == is_sent
 
     asyncio.run(scenario())

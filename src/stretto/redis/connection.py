@@ -42,6 +42,9 @@ AHEAD_BYTES = 1 << 20
 GIVEN_UP_SECONDS = 1.0
 """The least time, in seconds, for which the gateway has held commands back when it forgets those of clients that have gone."""
 
+_HALF_CLOSE_SECONDS = 0.5
+"""A client whose input ends so soon after its last bytes has finished sending, as `nc -N` does. One that ends it later has timed out."""
+
 _PARSED_BYTES = 256 << 10
 """The most bytes of kept input that are parsed at once."""
 
@@ -101,7 +104,7 @@ class Client(Outlet):
     __slots__ = (
         *("_ahead", "_alone", "_asked", "_catching_up", "_has_ended", "_is_fenced", "_is_busy", "_is_changing", "_is_paused", "_parser"),
         *("_queue", "_unparsed", "began", "database", "gateway", "last_name", "library", "name", "number", "subscriptions", "tracking"),
-        *("_backlog", "_repeaters", "transaction", "user", "waiter", "watched"),
+        *("_backlog", "_has_timed_out", "_received_s", "_repeaters", "transaction", "user", "waiter", "watched"),
     )
 
     def __init__(self, gateway: Gateway) -> None:
@@ -112,7 +115,8 @@ class Client(Outlet):
         self._unparsed = bytearray()  # what comes after the queue
         self._asked: tuple[float, Sequence[Any]] = (0.0, ())
         self._backlog = gateway.write_backlog  # that of its present call
-        self._is_busy = self._is_paused = self._has_ended = False
+        self._is_busy = self._is_paused = self._has_ended = self._has_timed_out = False
+        self._received_s = 0.0  # when its last bytes came, or reading was resumed
         self._is_changing = False  # whether the cluster has a call that may change something
         self._catching_up = 0  # the bytes of its commands that wait for earlier messages
         self._is_fenced = False  # whether it is among the gateway's unanswered
@@ -165,6 +169,7 @@ class Client(Outlet):
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""
+        self._received_s = monotonic()
         if self._is_unread or self._unparsed or (self._queue and self._ahead > AHEAD_BYTES):
             self._unparsed += data
             if len(self._unparsed) > UNPARSED_BYTES:
@@ -208,11 +213,13 @@ class Client(Outlet):
         """Read the client's input again, if that was paused."""
         if self._is_paused:
             self._is_paused = False
+            self._received_s = monotonic()
             self._transport.resume_reading()
 
     def eof_received(self) -> bool:
         """See asyncio.Protocol. What was sent before is still answered, except over TLS, which cannot stay half open."""
         self._has_ended = True
+        self._has_timed_out = monotonic() - self._received_s > _HALF_CLOSE_SECONDS
         self.fence()
         self.go_on()
         return (self.waiter is None or self._is_changing) and self._transport.can_write_eof()
@@ -245,7 +252,7 @@ class Client(Outlet):
 
     def _leave_backlog(self) -> None:
         """Send the queued call now or never, since later calls could overtake it in the backlog."""
-        if self._is_closing or (self._has_ended and self._backlog.duration_s > GIVEN_UP_SECONDS):
+        if self._is_closing or (self._has_timed_out and self._backlog.duration_s > GIVEN_UP_SECONDS):
             self._backlog.abandon(self.number)
             self.close()
         else:
