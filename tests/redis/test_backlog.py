@@ -92,3 +92,25 @@ def test_the_queued_write_of_a_client_that_leaves_is_sent_at_once_or_never(backl
         assert (b"SET" in sent[-1]) == is_sent
 
     asyncio.run(scenario())
+
+
+def test_a_half_closed_client_in_the_backlog_outlasts_the_slow_write_of_another(monkeypatch):
+    async def scenario():
+        now_s, sent = 1, []
+        for module in ("connection", "unanswered"):
+            monkeypatch.setattr(f"stretto.redis.{module}.monotonic", lambda: now_s)
+        host = SimpleNamespace(call=lambda operation, done, reads: sent.append(operation))
+        gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
+        assert all(gateway.write_backlog.try_acquire() for _ in range(INITIAL_WINDOW - 1))
+        first, second = Client(gateway), Client(gateway)
+        for client, command in ((first, b"SET first 1\r\n"), (second, b"SET second 1\r\n")):
+            client.connection_made(Mock(get_extra_info=Transport().get_extra_info))
+            client.data_received(command)
+        first.eof_received()
+        second.eof_received()
+        now_s += 2
+        first.note_answered()
+        await asyncio.sleep(0)
+        assert b"second" in sent[-1]
+
+    asyncio.run(scenario())

@@ -104,7 +104,7 @@ class Client(Outlet):
     __slots__ = (
         *("_ahead", "_alone", "_asked", "_catching_up", "_has_ended", "_is_fenced", "_is_busy", "_is_changing", "_is_paused", "_parser"),
         *("_queue", "_unparsed", "began", "database", "gateway", "last_name", "library", "name", "number", "subscriptions", "tracking"),
-        *("_backlog", "_has_timed_out", "_received_s", "_repeaters", "transaction", "user", "waiter", "watched"),
+        *("_backlog", "_has_timed_out", "_received_s", "_repeaters", "_was_held", "transaction", "user", "waiter", "watched"),
     )
 
     def __init__(self, gateway: Gateway) -> None:
@@ -120,6 +120,7 @@ class Client(Outlet):
         self._is_changing = False  # whether the cluster has a call that may change something
         self._catching_up = 0  # the bytes of its commands that wait for earlier messages
         self._is_fenced = False  # whether it is among the gateway's unanswered
+        self._was_held = False  # whether the gateway held calls back when its present one came, which may then be a retry
         self._ahead = 0
         self._alone = 0  # how many commands travel one by one, since they were refused together
         self._repeaters: list[Repeater] = []
@@ -433,6 +434,7 @@ class Client(Outlet):
     def ask(self, call: Sequence[Any], done: Callable[[bytes], None]) -> None:
         """Make a call of the store, as its name and arguments. `done` takes the result; then the next command is taken."""
         self._is_busy = True
+        self._was_held = self.gateway.unanswered.is_holding
         self._backlog = self.gateway.read_backlog if call[0] in QUERIES else self.gateway.write_backlog
         if self._backlog.try_acquire():
             self._begin(call, done)
@@ -444,7 +446,8 @@ class Client(Outlet):
         self.gateway.unanswered.when_known(partial(self._send, call, done))
 
     def _send(self, call: Sequence[Any], done: Callable[[bytes], None]) -> None:
-        if self._has_ended and self.gateway.unanswered.held_seconds > GIVEN_UP_SECONDS:
+        has_given_up = self._has_timed_out or (self._has_ended and self._was_held)
+        if has_given_up and self.gateway.unanswered.held_seconds > GIVEN_UP_SECONDS:
             self.drop("it has gone before its command was sent")
         if self._is_closing:
             self._backlog.release(monotonic() - self._asked[0])

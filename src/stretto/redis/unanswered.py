@@ -32,6 +32,11 @@ class Unanswered:
         return now - min(self._since or now, self._subscribing[0][0] if self._subscribing else now)
 
     @property
+    def is_holding(self) -> bool:
+        """Whether a new call would have to wait."""
+        return bool(self._count or self._subscribing)
+
+    @property
     def has_subscriptions(self) -> bool:
         """Whether a subscription is about to begin."""
         return bool(self._subscribing)
