@@ -167,6 +167,8 @@ NOT_IN_SNAPSHOT = {
     "Batching._calls_in_time": TOGETHER,
     "Batching._min_round_trip_ns": TOGETHER,
     "Batching._result_bytes": TOGETHER,
+    "CallQueue._baseline": TOGETHER,
+    "CallQueue._lifo_until_ns": TOGETHER,
     "adaptive.AdaptiveClient._conflicts": STATISTIC,
     **{
         f"adaptive.ReorderingMonitor.{field}": "the snapshot has it after hundreds of mended requests, and until then it has no effect"

@@ -103,6 +103,15 @@ def test_a_short_queue_is_first_in_first_out():
     assert bench.executed == list(range(40))
 
 
+@pytest.mark.parametrize("share", [0.5, 0.8])
+def test_a_closed_loop_whose_calls_take_a_share_of_their_timeout_loses_none(share):
+    bench, callers = Bench(), round(share * TIMEOUT_STEPS)
+    for _ in range(3 * TIMEOUT_STEPS):
+        bench.call(callers - bench.calls + len(bench.outcomes))
+        bench.run()
+    assert len(bench.succeeded()) == len(bench.outcomes) > 2 * TIMEOUT_STEPS
+
+
 def test_slow_operations_get_small_requests():
     bench = Bench(client_sessions=1)
     bench.call(150)

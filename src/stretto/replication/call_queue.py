@@ -1,7 +1,8 @@
 """The calls of a client that wait for a session, and the order in which they leave.
 
-Calls leave oldest first, until the oldest has used a quarter of its timeout. Then they leave newest first (adaptive LIFO). Otherwise,
-under overload, every call would leave just before its deadline, and the replicas would work only for callers that have gone.
+Calls leave oldest first. Under overload, every call would then leave just before its deadline, and the replicas would work only for callers
+that have gone. So they leave newest first (adaptive LIFO) once the oldest has used a quarter of its timeout, if the open calls still grow
+or some time out. Age alone is no reason: the queue of a fixed number of callers never drains, and its oldest calls would starve.
 
 Calls with the same `order` queue as one unit, at the position of the first. Once that has left, the others precede all other calls, one
 request at a time. So overload fails some pipelines entirely, and not a part of each.
@@ -18,6 +19,9 @@ from stretto.replication.batching import Batch, Batching
 from stretto.replication.calls import Call, without_cancelled
 from stretto.replication.sent_requests import SentRequest
 
+_MAX_GROWTH = 1.5
+"""The factor by which the open calls may grow behind an old call. A closed loop varies less, by the calls that have just ended."""
+
 
 class CallQueue:
     """The calls that have not been sent. `batching` limits how many leave together."""
@@ -29,6 +33,8 @@ class CallQueue:
         self._queued: dict[int, deque[Call]] = {}  # by order, the calls behind that first one
         self._started: dict[int, deque[Call]] = {}  # by order, the calls behind one that has left
         self._shed: deque[Call] = deque()  # these never leave, and wait only for their deadlines
+        self._lifo_until_ns = 0
+        self._baseline = 0  # the open calls, queued or outstanding, when the oldest was last seen young
 
     def __iter__(self) -> Iterator[Call]:
         return chain.from_iterable(self._queues())
@@ -60,6 +66,17 @@ class CallQueue:
         """Whether a call that is next in line has used a quarter of its timeout."""
         return any(calls and _is_old(calls[0], now_ns) for calls in (self._calls, *self._started.values()))
 
+    def note_timeout(self, call: Call) -> None:
+        """A call has timed out, sent or not. For as long as it has waited, new calls may overtake old ones."""
+        self._lifo_until_ns = max(self._lifo_until_ns, call.deadline_ns + call.timeout_ns)
+
+    def _choose_lifo(self, outstanding: Iterable[SentRequest], now_ns: int) -> bool:
+        open_calls = self.count + sum(len(sent.calls) for sent in outstanding)
+        if self._calls and _is_old(self._calls[0], now_ns):
+            return now_ns < self._lifo_until_ns or open_calls > _MAX_GROWTH * self._baseline
+        self._baseline = open_calls
+        return False
+
     def take(self, outstanding: Iterable[SentRequest], now_ns: int, min_age_ns: int) -> list[Call]:
         """Remove and return the calls for the next request; none if none may leave. Cancelled calls are dropped on the way.
 
@@ -76,7 +93,7 @@ class CallQueue:
         while True:
             batch = self._batching.new_batch(now_ns - min_age_ns)
             calls = self._take_started(batch, outstanding, now_ns) if self._started else []
-            calls += self._take_newest(batch) if self._calls and _is_old(self._calls[0], now_ns) else self._take_oldest(batch)
+            calls += self._take_newest(batch) if self._choose_lifo(outstanding, now_ns) else self._take_oldest(batch)
             self.count -= len(calls)
             if (wanted := without_cancelled(calls)) or not calls:
                 return wanted
