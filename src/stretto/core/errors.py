@@ -13,6 +13,7 @@ rest belong to the packages that raise them.
     │   │   ├── RequestTimeout           the same: no quorum of replicas answered in time
     │   │   │   └── ClusterOverloaded    see below: it has two bases
     │   │   ├── ClusterUnavailable       the same: no replica answered
+    │   │   │   ├── ConnectFailed        the same: no TCP connection to a member could be opened
     │   │   │   └── ClusterOverloaded    the same: the cluster works, but gets more calls than it can execute
     │   │   └── SessionExpired           the operation may have happened before its session was dropped; it will not happen later
     │   │       └── ClusterReset         the same, in a cluster whose state is gone
