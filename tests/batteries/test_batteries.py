@@ -67,6 +67,7 @@ def test_readers_share_a_lock_and_writers_do_not_while_the_leader_dies(processes
     changing = threading.Lock()
     inside: Counter[int] = Counter()
     most: Counter[int] = Counter()
+    was_shared = threading.Event()
     with stretto.connect(config) as cluster:
 
         def work(places: int) -> None:
@@ -76,6 +77,9 @@ def test_readers_share_a_lock_and_writers_do_not_while_the_leader_dies(processes
                         inside[places] += 1
                         most[places] = max(most[places], inside[places])
                         assert inside[1] == 0 or inside.total() == 1
+                        if inside[2] == 2:
+                            was_shared.set()
+                    assert places == 1 or was_shared.wait(60)  # on a busy machine, a call takes longer than the sleep
                     time.sleep(0.005)
                     with changing:
                         inside[places] -= 1
