@@ -4,11 +4,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from stretto.catalog import protocol
 from stretto.core.node import MEMORY_LOW, TRIM_LOG
+from stretto.core.results import reference_to
+from stretto.core.state_machine import NullMachine
 from stretto.runtime import memory
 from stretto.runtime.heap import Heap, measure_heap
 from stretto.runtime.memory import MemoryMonitor, usage_of
 from stretto.runtime.memory_limits import Cgroups, Limit, ProcessSize
+from stretto.testing.stage import Stage
 
 MB = 1 << 20
 
@@ -79,10 +83,25 @@ def test_monitor_trims_first_and_clears_with_hysteresis(tmp_path, monkeypatch, d
     state = SimpleNamespace(
         log=SimpleNamespace(size=0, start=0, size_at=lambda position: state.log.size), checkpoints=SimpleNamespace(size=400 * MB)
     )
+    results = SimpleNamespace(evictable_bytes=0, evict=lambda wanted_bytes: None)
     for size in sizes:
         cgroups_in(tmp_path, "0::/", {"memory.max": 1_000 * MB, "memory.current": size * MB})
         state.log.size += MB
         timers.append([])
-        monitor.poll(host, SimpleNamespace(state=state, reader=SimpleNamespace(held_bytes=0)))
+        monitor.poll(host, SimpleNamespace(state=state, results=results, reader=SimpleNamespace(held_bytes=0)))
     assert timers == [[], [TRIM_LOG], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG]]
     assert monitor.metrics() == {"memory_limit_bytes": 1_000 * MB, "memory_used_bytes": 840 * MB}
+
+
+@pytest.mark.parametrize(("unused", "kept", "is_low"), [(30, 10, False), (15, 10, False), (11, 6, True), (1, 2, True)])
+def test_results_of_reads_stay_while_they_fit_and_raise_no_alarm(tmp_path, monkeypatch, unused, kept, is_low):
+    monkeypatch.setattr(memory, "measure_heap", Heap)
+    monkeypatch.setattr(memory, "process_size", lambda: ProcessSize(0, 0, 50 * MB))
+    replica, timers = Stage(protocol("unreplicated"), 1, NullMachine).replicas[0], []
+    for result in (bytes([number]) * MB for number in range(10)):
+        replica.results.keep(reference_to(result, changed=False), result)
+    monitor = MemoryMonitor(cgroups_in(tmp_path, "0::/", {"memory.max": 100 * MB, "memory.current": (100 - unused) * MB}))
+    monitor.poll(SimpleNamespace(disk=None, set_timer=lambda name, delay_ns: timers.append(name)), replica)
+    for timer in timers:
+        replica.on_timer(timer)
+    assert (replica.metrics()["large_result_bytes"], MEMORY_LOW in timers) == (kept * MB, is_low)

@@ -10,6 +10,7 @@ changed nothing is executed again; any other call ends with `RequestTimeout`, ev
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Any
 
 from stretto.core.node import RECLAIMED, Address
@@ -21,7 +22,7 @@ _KEPT_BYTES = 33_554_432
 """The bytes of results that a replica keeps; at least two of the largest. Operations that changed something have a separate budget."""
 
 _TRIMMED_BYTES = 2 << 20
-"""The bytes of repeatable results that `trim` keeps; at least two results."""
+"""The bytes of repeatable results that `evict` keeps; at least two results."""
 
 _BURST, _BURST_NS = 8, 10_000_000_000
 """The factor by which results that cannot be computed again may exceed their budget, and the least time for that, in nanoseconds."""
@@ -84,11 +85,21 @@ class LargeResults(Part):
         if self._expiring:
             self.port.set_timer("expire", _BURST_NS)
 
-    def trim(self) -> None:
-        """Memory is scarce: drop most results that can be computed again, and let the others expire."""
-        while self._bytes[False] > _TRIMMED_BYTES and len(self._kept[False]) > 2:
+    @property
+    def evictable_bytes(self) -> int:
+        """The bytes that `evict` can free."""
+        newest = sum(map(len, islice(reversed(self._kept[False].values()), 2)))
+        return max(0, self._bytes[False] - max(_TRIMMED_BYTES, newest))
+
+    def evict(self, wanted_bytes: int) -> None:
+        """Free this much by dropping the oldest repeatable results. A pipeline that has not fetched one yet loses it."""
+        target = self._bytes[False] - min(wanted_bytes, self.evictable_bytes)
+        while self._bytes[False] > target:
             self._drop(next(iter(self._kept[False])))
-        if self._kept[True] and not self._expiring:
+
+    def trim(self) -> None:
+        """Memory is scarce: let the results expire, unless some are about to."""
+        if not self._expiring:
             self.expire()
 
     def _drop_expired(self) -> None:

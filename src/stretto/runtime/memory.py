@@ -4,6 +4,8 @@ The thresholds are multiples of a reserve: a tenth of the memory that the replic
 
     free memory < 2 reserves      the replica trims its log, which may be enough
     free memory < 1 reserve       it asks for the alarm (`stretto.replication.memory_alarm`), until 1.5 reserves are free
+
+The large results of reads count as free. Clients may still need them, so they are evicted only to keep most of the reserve unused.
 """
 
 from __future__ import annotations
@@ -23,6 +25,9 @@ MIN_RESERVE_BYTES = 20 << 20
 
 _MEASURE_HEAP, _TRIM, _CLEAR, _RAISE = 3.0, 2.0, 1.5, 1.0
 """The thresholds of free memory, in reserves."""
+
+_EVICT, _MIN_UNUSED_BYTES = 0.5, 15 << 20
+"""The memory that the results of reads must leave unused: in reserves, and its minimum."""
 
 _INTERVAL_S, _INTERVAL_LOG_BYTES = 0.2, 1 << 20
 """An active replica is measured after this time or this growth of its log, whichever comes first. An idle one wakes once a second."""
@@ -92,7 +97,11 @@ class MemoryMonitor:
             return
         self._due_s, self._due_log_bytes = now_s + _INTERVAL_S, log_bytes + _INTERVAL_LOG_BYTES
         try:
-            self._usage = self._measure(host, replica)
+            measured = self._measure(host, replica)
+            if measured is not None and measured.free_reserves < _TRIM:
+                self._due_s = now_s + _TRIM_INTERVAL_S
+                host.set_timer(TRIM_LOG, 0)
+            self._usage = None if measured is None else _evict_results(measured, replica.results)
         except (OSError, MemoryError) as error:  # the last measurement stays in effect
             host.failures.bear("measuring memory", error)
         usage = self._usage
@@ -100,9 +109,6 @@ class MemoryMonitor:
         if usage is not None and is_low and not self._is_low:
             logger.warning(f"memory is low: delete data, or raise the limit ({usage.limit.name})", extra={"details": self.metrics()})
         self._is_low = is_low
-        if usage is not None and usage.free_reserves < _TRIM:
-            self._due_s = now_s + _TRIM_INTERVAL_S
-            host.set_timer(TRIM_LOG, 0)
         if is_low:
             host.set_timer(MEMORY_LOW, 0)
 
@@ -131,15 +137,22 @@ class MemoryMonitor:
         return {"memory_limit_bytes": limit, "memory_used_bytes": max(0, limit - free)}
 
 
+def _evict_results(usage: Usage, results: Any) -> Usage:
+    """Evict those of a replica's `LargeResults` that do not fit. Returns the usage with all evictable ones counted as free."""
+    free = usage.free_bytes + results.evictable_bytes
+    results.evict(max(_MIN_UNUSED_BYTES, int(_EVICT * usage.reserve_bytes)) - usage.free_bytes)
+    return usage._replace(free_bytes=free)
+
+
 def _checkpoint_bytes(host: NodeHost, replica: Any, allocated_bytes: int) -> int:
     """The further memory that a checkpoint needs: for a disk, all its chunks are held until they are written.
 
-    `allocated_bytes`: the memory of the state, the log and such chunks. The state is no larger when it is encoded.
+    `allocated_bytes`: the memory of the state, the log, large results and such chunks. The state is no larger when it is encoded.
     """
     if host.disk is None:
         return 0
     log = replica.state.log
-    allocated_bytes -= log.size - log.size_at(log.start)
+    allocated_bytes -= log.size - log.size_at(log.start) + replica.results.evictable_bytes
     last_size: int = replica.state.checkpoints.size
     held: int = replica.reader.held_bytes + (last_size if host.disk.is_compacting else 0)
     return max(0, min(allocated_bytes - held, last_size + max(last_size, _UNMEASURED_BYTES)) - held)
