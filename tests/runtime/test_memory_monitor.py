@@ -48,6 +48,11 @@ def test_v1_in_a_container_sees_the_limit_of_a_hidden_ancestor(tmp_path, inherit
     assert figures(cgroups_in(tmp_path, "4:memory:/docker/a\n0::/\n", files, root="/docker/a")) == expected
 
 
+def test_v1_excludes_the_caches_of_the_kernel(tmp_path):
+    files = {"memory.limit_in_bytes": 1_000, "memory.usage_in_bytes": 990, "memory.kmem.usage_in_bytes": 800}
+    assert figures(cgroups_in(tmp_path, "4:memory:/", files)) == [(1_000, 190)]
+
+
 @pytest.mark.parametrize(("membership", "limit"), [("", 5), ("nonsense", 5), ("0::/../outside", 5), ("0::/", "nonsense")])
 def test_unusable_files_mean_no_limit(tmp_path, membership, limit):
     assert figures(Cgroups(tmp_path)) == []

@@ -115,6 +115,9 @@ def _limit_of(directory: Path, layout: _Layout, *, is_top: bool) -> Iterator[Lim
     limit = min(limit, int(stat.get("hierarchical_memory_limit", limit)))  # version 1 shows the limit of invisible ancestors
     if limit < _UNLIMITED:
         used = int(_read(directory, layout.usage)) - sum(int(stat.get(key, 0)) for key in layout.reclaimable)
+        if layout is _LAYOUTS["cgroup"]:  # its kernel memory is not itemised, and cached dentries and inodes can fill the limit
+            with suppress(FileNotFoundError):
+                used -= int(_read(directory, "memory.kmem.usage_in_bytes"))
         yield Limit(f"cgroup {directory}", limit, max(0, used))
 
 
