@@ -7,7 +7,9 @@ from typing import Any
 from stretto.core.node import MEMORY_LOW, TRIM_LOG
 from stretto.lab.simulation.faults.base import MachineFault
 from stretto.lab.simulation.world import Machine
-from stretto.replication.memory_alarm import QUIET_TICKS
+
+_TICKS = 5
+"""More ticks than the alarm lasts without a report."""
 
 
 class LowMemory(MachineFault):
@@ -25,7 +27,7 @@ class LowMemory(MachineFault):
     def end(self) -> None:
         """Fire the alarm's timer early, since most runs are over before it would clear the alarm."""
         for machine in self.lifecycle.running():
-            machine.submit(_tick, machine, QUIET_TICKS)
+            machine.submit(_tick, machine, _TICKS)
 
 
 def _tick(machine: Machine, count: int) -> None:
