@@ -1,7 +1,7 @@
 """The gateway's queue under overload.
 
-A command that was sent cannot be taken back, and Redis clients do not tell their timeouts. So the gateway gives the cluster only about half
-a second of work. Other connections wait here, each with one call, which costs the cluster nothing if the client gives up.
+A command that was sent cannot be taken back, and Redis clients do not tell their timeouts. So the gateway gives the cluster only about
+250 ms of work. Other connections wait here, each with one call, which costs the cluster nothing if the client gives up.
 
 As in `stretto.replication.call_queue`, the newest leave first once the oldest has used a quarter of its timeout. That timeout is estimated
 from the last client that gave up. Some clients never do, so a share of the calls is still taken from the front.
@@ -13,11 +13,11 @@ from collections import OrderedDict
 from collections.abc import Callable
 from time import monotonic
 
-MIN_WINDOW, INITIAL_WINDOW = 32, 64
+MIN_WINDOW, INITIAL_WINDOW = 16, 32
 """Limits on the calls that are outstanding."""
 OLDEST_EVERY = 16
 """One in this many calls is the oldest, even while the newest leave first."""
-_TARGET_S = 0.5
+_TARGET_S = 0.25
 """The round trip above which the window shrinks."""
 _DEFAULT_TIMEOUT_S = 10.0
 
