@@ -19,6 +19,7 @@ def started():
 def test_a_call_that_nobody_ended_is_found():
     leader = started()
     leader.check_invariants()
+    leader.normal_case.terms = None  # as any call on the general way does first
     leader.state.watch()
     leader.state.append(structs.replace(leader.state.log.entry_at(1), number=1))  # another session
     leader.state.commit_up_to(leader.state.log.last)
