@@ -15,11 +15,11 @@ import msgspec
 from stretto.checkup.findings import EXCHANGES
 from stretto.cli.main import stretto
 from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Multicast, Timeouts
-from stretto.core.http import Http
-from stretto.core.relations import RELATIONS
+from stretto.core.config_http import Http
+from stretto.core.config_rules import RELATIONS
 from stretto.redis.commands.table import COMMANDS
-from stretto.redis.own_commands import OWN
-from stretto.runtime.exposition import METRICS
+from stretto.redis.gateway.handlers.general import OWN
+from stretto.runtime.admin.prometheus import METRICS
 
 MARKER = re.compile(r"^<!-- generated: ([\w-]+) -->$", re.MULTILINE)
 

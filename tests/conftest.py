@@ -55,8 +55,8 @@ def network(request: pytest.FixtureRequest) -> Iterator[Network]:
 
     The test is skipped if the machine does not allow them, except on CI with root.
     """
+    from stretto.lab.support.netns import NoNetwork
     from stretto.lab.torture.namespaces import Network
-    from stretto.runtime.namespaces import NoNetwork
 
     made = Network(f"stretto-test-{os.getpid()}", getattr(request, "param", 3))
     try:

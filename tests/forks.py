@@ -38,8 +38,9 @@ import pytest
 
 import stretto
 from stretto.cli.main import run
-from stretto.runtime import namespaces, ports
-from stretto.runtime.pid_file import PidFile
+from stretto.lab.support import netns
+from stretto.runtime.net import ports
+from stretto.runtime.system.pid_file import PidFile
 
 STRETTO = (sys.executable, "-m", "stretto")
 
@@ -106,11 +107,11 @@ def outcome(arguments: Sequence[str], folder: Path) -> tuple[int, str, str]:
 def start(pid_file: PidFile, command: Sequence[str], log: IO[bytes]) -> subprocess.Popen[bytes]:
     """What `PidFile.start` does."""
     words = tuple(command)
-    is_elsewhere = words[:3] == namespaces.command("")[:3]
+    is_elsewhere = words[:3] == netns.command("")[:3]
     host, words = (words[3], words[4:]) if is_elsewhere else ("", words)
     if words[:3] != STRETTO:
         return _start(pid_file, command, log)
-    with namespaces.entered(host) if is_elsewhere else nullcontext():
+    with netns.entered(host) if is_elsewhere else nullcontext():
         process = forked(words[3:], stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
     pid_file.write(process.pid)
     _outliving[:] = [*(former for former in _outliving if former.poll() is None), process]

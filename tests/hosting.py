@@ -19,12 +19,12 @@ from stretto import catalog
 from stretto.core.config import ClusterConfig, Member, Multicast, Timeouts
 from stretto.core.errors import ClusterUnavailable, StrettoError
 from stretto.core.node import Message
-from stretto.runtime.disk import Disk
-from stretto.runtime.host import NodeHost
-from stretto.runtime.metrics import fetch_metrics
-from stretto.runtime.ports import free_ports
-from stretto.runtime.replica import run_replica, run_sequencer
-from stretto.runtime.sockets import open_client_sockets, open_member_sockets
+from stretto.runtime.admin.metrics import fetch_metrics
+from stretto.runtime.datadir.disk import Disk
+from stretto.runtime.host.node_host import NodeHost
+from stretto.runtime.net.ports import free_ports
+from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets
+from stretto.runtime.server.replica import run_replica, run_sequencer
 from waiting import wait_for
 
 GROUP = "239.83.84.7"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from stretto.core.config import ClusterConfig, Member, Multicast
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 
 GROUP = "239.83.84.1"
 ALL_MULTICASTS = f" ip daddr {GROUP}"

@@ -76,10 +76,28 @@ PURE = {
     "redis",
 }
 OUTSIDE_THE_RULES = {
-    *("stretto.services.interruption", "stretto.services.threads"),
-    *("stretto.redis.gateway", "stretto.redis.connection", "stretto.redis.information", "stretto.redis.events", "stretto.redis.waiting"),
-    *("stretto.redis.copying", "stretto.redis.together", "stretto.redis.pause", "stretto.redis.refusals", "stretto.redis.access_commands"),
-    *("stretto.redis.backlog", "stretto.redis.outlet", "stretto.redis.unanswered", "stretto.redis.tracking", "stretto.redis.lua.c_stack"),
+    *("stretto.services.interruption", "stretto.services.deep_stack"),
+    *(
+        "stretto.redis.gateway.server",
+        "stretto.redis.gateway.connection",
+        "stretto.redis.gateway.handlers.info",
+        "stretto.redis.gateway.event_feed",
+        "stretto.redis.gateway.blocked",
+    ),
+    *(
+        "stretto.redis.migrate",
+        "stretto.redis.gateway.coalescer",
+        "stretto.redis.gateway.pause",
+        "stretto.redis.gateway.acl_log",
+        "stretto.redis.gateway.handlers.acl",
+    ),
+    *(
+        "stretto.redis.gateway.backlog",
+        "stretto.redis.gateway.output_buffer",
+        "stretto.redis.gateway.write_fence",
+        "stretto.redis.gateway.tracking",
+        "stretto.redis.lua.c_stack",
+    ),
 }
 """Modules of pure packages that use what is forbidden there, so that nothing else has to: their docstrings say why."""
 CORE_DEPENDENCIES = {"msgspec"}
@@ -254,13 +272,13 @@ def test_a_replica_inherits_only_from_the_shared_bases(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "source", "expected"),
     [
-        ("stretto.core.node", "import stretto.replication.log", "core imports replication"),
+        ("stretto.core.node", "import stretto.replication.rsm.log", "core imports replication"),
         ("stretto.core.node", "from stretto import runtime", "core imports runtime"),
         ("stretto.core.node", "from stretto import connect", "core imports stretto"),
         ("stretto.core.node", "import numpy", "core imports numpy"),
         ("stretto.core.node", "from ..runtime import loop", "core imports runtime"),
         ("stretto.apps.kv", "from stretto.replication import log", "apps imports replication"),
-        ("stretto.runtime.loop", "def f():\n    from stretto.protocols.speculative import SPECULATIVE", "runtime imports protocols"),
+        ("stretto.runtime.system.loop", "def f():\n    from stretto.protocols.speculative import SPECULATIVE", "runtime imports protocols"),
         ("stretto.lab.simulation.world", "if TYPE_CHECKING:\n    import stretto.protocols", "simulation imports protocols"),
         ("stretto.lab.simulation.world", "import stretto.catalog", "simulation imports catalog"),
         ("stretto.protocols.fast.replica", "from stretto.protocols.slow import merge", "another protocol, slow"),
@@ -304,7 +322,7 @@ def test_the_checker_finds_what_is_planted(name: str, source: str, expected: str
         ("stretto.apps.a", "from datetime import datetime, timedelta\ndatetime(2000, 1, 1)"),
         ("stretto.apps.a", "import random\nfrom random import Random\nrandom.Random(7).random()\nRandom(7).shuffle([])"),
         ("stretto.multicast.a", "import numpy as np\nrng = np.random.default_rng(7)\nrng.poisson(3)\nx: np.random.Generator"),
-        ("stretto.runtime.loop", "import time, socket, asyncio\nfrom stretto.core import node"),
+        ("stretto.runtime.system.loop", "import time, socket, asyncio\nfrom stretto.core import node"),
         ("stretto.cli.kv", "import time\nfrom stretto.runtime import client_host\nfrom stretto.catalog import protocol"),
         ("stretto.core.a", "def time(): ...\ntime()\nself.time.random()"),
     ],

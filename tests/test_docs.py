@@ -20,8 +20,8 @@ import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.cli import main
 from stretto.core.config import ClusterConfig, load_config
-from stretto.core.relations import RELATIONS
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.core.config_rules import RELATIONS
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 pytestmark = pytest.mark.xdist_group("pages")
 

@@ -10,7 +10,7 @@ from runpy import run_path
 
 import pytest
 
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 from stretto.testing import local
 from waiting import wait_for
 

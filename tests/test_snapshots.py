@@ -37,7 +37,7 @@ from stretto.core.node import Node
 from stretto.core.state_machine import Undo
 from stretto.protocols.unreplicated.replica import Server
 from stretto.replication.gate import Gate
-from stretto.replication.normal import NormalCase
+from stretto.replication.normal_case import NormalCase
 from stretto.testing import RecordingPort, Stage
 
 SOURCE = Path(stretto.__file__).parent

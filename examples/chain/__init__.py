@@ -30,7 +30,7 @@ Run it, in the folder above this one:
 from chain.messages import MESSAGES
 from chain.replica import ChainReplica
 from stretto.core.protocol import ProtocolDefinition
-from stretto.replication.client import LeaderClient
+from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.records import RECORDS
 
 CHAIN = ProtocolDefinition("chain", MESSAGES, RECORDS, ChainReplica, LeaderClient)

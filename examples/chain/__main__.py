@@ -9,17 +9,17 @@ from time import sleep
 
 from chain import CHAIN
 from stretto.apps.kv import KeyValueStore
-from stretto.apps.kv_model import model
-from stretto.apps.kv_workload import workload
 from stretto.client.cluster import Cluster
 from stretto.lab.exploration.bounds import Bounds
 from stretto.lab.exploration.search import Search
 from stretto.lab.exploration.world import World
+from stretto.lab.models.kv_model import model
+from stretto.lab.models.kv_workload import workload
 from stretto.lab.simulation.run import simulate
 from stretto.lab.simulation.spec import SimulationSpec
-from stretto.runtime.local_cluster import loopback_config
-from stretto.runtime.metrics import metrics_or_none
-from stretto.runtime.replica import run_replica
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.local.cluster import loopback_config
+from stretto.runtime.server.replica import run_replica
 from stretto.services.service import ServiceMachine
 
 MACHINE = partial(ServiceMachine, KeyValueStore)

@@ -10,7 +10,7 @@ from stretto.core.node import Address, Port
 from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
 from stretto.replication.messages import Bootstrap, GetTime, Reply, Request, Results, TimeReply
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 
 MAX_RESENT = 100
 """How many entries are sent again at a time."""

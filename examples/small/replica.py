@@ -24,11 +24,11 @@ from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port
 from stretto.core.protocol import ProtocolDefinition, Start
 from stretto.core.state_machine import StateMachine
-from stretto.replication.client import LeaderClient
+from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.messages import Bootstrap, Reply, Request
 from stretto.replication.quorums import reached_by
 from stretto.replication.records import Committed, RolledBack
-from stretto.replication.state import NEVER, ReplicatedState
+from stretto.replication.rsm.state import NEVER, ReplicatedState
 
 
 class Prepare(Message, frozen=True, array_like=True, tag=32, gc=False):

@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path
 
 import stretto
-from stretto.runtime.local_cluster import LocalCluster, in_service, loopback_config
+from stretto.runtime.local.cluster import LocalCluster, in_service, loopback_config
 
 HERE = Path(__file__).parent
 sys.path.insert(0, str(HERE / "first"))

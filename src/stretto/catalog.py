@@ -33,8 +33,8 @@ _PROTOCOLS = {
 _MODELS = {
     ("cas-register", "jepsen"): "stretto.lab.verify.register:CasRegister",
     ("cas-register", "edn"): "stretto.lab.verify.register:CasRegister",
-    ("kv", "jsonl"): "stretto.apps.kv_model:model",
-    ("kv", "edn"): "stretto.apps.kv_model:model_of_texts",
+    ("kv", "jsonl"): "stretto.lab.models.kv_model:model",
+    ("kv", "edn"): "stretto.lab.models.kv_model:model_of_texts",
 }
 """What makes a model, by its name and the format of the histories. The stores of texts need not be ours, and differ from it."""
 _SERVICES = ("stretto.apps.kv:KeyValueStore", "stretto.core.state_machine:NullMachine")

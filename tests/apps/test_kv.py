@@ -10,10 +10,10 @@ import msgspec
 import pytest
 from hypothesis import strategies as st
 
-from stretto.apps import kv_workload
 from stretto.apps.kv import MAX_KEY_BYTES, MAX_SCAN, MAX_VALUE_BYTES, BadLimit, KeyTooLong, KeyValueStore, NotANumber, ValueTooLong
 from stretto.core.config import Limits
 from stretto.core.errors import ApplicationError
+from stretto.lab.models import kv_workload
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import Local, check_service, local
 

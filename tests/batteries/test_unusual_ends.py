@@ -14,7 +14,21 @@ from typing import Any, Self, cast
 import pytest
 
 import stretto
-from stretto.batteries import Job, LockLost, Locks, NoJob, Queues, Records, hold, hold_async, renewing, take, take_async, watch, watch_async
+from stretto.batteries import (
+    Job,
+    LockLost,
+    Locks,
+    NoJob,
+    Queues,
+    Records,
+    hold,
+    hold_async,
+    keepalive,
+    take,
+    take_async,
+    watch,
+    watch_async,
+)
 from stretto.batteries.locks import BadLease
 from stretto.batteries.queues import BadTime
 from stretto.testing import local
@@ -113,7 +127,7 @@ def test_a_lock_is_lost_with_the_state_of_its_cluster(monkeypatch: pytest.Monkey
                 raise stretto.ClusterReset("the cluster was started anew")
             return 5, 60_000
 
-    monkeypatch.setattr("stretto.batteries.renewing._RENEWALS", 10_000)
+    monkeypatch.setattr("stretto.batteries.keepalive._RENEWALS", 10_000)
 
     def work() -> None:
         with hold(cast(stretto.Cluster, Cluster()), "report", ttl=60) as lock:
@@ -156,8 +170,8 @@ def test_a_holder_counts_on_less_than_its_lease_if_that_has_room_for_a_margin(mo
 
     now = [0.0]
     monkeypatch.setattr("stretto.batteries.locks.clock_gettime", lambda clock: now[0])
-    monkeypatch.setattr("stretto.batteries.renewing._RENEWALS", 0.001)
-    renewing._warn_of_short_leases.cache_clear()
+    monkeypatch.setattr("stretto.batteries.keepalive._RENEWALS", 0.001)
+    keepalive._warn_of_short_leases.cache_clear()
     for _ in range(2):
         with hold(Cluster(), "report", ttl=ttl) as lock:
             held = []
@@ -442,7 +456,7 @@ def threads(monkeypatch):
         started[-1].start()
 
     started = []
-    monkeypatch.setattr(renewing, "start_new_thread", start)
+    monkeypatch.setattr(keepalive, "start_new_thread", start)
     return started
 
 
@@ -461,8 +475,8 @@ def test_a_renewal_that_is_answered_after_an_interrupted_end_revives_no_lock(mon
             if threading.current_thread() not in threads:
                 raise KeyboardInterrupt
 
-    monkeypatch.setattr("stretto.batteries.renewing._RENEWALS", 10_000)
-    monkeypatch.setattr(renewing, "RLock", InterruptedWait)
+    monkeypatch.setattr("stretto.batteries.keepalive._RENEWALS", 10_000)
+    monkeypatch.setattr(keepalive, "RLock", InterruptedWait)
     with pytest.raises(KeyboardInterrupt), hold(Cluster(), "report", ttl=60) as lock:
         renews.wait()
     released.set()
@@ -471,13 +485,13 @@ def test_a_renewal_that_is_answered_after_an_interrupted_end_revives_no_lock(mon
 
 
 def test_a_job_is_not_renewed_after_an_interrupted_beginning(monkeypatch, threads):
-    start, cluster = renewing.start_new_thread, Worked()
+    start, cluster = keepalive.start_new_thread, Worked()
 
     def interrupted_start(*arguments):
         start(*arguments)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(renewing, "start_new_thread", interrupted_start)
+    monkeypatch.setattr(keepalive, "start_new_thread", interrupted_start)
     with pytest.raises(KeyboardInterrupt), take(cluster, "report"):
         pass
     threads[0].join()
@@ -486,7 +500,7 @@ def test_a_job_is_not_renewed_after_an_interrupted_beginning(monkeypatch, thread
 
 def test_the_child_of_a_fork_does_not_wait_for_the_thread_that_renews(monkeypatch, threads):
     renews, released = threading.Event(), threading.Event()
-    with monkeypatch.context() as child, renewing.renewing(lambda: renews.set() or released.wait(), 60, used_s=60):
+    with monkeypatch.context() as child, keepalive.renewing(lambda: renews.set() or released.wait(), 60, used_s=60):
         renews.wait()
         child.setattr("os.getpid", lambda: 0)
     released.set()
@@ -496,7 +510,7 @@ def test_the_child_of_a_fork_does_not_wait_for_the_thread_that_renews(monkeypatc
 def test_a_program_that_never_leaves_its_block_ends():
     program = """
 import functools, queue
-from stretto.batteries.renewing import renewing
+from stretto.batteries.keepalive import renewing
 renews = queue.SimpleQueue()
 block = renewing(functools.partial(list, map(renews.put, [0])), 60, used_s=60)
 block.__enter__()

@@ -14,10 +14,10 @@ import pytest
 from forks import outcome
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member, Multicast
+from stretto.lab.support import netns
 from stretto.lab.torture.namespaces import Network, host_address, replica_port
-from stretto.runtime import namespaces
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
-from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from waiting import wait_for
 
 NULL = "stretto.core.state_machine:NullMachine"
@@ -115,7 +115,7 @@ def test_from_machine_to_machine(network: Network, tmp_path: Path, start_stretto
     assert all(place["links"].keys() == set(NAMES) for place in first["places"].values())
 
     network.cut("group", [f"ip daddr 239.83.84.1 oifname {replica_port(1)}"])
-    namespaces.run(*network.command(2), "ip", "link", "set", "eth0", "mtu", "1400")
+    netns.run(*network.command(2), "ip", "link", "set", "eth0", "mtu", "1400")
     found = others(report())
     assert [text for text in found if "from here to replicas[1], 100% of the multicasts are lost" in text]
     assert [text for text in found if text.startswith("set limits.max_datagram_bytes to 1372 (it is 1472)")]

@@ -18,8 +18,8 @@ from stretto.checkup.findings import EXCHANGES
 from stretto.cli.main import run
 from stretto.core.config import Timeouts, load_config
 from stretto.lab.torture.namespaces import Network, host_address, replica_port
-from stretto.runtime.local_cluster import in_service
-from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.local.cluster import in_service
 from waiting import wait_for
 
 DOCS = Path(__file__).parents[2] / "docs"

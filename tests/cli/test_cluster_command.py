@@ -25,8 +25,8 @@ from stretto.cli.call import _as_json, _value
 from stretto.cli.main import run
 from stretto.cli.output import print_table
 from stretto.core.config import load_config
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
-from stretto.runtime.ports import free_ports
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from stretto.runtime.net.ports import free_ports
 from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("cluster")
@@ -415,9 +415,9 @@ def test_a_grown_cluster_without_a_majority_is_no_first_start(grown, capsys):
 
 @pytest.mark.thorough
 def test_a_member_elsewhere_that_does_not_serve_is_not_called_up(grown, capsys, monkeypatch):
-    monkeypatch.setattr("stretto.runtime.local_cluster.TELL_SECONDS", 0.1)
+    monkeypatch.setattr("stretto.runtime.local.cluster.TELL_SECONDS", 0.1)
     cluster, joined = grown
-    monkeypatch.setattr("stretto.runtime.local_cluster.in_service", lambda metrics: metrics and metrics["pid"] != joined[0].pid)
+    monkeypatch.setattr("stretto.runtime.local.cluster.in_service", lambda metrics: metrics and metrics["pid"] != joined[0].pid)
     assert run(["cluster", "up", str(cluster.directory)]) == 1
     assert "started, but not in service" in capsys.readouterr().err
 
@@ -502,7 +502,7 @@ def test_a_first_start_that_did_not_come_about_can_be_tried_again(directory: Pat
 def test_what_takes_long_to_load_is_waited_for(
     directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("stretto.runtime.local_cluster.TELL_SECONDS", 0.5)
+    monkeypatch.setattr("stretto.runtime.local.cluster.TELL_SECONDS", 0.5)
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]), prepend=":")
     monkeypatch.setenv("LOADING", "2")
     LocalCluster.create(directory, loopback_config(3, "adaptive", "slow_services:SlowToLoad"))
@@ -532,7 +532,7 @@ def test_ctrl_c_ends_what_does_not_serve_yet_and_nothing_else(
 
 
 def test_a_replica_that_is_stopped_is_silent_and_ended_all_the_same(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("stretto.runtime.local_cluster.STOP_SECONDS", 0.2)
+    monkeypatch.setattr("stretto.runtime.local.cluster.STOP_SECONDS", 0.2)
     cluster = LocalCluster.create(directory, loopback_config(1, "unreplicated", "stretto.core.state_machine:NullMachine"))
     cluster.start()
     assert cluster.pid_files[0].signal(signal.SIGSTOP)
@@ -546,7 +546,7 @@ def test_up_does_not_call_a_replica_up_that_does_not_answer(
     directory: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = init(directory, capsys)
-    monkeypatch.setattr("stretto.runtime.local_cluster.TELL_SECONDS", 0.2)
+    monkeypatch.setattr("stretto.runtime.local.cluster.TELL_SECONDS", 0.2)
     assert cluster.pid_files[1].signal(signal.SIGSTOP)
     assert run(["cluster", "up", str(directory)]) == 1
     output = capsys.readouterr()

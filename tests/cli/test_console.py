@@ -13,7 +13,7 @@ from rich.text import Text
 from stretto.cli import kv, output
 from stretto.cli.main import run
 from stretto.core.errors import ApplicationError
-from stretto.runtime.logs import logging_to
+from stretto.runtime.system.logs import logging_to
 
 TEXT = "\x1b[2J\x9b2J[/bold]:smile:é"
 ESCAPED = r"\x1b[2J\u009b2J[/bold]:smile:é"

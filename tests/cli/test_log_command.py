@@ -13,8 +13,8 @@ from stretto.core.config import ClusterConfig, Member
 from stretto.protocols.speculative import SPECULATIVE
 from stretto.replication.messages import Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, EpochBegan, RolledBack
-from stretto.runtime.disk import Disk
-from stretto.runtime.files import DirectoryFiles
+from stretto.runtime.datadir.disk import Disk
+from stretto.runtime.datadir.files import DirectoryFiles
 from stretto.storage.format import Identity
 from stretto.storage.store import Store
 

@@ -31,13 +31,13 @@ from stretto.cli.member import with_members
 from stretto.core.config import Epoch, Member, load_config, parse
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.membership import Membership
-from stretto.replication.administration import IN_DOUBT
+from stretto.replication.clients.admin import IN_DOUBT
 from stretto.replication.messages import ReconfigureReply
-from stretto.runtime.inquiry import Inquiry, life_in_earlier_epoch, members_to_follow, present_members
-from stretto.runtime.local_cluster import loopback_config
-from stretto.runtime.metrics import fetch_metrics, metrics_or_none
-from stretto.runtime.ports import free_ports
-from stretto.runtime.status import former_leaders
+from stretto.runtime.admin.discovery import Inquiry, life_in_earlier_epoch, members_to_follow, present_members
+from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none
+from stretto.runtime.admin.status import former_leaders
+from stretto.runtime.local.cluster import loopback_config
+from stretto.runtime.net.ports import free_ports
 from stretto.storage.backup import read_header
 from waiting import wait_for
 
@@ -120,7 +120,7 @@ def test_wrong_changes_are_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
 def test_no_change_begins_while_a_replica_runs_with_addresses_from_before_an_edit(monkeypatch):
     config = parse(tomllib.loads(TABLES))
     said = [{"epoch": 0, "places": ["a:1", "b:2", last]} for last in ("c:3", "c:3", "former:3")]
-    monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: [{"metrics": metrics} for metrics in said])
+    monkeypatch.setattr("stretto.runtime.admin.status.ask_members", lambda _: [{"metrics": metrics} for metrics in said])
     with pytest.raises(StrettoError, match=r"first restart c:3 with .* only while stretto status exits with 0"):
         member_command._begin_change(config, config.places[2:], member_command._Patience(0))
 
@@ -128,7 +128,7 @@ def test_no_change_begins_while_a_replica_runs_with_addresses_from_before_an_edi
 @pytest.mark.parametrize(("views", "former"), [((0, 1, 1), [0]), ((3, 3, 3), []), ((3, 1, None), [1]), ((0, None, None), [])])
 def test_a_leader_is_passed_over_only_if_another_leads_a_later_view(monkeypatch, views, former):
     said = [None if view is None else {"view": view, "leader": view % 3} for view in views]
-    monkeypatch.setattr("stretto.runtime.status.ask_members", lambda *_: [{"index": at, "metrics": said[at]} for at in range(3)])
+    monkeypatch.setattr("stretto.runtime.admin.status.ask_members", lambda *_: [{"index": at, "metrics": said[at]} for at in range(3)])
     assert former_leaders(parse(tomllib.loads(TABLES))) == former
 
 
@@ -507,8 +507,8 @@ def test_an_empty_member_follows_no_stranger_while_a_peer_may_have_another_life(
     later = Membership(1, config.cluster_digest(), life, (("a", 1), ("b", 2), ("d", 4)), (1, 2, 3), 0, 0, b"")
     told = {"serves": {"in_service": True, "status": "normal", "life": b"present".hex()}, "empty": {"status": "lost state"}, "silent": {}}
     first, third = map(told.get, peers.split())
-    monkeypatch.setattr("stretto.runtime.inquiry.ask", lambda *_: {"epoch": 1, "membership": msgspec.to_builtins(later)})
-    monkeypatch.setattr("stretto.runtime.inquiry._answers", lambda _: [first, {}, third])
+    monkeypatch.setattr("stretto.runtime.admin.discovery.ask", lambda *_: {"epoch": 1, "membership": msgspec.to_builtins(later)})
+    monkeypatch.setattr("stretto.runtime.admin.discovery._answers", lambda _: [first, {}, third])
     inquiry = Inquiry(SimpleNamespace(call_soon_threadsafe=lambda news: news()), config, followed.append, print, ("b", 2))
     inquiry._ask([stranger], [stranger])
     assert followed == [later] * follows
@@ -558,7 +558,7 @@ def test_nobody_follows_a_member_with_the_directory_of_a_clone_whose_members_hav
 def test_a_client_goes_back_only_with_a_majority_that_serves_in_an_earlier_epoch(monkeypatch, statuses, has_begun_anew):
     """Members that have not yet seen the end of their epoch do not count."""
     answers = {index: {"status": status, "epoch": 0, "life": "aa"} for index, status in enumerate(statuses.split())}
-    monkeypatch.setattr("stretto.runtime.inquiry.metrics_or_none", lambda config, index, timeout_s: answers.get(index))
+    monkeypatch.setattr("stretto.runtime.admin.discovery.metrics_or_none", lambda config, index, timeout_s: answers.get(index))
     config = msgspec.structs.replace(parse(tomllib.loads(TABLES)), epoch=Epoch(1, "0123456789abcdef"))
     assert bool(life_in_earlier_epoch(config)) == has_begun_anew
 
@@ -652,7 +652,7 @@ def test_the_only_member_that_an_old_file_names_is_replaced(monkeypatch, tmp_pat
         known.append(msgspec.structs.replace(first, epoch=2, replicas=(("d", 4), *first.replicas[1:])))
         return ReconfigureReply(0, "", None)
 
-    monkeypatch.setattr("stretto.runtime.inquiry.metrics_or_none", metrics_of)
+    monkeypatch.setattr("stretto.runtime.admin.discovery.metrics_or_none", metrics_of)
     monkeypatch.setattr(member_command, "ask_leader", begins)
     monkeypatch.setattr(member_command, "_call_nothing", completes)
     monkeypatch.setattr(member_command, "_await_state", lambda *_: "")
@@ -985,8 +985,8 @@ def test_an_observer_of_a_former_life_is_not_made_a_member(monkeypatch, life, sa
         asked.append(True)
         return ReconfigureReply(0, "it is asked", 0 if len(asked) == 1 else None)
 
-    monkeypatch.setattr("stretto.runtime.status.ask_members", lambda _: [{"metrics": None}, {"metrics": {"life": "aa"}}])
-    monkeypatch.setattr("stretto.runtime.metrics.metrics_or_none", metrics_of)
+    monkeypatch.setattr("stretto.runtime.admin.status.ask_members", lambda _: [{"metrics": None}, {"metrics": {"life": "aa"}}])
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", metrics_of)
     monkeypatch.setattr(member_command, "ask_leader", answers)
     with pytest.raises(stretto.StrettoError, match=said):
         member_command._begin_change(config, (*config.places, ("d", 4), ("e", 5)), member_command._Patience(60))
@@ -1006,7 +1006,8 @@ def test_a_file_of_a_former_life_is_refused(monkeypatch, tmp_path, read, epoch, 
     present = msgspec.structs.replace(named, replicas=tuple((host, ord(host) - 96) for host in hosts))
     metrics = {"status": "normal", "epoch": epoch, "membership": msgspec.to_builtins(present) if epoch else None}
     monkeypatch.setattr(
-        "stretto.runtime.inquiry.metrics_or_none", lambda config, index, *_: metrics if config.places[index][0] in answering else None
+        "stretto.runtime.admin.discovery.metrics_or_none",
+        lambda config, index, *_: metrics if config.places[index][0] in answering else None,
     )
     with pytest.raises(ConfigurationError, match="names other members") if is_refused else nullcontext():
         read(file)

@@ -12,8 +12,8 @@ import pytest
 from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member, Multicast
 from stretto.core.errors import ConfigurationError
-from stretto.runtime import sockets
-from stretto.runtime.local_cluster import loopback_config
+from stretto.runtime.local.cluster import loopback_config
+from stretto.runtime.net import sockets
 
 
 @pytest.fixture

@@ -18,15 +18,15 @@ from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
 from stretto.replication.group import life_of
-from stretto.replication.log import chain
 from stretto.replication.messages import OPEN_SESSION, Request, StartView, StoredChunk
 from stretto.replication.records import Committed, EpochBegan, Known, Matched, RolledBack
-from stretto.replication.resumption import MERELY_OLD
-from stretto.replication.sessions import session_from_results
-from stretto.replication.state import ReplicatedState
-from stretto.runtime.epochs import LastEpoch, write_epoch
-from stretto.runtime.files import DirectoryFiles
-from stretto.runtime.local_cluster import loopback_config
+from stretto.replication.recovery.stale_disk import MERELY_OLD
+from stretto.replication.rsm.log import chain
+from stretto.replication.rsm.sessions import session_from_results
+from stretto.replication.rsm.state import ReplicatedState
+from stretto.runtime.datadir.epoch_file import LastEpoch, write_epoch
+from stretto.runtime.datadir.files import DirectoryFiles
+from stretto.runtime.local.cluster import loopback_config
 from stretto.services.service import ServiceCodec
 from stretto.storage.backup import read_header
 from stretto.storage.format import Identity
@@ -121,7 +121,7 @@ def test_a_damaged_directory_gets_advice_that_needs_no_majority(tmp_path, capsys
 def test_a_replica_that_waits_with_its_data_is_not_said_to_have_none(tmp_path, monkeypatch, capsys):
     metrics = {"status": "resuming", "in_service": False, "last_position": 5, "last_normal_view": 0}
     monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: CONFIG)
-    monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics)
+    monkeypatch.setattr("stretto.runtime.admin.metrics.fetch_metrics", lambda *_: metrics)
     assert run(["backup", "rescue", "127.0.0.1:1", str(tmp_path / "rescued"), "--config", config_in(tmp_path)]) == 1
     assert "has its state on disk" in capsys.readouterr().err
 
@@ -231,7 +231,7 @@ def rescue_running(folder, monkeypatch, changes=(), **metrics):
     usual = {"status": "normal", "in_service": True, "life": "aa", "view": 2, "last_normal_view": 2, "rolled_back_operations": 0}
     metrics = usual | {"committed": 0} | metrics
     monkeypatch.setattr("stretto.cli.backup.load_present", lambda file, **_: config)
-    monkeypatch.setattr("stretto.runtime.metrics.fetch_metrics", lambda *_: metrics | dict(changes))
+    monkeypatch.setattr("stretto.runtime.admin.metrics.fetch_metrics", lambda *_: metrics | dict(changes))
     address = "{}:{}".format(*config.places[1])
     return run(["backup", "rescue", address, str(folder / "rescued"), "--config", config_in(folder), "--json"]), address
 
@@ -266,8 +266,8 @@ def test_a_replica_that_waits_for_its_disk_is_not_left_out(tmp_path, monkeypatch
 def test_a_rescue_does_not_follow_the_members_away_from_its_source(tmp_path, monkeypatch):
     followed = []
     monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)
-    monkeypatch.setattr("stretto.replication.copying.Copying._ask", lambda copying: copying._port.succeed(MEMBERS))
-    monkeypatch.setattr("stretto.runtime.host.NodeHost.follow", followed.append)
+    monkeypatch.setattr("stretto.replication.clients.backup.Copying._ask", lambda copying: copying._port.succeed(MEMBERS))
+    monkeypatch.setattr("stretto.runtime.host.node_host.NodeHost.follow", followed.append)
     rescue_running(tmp_path, monkeypatch, last_position=5)
     assert followed == []
 

@@ -10,7 +10,7 @@ import pytest
 
 import stretto
 from stretto.core.errors import OutcomeUnknown
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 from waiting import wait_for
 
 pytestmark = pytest.mark.thorough

@@ -14,7 +14,7 @@ import pytest
 from stretto.cli import leader
 from stretto.cli.main import run
 from stretto.core.errors import StrettoError
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 pytestmark = pytest.mark.xdist_group("status")
 

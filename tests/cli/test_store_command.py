@@ -9,7 +9,7 @@ import pytest
 
 import stretto
 from forks import outcome
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 from stretto.transactions import GroupReset, Store
 
 

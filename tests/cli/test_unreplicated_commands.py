@@ -10,7 +10,7 @@ import pytest
 import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.cli.main import run
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 pytestmark = pytest.mark.thorough
 

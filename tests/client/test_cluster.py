@@ -31,7 +31,7 @@ from stretto.core.errors import (
     RequestTooLarge,
 )
 from stretto.protocols.adaptive.client import AdaptiveClient
-from stretto.replication.client import SessionClient
+from stretto.replication.clients.session_client import SessionClient
 from stretto.services.service import ServiceMachine
 from stretto.testing import RecordingPort
 

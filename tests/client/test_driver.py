@@ -23,7 +23,7 @@ from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Timeouts
 from stretto.core.errors import ClusterClosed, OutcomeUnknown
-from stretto.runtime.batching import BATCHED
+from stretto.runtime.net.mmsg import BATCHED
 from stretto.security.keys import new_ring, read_ring, rotated, write_keys
 from waiting import wait_for
 
@@ -446,7 +446,7 @@ def test_a_replaced_node_needs_no_key_file_or_dns_and_keeps_its_counters(process
         with pytest.raises(stretto.RequestTooLarge):
             cluster.execute(bytes(config.limits.max_request_bytes + 1))
         own_keys.unlink()
-        monkeypatch.setattr("stretto.runtime.names.addresses_of", no_dns)
+        monkeypatch.setattr("stretto.runtime.net.resolver.addresses_of", no_dns)
         interrupt_within_the_node(cluster)
         assert cluster.call(KeyValueStore.increment, b"n") == 51
         metrics = cluster.metrics()

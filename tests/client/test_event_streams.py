@@ -7,8 +7,8 @@ import pytest
 
 from stretto.client.streams import Cursor, Streams
 from stretto.core.config import ClusterConfig, Member
-from stretto.replication.events import Events
 from stretto.replication.messages import Waiting
+from stretto.replication.reads.events import Events
 from stretto.testing import RecordingPort
 
 CONFIG = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(3)))
@@ -154,7 +154,7 @@ def test_each_client_has_a_first_waiter_only_while_no_leader_replies():
 
 
 def test_a_waiter_that_does_not_fit_is_not_stranded(monkeypatch):
-    monkeypatch.setattr("stretto.replication.wait_queues._MAX_ENTRIES", 2)
+    monkeypatch.setattr("stretto.replication.reads.wait_queues._MAX_ENTRIES", 2)
     world = World(3)
     for client in range(3):
         world.join(client, client)

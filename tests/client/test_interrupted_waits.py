@@ -16,7 +16,7 @@ import stretto
 from hosting import local_config
 from stretto import Event
 from stretto.apps.kv import KeyValueStore
-from stretto.batteries.renewing import renewing
+from stretto.batteries.keepalive import renewing
 from stretto.client.subscription import Subscription
 from stretto.client.waiter import StartedCall
 from stretto.transactions import Store

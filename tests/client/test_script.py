@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from forks import use_forks
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 SHOP = """
 import enum, sys, stretto

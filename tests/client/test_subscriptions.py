@@ -18,9 +18,9 @@ from publishing_services import Shop
 from stretto import ApplicationError, ClusterClosed, Event, EventsMissed, OperationFailed, catalog
 from stretto.client.subscription import Subscription
 from stretto.core.config import ClusterConfig, Timeouts
-from stretto.replication import events as events_module
-from stretto.runtime.client_host import ClientHost
-from stretto.runtime.shared_loop import SharedLoop
+from stretto.replication.reads import events as events_module
+from stretto.runtime.host.client_host import ClientHost
+from stretto.runtime.system.shared_loop import SharedLoop
 
 Start = Callable[..., Processes]
 SERVICE = "publishing_services:Shop"
@@ -176,7 +176,9 @@ def test_in_asyncio_no_call_overtakes_a_subscription_that_was_made_before_it(pro
         async with stretto.connect_async(config) as cluster:
             await cluster.call(Shop.order, "before")
             with monkeypatch.context() as patch:
-                patch.setattr("stretto.replication.subscribing.Subscriber._ask", lambda self: self._port.set_timer("ask", 200_000_000))
+                patch.setattr(
+                    "stretto.replication.clients.subscriber.Subscriber._ask", lambda self: self._port.set_timer("ask", 200_000_000)
+                )
                 orders = cluster.subscribe("orders")
             await cluster.call(Shop.order, "first")
             async with orders:

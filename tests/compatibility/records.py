@@ -10,8 +10,8 @@ import json
 import msgspec
 
 from stretto import catalog
-from stretto.replication.checkpoint import Cut, Piece
-from stretto.runtime import epochs, identity
+from stretto.replication.rsm.checkpoint import Cut, Piece
+from stretto.runtime.datadir import epoch_file, identity_file
 from stretto.storage import backup, format
 
 VERSIONS = {"data on disk": format.VERSION, "backups": int(backup.MAGIC.split()[-1])}
@@ -23,7 +23,12 @@ FORMER_NAMES = {"StoredChunk": "CheckpointChunk"}
 def stored():
     """By what has a version: each structure in it, with its fields."""
     protocols = [catalog.protocol(name) for name in catalog.protocol_names()]
-    records = {kind for protocol in protocols for kind in protocol.record_types} | {Piece, Cut, epochs.LastEpoch, identity._Identity}
+    records = {kind for protocol in protocols for kind in protocol.record_types} | {
+        Piece,
+        Cut,
+        epoch_file.LastEpoch,
+        identity_file._Identity,
+    }
     return {"data on disk": layouts(records), "backups": layouts([backup.Header])}
 
 

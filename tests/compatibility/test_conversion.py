@@ -14,9 +14,9 @@ from stretto.cli.old_data import convert, former_digests
 from stretto.core.config import load_config
 from stretto.core.node import Message
 from stretto.protocols.adaptive import ADAPTIVE
-from stretto.runtime.disk import Disk
-from stretto.runtime.files import DirectoryFiles
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.datadir.disk import Disk
+from stretto.runtime.datadir.files import DirectoryFiles
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.storage.backup import Header, write
 from stretto.storage.contents import is_data_file
 from stretto.storage.files import StorageFailure

@@ -11,7 +11,7 @@ import pytest
 from former import ROOT, source_of
 
 from stretto.core.config import load_config
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 pytestmark = [pytest.mark.thorough, pytest.mark.xdist_group("pages")]
 

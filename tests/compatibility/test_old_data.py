@@ -13,7 +13,7 @@ from old_service import Everything
 import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.redis.store import RedisStore
-from stretto.runtime.local_cluster import LocalCluster, in_service
+from stretto.runtime.local.cluster import LocalCluster, in_service
 from waiting import wait_for
 
 

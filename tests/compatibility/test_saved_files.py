@@ -8,15 +8,15 @@ import pytest
 from stretto import catalog
 from stretto.core.config import ClusterConfig, Member, load_config
 from stretto.core.errors import ConfigurationError
-from stretto.core.text import read_text
+from stretto.core.text_files import read_text
 from stretto.lab.calibration import costs
 from stretto.lab.fuzzing import corpus
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
 from stretto.lab.verify import files
 from stretto.multicast import groups, rules, topologies, topology
-from stretto.redis.users import read_users
-from stretto.runtime.doors import tls_context
+from stretto.redis.gateway.users import read_users
+from stretto.runtime.net.tls import tls_context
 from stretto.security.keys import new_ring, read_keys
 
 SAVED = {

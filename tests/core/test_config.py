@@ -10,9 +10,9 @@ import pytest
 
 from stretto.core import config
 from stretto.core.config import LARGEST_FRAME, ClusterConfig, Limits, Member, Multicast, Timeouts, load_config, parse
+from stretto.core.config_rules import RELATIONS, fitted
 from stretto.core.errors import ConfigurationError
 from stretto.core.framing import HEADER_BYTES, Framing
-from stretto.core.relations import RELATIONS, fitted
 from stretto.moved import SETTINGS
 from stretto.replication.messages import HASH_BYTES, CheckpointChunk, Prepare, Request
 

@@ -16,7 +16,7 @@ import pytest
 
 from browser import browsing
 from stretto.cli.main import run
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from waiting import wait_for
 
 

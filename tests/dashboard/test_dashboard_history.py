@@ -10,7 +10,7 @@ import pytest
 
 from stretto.dashboard.history import MOST_EVENTS, MOST_ROWS, History
 from stretto.dashboard.server import data
-from stretto.runtime.local_cluster import loopback_config
+from stretto.runtime.local.cluster import loopback_config
 
 CONFIG = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
 COUNTS = {"operations": 0, "last_position": 0, "queries": 0, "rolled_back_operations": 0}

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from stretto.dashboard import watching
 from stretto.dashboard.watching import Watcher
-from stretto.runtime.local_cluster import loopback_config
+from stretto.runtime.local.cluster import loopback_config
 from waiting import wait_for
 
 

@@ -13,7 +13,7 @@ import pytest
 from browser import browsing
 from stretto.dashboard.history import MOST_ROWS, History, Row
 from stretto.dashboard.server import serving_dashboard
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 CONFIG = loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
 ROWS_BYTES = 2_000_000

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from kinds import all_if_thorough
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 
 pytestmark = pytest.mark.xdist_group("pages")
 

@@ -14,8 +14,8 @@ from stretto.protocols.nopaxos.client import NoPaxosClient
 from stretto.protocols.nopaxos.merging import merge
 from stretto.protocols.nopaxos.messages import NO_OP, NoPaxosReply, OpenSession, SequencerAlive, SessionOpened, Stamped
 from stretto.protocols.nopaxos.sequencer import Sequencer
-from stretto.replication.log import EMPTY_HASH, chain
 from stretto.replication.messages import DoViewChange, Request, Results
+from stretto.replication.rsm.log import EMPTY_HASH, chain
 from stretto.testing.stage import CLIENT_BASE, Stage
 
 

@@ -14,7 +14,7 @@ from forks import forked
 from hosting import Processes, local_config
 from stretto.cli.redis_clusters import LARGEST_REQUEST_BYTES, LARGEST_RESULT_BYTES, REDIS_STORE
 from stretto.core.config import ClusterConfig, Limits, Timeouts
-from stretto.runtime.metrics import is_normal
+from stretto.runtime.admin.metrics import is_normal
 
 
 class Server(NamedTuple):

@@ -32,7 +32,7 @@ from stretto.redis.commands.descriptions import may_wait, timeout_of
 from stretto.redis.commands.table import COMMANDS, Entry
 from stretto.redis.commands.usage import Group, Part, parse
 from stretto.redis.store import Answer, RedisStore
-from stretto.runtime.ports import free_ports
+from stretto.runtime.net.ports import free_ports
 from stretto.services.service import newest
 
 Command = list[bytes]

@@ -3,7 +3,7 @@
 import pytest
 from oracle import Store
 
-from stretto.redis.replies import number_text
+from stretto.redis.resp.replies import number_text
 
 TEXTS = {
     0.1: b"0.1",

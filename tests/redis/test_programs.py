@@ -26,7 +26,7 @@ import pytest
 import tasks
 from gateways import Server, config_of, serving
 
-from stretto.runtime.ports import free_ports
+from stretto.runtime.net.ports import free_ports
 
 pytestmark = pytest.mark.xdist_group("redis programs")
 

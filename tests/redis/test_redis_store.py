@@ -11,10 +11,10 @@ from oracle import Drawing
 
 from stretto.redis.commands.table import COMMANDS
 from stretto.redis.commands.usage import parse
-from stretto.redis.keyspace import MOST_EXPIRED
-from stretto.redis.replies import encode
+from stretto.redis.data.keyspace import MOST_EXPIRED
+from stretto.redis.data.streams import Stream
+from stretto.redis.resp.replies import encode
 from stretto.redis.store import BLOCKING, ENOUGH_REPLY_BYTES, MARKED_MS, MOST_MARKED, READING, RedisStore
-from stretto.redis.stream_values import Stream
 from stretto.services.service import newest
 from stretto.testing import check_service, local
 

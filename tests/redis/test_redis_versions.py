@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from stretto.core.state_machine import encode
-from stretto.redis import dumped_libraries
-from stretto.redis.first import scripting
-from stretto.redis.keyspace import MOST_EXPIRED
+from stretto.redis.data import rdb_functions
+from stretto.redis.data.keyspace import MOST_EXPIRED
+from stretto.redis.legacy import scripting
 from stretto.redis.lua import functions, runtime
 from stretto.redis.store import Answer, RedisStore
 from stretto.services.service import ServiceMachine
@@ -233,8 +233,8 @@ def test_trimming_removes_no_more_than_its_limit(version, limit, expected, kept)
     ("version", "dump_version", "expected"), [(2, 11, b"-ERR"), (3, 11, b"+OK\r"), (3, 12, b"+OK\r"), (3, 13, b"-ERR")]
 )
 def test_functions_of_a_newer_redis_are_restored(version, dump_version, expected):
-    data = dumped_libraries.dump([b"#!lua name=l\nredis.register_function('f', function() end)"])[:-10] + bytes([dump_version, 0])
-    assert answers_of(version, [[b"FUNCTION", b"RESTORE", data + dumped_libraries.checksum(data)]])[0][:4] == expected
+    data = rdb_functions.dump([b"#!lua name=l\nredis.register_function('f', function() end)"])[:-10] + bytes([dump_version, 0])
+    assert answers_of(version, [[b"FUNCTION", b"RESTORE", data + rdb_functions.checksum(data)]])[0][:4] == expected
 
 
 @pytest.mark.parametrize(

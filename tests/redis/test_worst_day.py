@@ -25,7 +25,7 @@ from test_programs import COUNT, SQUARES, wait_for_port, working
 
 import redis
 from forks import forked
-from stretto.runtime.ports import free_ports
+from stretto.runtime.net.ports import free_ports
 from waiting import wait_for
 
 pytestmark = [pytest.mark.xdist_group("redis programs"), pytest.mark.thorough]

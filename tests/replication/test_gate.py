@@ -35,7 +35,7 @@ from stretto.replication.messages import (
     Suspect,
     ViewEntered,
 )
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 from stretto.testing import RecordingPort
 
 N, INDEX, VIEW = 3, 1, 4

@@ -12,10 +12,10 @@ import pytest
 
 from hosting import Hosting, Scenario
 from stretto.core.config import ClusterConfig
-from stretto.runtime import bursts
-from stretto.runtime.local_cluster import LocalCluster
-from stretto.runtime.loop import DatagramLoop
-from stretto.runtime.wire import PlainWire
+from stretto.runtime.host import bursts
+from stretto.runtime.host.io_loop import PlainWire
+from stretto.runtime.local.cluster import LocalCluster
+from stretto.runtime.system.loop import DatagramLoop
 
 
 @pytest.fixture

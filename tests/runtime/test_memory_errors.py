@@ -16,10 +16,10 @@ import stretto
 SOURCE = Path(stretto.__file__).parent
 EXTENSIONS = [str(file.relative_to(SOURCE).with_suffix("")) for file in sorted(SOURCE.rglob("*.c"))]
 TESTS = (
-    "replication/test_normal.py",
-    "runtime/test_batching.py",
-    "runtime/test_loop.py",
-    "runtime/test_wire.py",
+    "replication/test_normal_case.py",
+    "runtime/net/test_mmsg.py",
+    "runtime/system/test_loop.py",
+    "runtime/host/test_io_loop.py",
     "security/test_frames.py",
 )
 
@@ -49,9 +49,9 @@ def test_no_datagram_lets_c_read_or_write_elsewhere(tmp_path):
         "PYTHONMALLOC": "malloc",
         "PYTHONPATH": f"{tmp_path}:{Path(__file__).parents[1]}",
     }
-    where = "from stretto.runtime import _wire; from stretto.security import frames; print(_wire.__file__, frames.IN_C)"
+    where = "from stretto.runtime.host import _io_loop; from stretto.security import frames; print(_io_loop.__file__, frames.IN_C)"
     loaded = subprocess.run([sys.executable, "-c", where], env=environment, capture_output=True, text=True, check=True).stdout
-    assert loaded == f"{copy}/runtime/_wire{suffix} True\n"
+    assert loaded == f"{copy}/runtime/host/_io_loop{suffix} True\n"
     tests = [str(Path(__file__).parents[1] / name) for name in TESTS]
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *tests]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)

@@ -15,7 +15,7 @@ PROGRAM = """
 import asyncio, sys, stretto
 from pathlib import Path
 from stretto.apps.kv import KeyValueStore
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 async def count_on(config):
     async with stretto.connect_async(config, request_timeout_ms=60_000) as cluster:

@@ -2,10 +2,10 @@
 
 import pytest
 
-from stretto.replication import resting
+from stretto.replication.views import quiescence
 
 
 @pytest.fixture
 def never_rests(monkeypatch):
     """For a scenario that lets seconds pass without a call, and then needs the periodic timers."""
-    monkeypatch.setattr(resting, "QUIET_NS", 1 << 62)
+    monkeypatch.setattr(quiescence, "QUIET_NS", 1 << 62)

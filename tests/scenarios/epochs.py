@@ -12,7 +12,7 @@ from stretto.core.incarnations import RANDOM_BITS, carried_over
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address, Client, Follower
 from stretto.core.protocol import ProtocolDefinition, Start
-from stretto.replication.administration import OperatorRequest
+from stretto.replication.clients.admin import OperatorRequest
 from stretto.replication.messages import Join, NewEpoch, Reconfigure, ReconfigureReply
 from stretto.replication.replica import Replica
 from stretto.services.service import ServiceMachine

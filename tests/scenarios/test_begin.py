@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from acting import MS, members, operations
 
-from stretto.core.beginning import Begin, Beginning, BeginReply, advice, objections
+from stretto.core.bootstrap import Begin, Beginning, BeginReply, advice, objections
 from stretto.core.errors import ConfigurationError
 from stretto.core.protocol import Backup, Start
 from stretto.core.roles import Role, address_for
@@ -13,7 +13,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive import ADAPTIVE
 from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.replication.messages import OPEN_SESSION, Bootstrap, BootstrapReply, Join, JoinReply, Request
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 from stretto.testing.stage import CLIENT_BASE, Stage
 
 FLAG = Start(bootstrap=True, unattended=True)

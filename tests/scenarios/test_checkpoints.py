@@ -16,8 +16,6 @@ from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.protocols.nopaxos.messages import GapCommit, GapRequest
 from stretto.protocols.speculative import SPECULATIVE
 from stretto.protocols.speculative.replica import SpeculativeReplica
-from stretto.replication import transfer
-from stretto.replication.checkpoints import LOG_BYTES, Checkpoints
 from stretto.replication.messages import (
     SEVERAL,
     CheckpointChunk,
@@ -32,8 +30,10 @@ from stretto.replication.messages import (
     Request,
     StateDigest,
 )
+from stretto.replication.recovery import state_transfer as transfer
 from stretto.replication.replica import Replica
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.checkpoint_policy import LOG_BYTES, Checkpoints
+from stretto.replication.rsm.state import ReplicatedState
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing.stage import InFlight, Stage
 
@@ -468,7 +468,7 @@ def test_a_checkpoint_is_sent_when_it_has_heard_of_all_that_has_changed_since(mo
     r0 = cast(SpeculativeReplica, stage.replicas[0])
     r0.on_message(1, FetchCheckpoint(0, b"", b"", 40))
     stage.lose()
-    monkeypatch.setattr("stretto.replication.checkpoints.AT_ONCE", 1)
+    monkeypatch.setattr("stretto.replication.rsm.checkpoint_policy.AT_ONCE", 1)
     for reader in (1, 2):
         r0.state.checkpoints.release(reader)
     r0.on_message(2, FetchCheckpoint(0, b"", b"", 40))

@@ -8,9 +8,9 @@ from stretto.core.node import COMPACT_NOW
 from stretto.core.protocol import Start
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.multipaxos import MULTIPAXOS
-from stretto.replication import reader
-from stretto.replication.checkpoint import Arrival
 from stretto.replication.messages import CONFIGURATION, Request, StoredChunk
+from stretto.replication.recovery import checkpoint_reader
+from stretto.replication.rsm.checkpoint import Arrival
 from stretto.testing.stage import Stage
 
 
@@ -75,7 +75,7 @@ def test_a_checkpoint_at_the_end_of_the_log_is_used_though_it_was_not_due_to_be_
 
 
 def test_a_checkpoint_that_is_being_read_is_not_followed_by_another(monkeypatch):
-    monkeypatch.setattr(reader, "PIECE_BYTES", 1)
+    monkeypatch.setattr(checkpoint_reader, "PIECE_BYTES", 1)
     asked = Asked()
     first = asked.state.log.last
     asked.ask()

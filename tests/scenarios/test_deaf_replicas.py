@@ -15,10 +15,10 @@ from stretto.core.node import Client
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.adaptive.replica import AdaptiveReplica
 from stretto.protocols.multipaxos import MULTIPAXOS
-from stretto.replication.forwarding import MAX_WATCHED
-from stretto.replication.hearing import INTERVAL_NS, MANY
+from stretto.replication.leader.forwarding import MAX_WATCHED
 from stretto.replication.messages import OPEN_SESSION, Forward, Heard, Heartbeat, Prepare, Request
 from stretto.replication.replica import Replica
+from stretto.replication.views.multicast_health import INTERVAL_NS, MANY
 from stretto.testing.stage import CLIENT_BASE, InFlight, Stage, StagePort
 
 PROTOCOLS = ("adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos")

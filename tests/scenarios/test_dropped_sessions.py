@@ -15,7 +15,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.lab.simulation.run import CLIENT_ADDRESSES, Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.replication.messages import OPEN_SESSION, Request
-from stretto.replication.sessions import SessionRecord, SessionTable
+from stretto.replication.rsm.sessions import SessionRecord, SessionTable
 from stretto.testing.stage import CLIENT_BASE, Stage
 
 NAMES = ["adaptive", "speculative", "multipaxos", "multipaxos-batched", "fastpaxos", "nopaxos", "unreplicated"]

@@ -6,9 +6,9 @@ from acting import MS
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol, protocol_names
 from stretto.core.config import Limits
-from stretto.replication.copying import Copying
+from stretto.replication.clients.backup import Copying
 from stretto.replication.messages import CheckpointChunk, FetchCheckpoint, Request, StoredChunk
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing.stage import Stage
 

@@ -31,7 +31,7 @@ from stretto.replication.messages import (
     StartViewChange,
     StoredChunk,
 )
-from stretto.replication.startup import Startup
+from stretto.replication.recovery.startup import Startup
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing.stage import InFlight, Stage, StagePort
 

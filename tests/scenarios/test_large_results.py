@@ -132,7 +132,7 @@ def test_in_one_request_only_those_calls_fail_whose_results_are_too_large(name: 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_results_that_are_large_together_are_sent_by_one_replica(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("stretto.replication.batching.INITIAL_CALLS", 100)
+    monkeypatch.setattr("stretto.replication.clients.batching.INITIAL_CALLS", 100)
     cluster = Cluster(name, together=True, client_sessions=1)
     last = cluster.replicas[0].state.log.last
     sent: list[int] = []
@@ -229,8 +229,8 @@ def test_results_are_kept_within_a_number_of_bytes() -> None:
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize(("calls", "answered"), [(10, 10), (20, 16)])
 def test_a_burst_of_changes_may_exceed_the_budget_eight_times_for_a_while(monkeypatch, name, calls, answered):
-    monkeypatch.setattr("stretto.replication.results._KEPT_BYTES", 0)
-    monkeypatch.setattr("stretto.replication.results._BURST_NS", 300 * MS)
+    monkeypatch.setattr("stretto.replication.reads.large_results._KEPT_BYTES", 0)
+    monkeypatch.setattr("stretto.replication.reads.large_results._BURST_NS", 300 * MS)
     cluster = Cluster(name, max_result_bytes=10_100)
     handles = [cluster.begin("take", 10_000) for _ in range(calls)]
     cluster.stage.run(100 * MS, lambda flight: not isinstance(flight.message, GetResult))
@@ -240,8 +240,8 @@ def test_a_burst_of_changes_may_exceed_the_budget_eight_times_for_a_while(monkey
 
 
 def test_reads_beyond_the_budget_do_not_drop_each_others_results_for_ever(monkeypatch):
-    monkeypatch.setattr("stretto.replication.results._KEPT_BYTES", 160_000)
-    monkeypatch.setattr("stretto.replication.fetching._WINDOW_BYTES", 20_000)
+    monkeypatch.setattr("stretto.replication.reads.large_results._KEPT_BYTES", 160_000)
+    monkeypatch.setattr("stretto.replication.clients.result_fetch._WINDOW_BYTES", 20_000)
     cluster = Cluster("multipaxos", together=True, max_result_bytes=20_000)
     sizes = range(3_000, 3_250)
     handles = cluster.begin_together("read", sizes)

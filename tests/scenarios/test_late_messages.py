@@ -12,8 +12,10 @@ from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Limits
 from stretto.core.errors import ClusterReset
 from stretto.core.membership import Membership
-from stretto.replication.administration import OperatorRequest
-from stretto.replication.copying import Copying
+from stretto.replication.clients.admin import OperatorRequest
+from stretto.replication.clients.backup import Copying
+from stretto.replication.clients.inflight import Progress
+from stretto.replication.clients.subscriber import Subscriber
 from stretto.replication.messages import (
     OPEN_SESSION,
     CheckpointChunk,
@@ -29,10 +31,8 @@ from stretto.replication.messages import (
     Upgrade,
     UpgradeReply,
 )
-from stretto.replication.observing import Observer
 from stretto.replication.part import ignore_event
-from stretto.replication.sent_requests import Progress
-from stretto.replication.subscribing import Subscriber
+from stretto.replication.reconfig.observer import Observer
 from stretto.services.service import newest
 from stretto.testing.port import RecordingPort
 from stretto.testing.stage import CLIENT_BASE, Stage

@@ -10,7 +10,7 @@ from acting import MS, open_sessions
 from stretto.catalog import protocol
 from stretto.core.roles import Role, address_for
 from stretto.core.state_machine import NullMachine
-from stretto.replication.administration import OperatorRequest
+from stretto.replication.clients.admin import OperatorRequest
 from stretto.replication.messages import HandOver, HandOverReply
 from stretto.replication.replica import Replica
 from stretto.testing.stage import CLIENT_BASE, Stage

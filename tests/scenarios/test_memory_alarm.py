@@ -11,7 +11,8 @@ from stretto.core.node import MEMORY_LOW, TRIM_LOG
 from stretto.core.state_machine import OUT_OF_MEMORY, NullMachine
 from stretto.lab.cli.simulate import simulation_of
 from stretto.lab.simulation.spec import SimulationSpec
-from stretto.replication import memory_alarm, state
+from stretto.replication.reconfig import memory_alarm
+from stretto.replication.rsm import state
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing.stage import Stage
 

@@ -11,7 +11,6 @@ from stretto.catalog import protocol
 from stretto.cli.log import last_entered
 from stretto.core.config import Limits
 from stretto.core.protocol import Start
-from stretto.replication import reconfiguration
 from stretto.replication.messages import (
     SEVERAL,
     CheckpointChunk,
@@ -25,7 +24,8 @@ from stretto.replication.messages import (
     ReconfigureReply,
     Subscribe,
 )
-from stretto.replication.observing import Observer
+from stretto.replication.reconfig import members
+from stretto.replication.reconfig.observer import Observer
 from stretto.replication.records import EpochBegan
 from stretto.services.service import ServiceCodec, newest
 from stretto.testing.port import RecordingPort
@@ -97,7 +97,7 @@ class Growing(Epochs):
 
 @pytest.fixture(autouse=True)
 def little_is_close(monkeypatch):
-    monkeypatch.setattr(reconfiguration, "_CLOSE_BYTES", 10_000)
+    monkeypatch.setattr(members, "_CLOSE_BYTES", 10_000)
 
 
 def test_the_leader_waits_until_all_new_members_are_close():

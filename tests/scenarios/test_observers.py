@@ -34,7 +34,7 @@ from stretto.replication.messages import (
     Request,
     Subscribe,
 )
-from stretto.replication.observing import Observer
+from stretto.replication.reconfig.observer import Observer
 from stretto.replication.replica import Replica
 from stretto.services.service import ServiceMachine, newest
 from stretto.testing.port import RecordingPort
@@ -433,7 +433,7 @@ def test_an_observer_says_so_if_an_operation_needs_a_place_in_the_log() -> None:
 
 def test_an_observer_keeps_no_more_questions_than_it_has_room_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """The others are asked again."""
-    monkeypatch.setattr("stretto.replication.observing._MOST_WAITING", 2)
+    monkeypatch.setattr("stretto.replication.reconfig.observer._MOST_WAITING", 2)
     observed = Observed()
     observed.add(1)
     for number in range(5):

@@ -9,7 +9,7 @@ from epochs import MS, OPERATOR, Epochs
 
 from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
-from stretto.replication.administration import OperatorRequest
+from stretto.replication.clients.admin import OperatorRequest
 from stretto.replication.messages import Reconfigure, ReconfigureReply
 from stretto.services.service import newest
 

@@ -17,9 +17,9 @@ from stretto.core.node import Client
 from stretto.core.state_machine import FAILURE, Copy, Undo, comparable
 from stretto.protocols.adaptive import ADAPTIVE
 from stretto.replication.messages import SEVERAL, CheckpointChunk, Commit, CompareOutcomes, Heartbeat, Outcomes, Request, StateDigest
-from stretto.replication.outcomes import independent_votes
+from stretto.replication.recovery.divergence import independent_votes
 from stretto.replication.replica import Replica
-from stretto.runtime.warnings import completes_calls, is_whole, warned
+from stretto.runtime.admin.health import completes_calls, is_whole, warned
 from stretto.testing.stage import InFlight, Stage
 
 PROTOCOLS = [name for name in catalog.protocol_names() if name != "unreplicated"]

@@ -7,10 +7,10 @@ import pytest
 import stretto
 from stretto.catalog import protocol
 from stretto.core.config import Limits
-from stretto.replication.copying import Copying
+from stretto.replication.clients.backup import Copying
 from stretto.replication.messages import CheckpointChunk, FetchCheckpoint
-from stretto.replication.observing import Observer
-from stretto.replication.overtaking import EarlyChunks
+from stretto.replication.reconfig.observer import Observer
+from stretto.replication.recovery.reorder_buffer import EarlyChunks
 from stretto.services.service import ServiceCodec, newest
 from stretto.testing.port import RecordingPort
 from stretto.testing.stage import CLIENT_BASE, Stage

@@ -10,7 +10,7 @@ from acting import MS
 from stretto import Cell, Service, operation, query
 from stretto.catalog import protocol
 from stretto.core.errors import ClusterUnavailable
-from stretto.replication.client import SessionClient
+from stretto.replication.clients.session_client import SessionClient
 from stretto.replication.messages import Query, QueryReply, Request
 from stretto.replication.replica import Replica
 from stretto.services.service import ServiceCodec, ServiceMachine

@@ -7,8 +7,9 @@ from acting import MS
 from stretto import Map, Service, operation
 from stretto.catalog import protocol
 from stretto.core.config import Limits
-from stretto.replication import reclaiming, results
 from stretto.replication.messages import GetResult
+from stretto.replication.reads import large_results
+from stretto.replication.recovery import reclaim
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing.stage import Stage
 
@@ -54,10 +55,10 @@ CODEC = ServiceCodec(Backlog)
 
 @pytest.fixture(autouse=True)
 def _small_scale(monkeypatch):
-    monkeypatch.setattr(reclaiming, "MIN_BYTES", 3 * SIZE)
-    monkeypatch.setattr(reclaiming, "INTERVAL_NS", INTERVAL)
-    monkeypatch.setattr(results, "_BURST_NS", 4 * INTERVAL)
-    monkeypatch.setattr("stretto.replication.checkpoints.AT_ONCE", 8)
+    monkeypatch.setattr(reclaim, "MIN_BYTES", 3 * SIZE)
+    monkeypatch.setattr(reclaim, "INTERVAL_NS", INTERVAL)
+    monkeypatch.setattr(large_results, "_BURST_NS", 4 * INTERVAL)
+    monkeypatch.setattr("stretto.replication.rsm.checkpoint_policy.AT_ONCE", 8)
 
 
 class Cluster:

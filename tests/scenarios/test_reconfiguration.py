@@ -17,7 +17,7 @@ from stretto.core.membership import Membership, Place
 from stretto.core.protocol import Start
 from stretto.core.roles import Role, address_for
 from stretto.protocols.adaptive.messages import AdaptiveReply
-from stretto.replication.copying import Copying
+from stretto.replication.clients.backup import Copying
 from stretto.replication.group import Status
 from stretto.replication.messages import (
     Commit,
@@ -38,10 +38,10 @@ from stretto.replication.messages import (
     WrittenReply,
 )
 from stretto.replication.records import EpochBegan
+from stretto.replication.recovery.rescue import log_of
 from stretto.replication.replica import Replica
-from stretto.replication.sealing import needed_to_end, needed_to_stay
-from stretto.replication.state import ReplicatedState
-from stretto.replication.survivors import log_of
+from stretto.replication.rsm.state import ReplicatedState
+from stretto.replication.views.config_barrier import needed_to_end, needed_to_stay
 from stretto.services.service import ServiceCodec, ServiceMachine, newest
 from stretto.testing.stage import InFlight, Stage
 

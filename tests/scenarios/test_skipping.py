@@ -18,7 +18,7 @@ from stretto.core.errors import StrettoError
 from stretto.core.state_machine import SKIPPED, Interrupted, NullMachine, Undo
 from stretto.lab.exploration.ledger import Ledger, operations_of
 from stretto.protocols.nopaxos.messages import Stamped
-from stretto.replication.client import SessionClient
+from stretto.replication.clients.session_client import SessionClient
 from stretto.replication.messages import CONFIGURATION, Configuration, Request, ResultReply
 from stretto.replication.replica import Replica
 from stretto.testing.stage import Stage

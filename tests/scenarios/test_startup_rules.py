@@ -3,7 +3,7 @@
 from acting import MS, later
 from test_begin import blank, made_new
 
-from stretto.core.beginning import Begin, BeginReply
+from stretto.core.bootstrap import Begin, BeginReply
 from stretto.core.node import Ended
 from stretto.core.protocol import BOOTSTRAP
 from stretto.replication.messages import Bootstrap, BootstrapReply

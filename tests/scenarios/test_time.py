@@ -14,7 +14,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import EPOCH_NS
-from stretto.replication.timekeeping import Timekeeper
+from stretto.replication.clocks.cluster_time import Timekeeper
 from stretto.services.service import ServiceMachine
 
 SECOND = 1_000_000_000
@@ -582,7 +582,7 @@ def test_the_next_call_after_a_short_power_cut_is_not_stamped_with_the_time_befo
 @pytest.mark.parametrize("name", all_if_thorough(PROTOCOLS, "adaptive"))
 @pytest.mark.parametrize("down_s", [1.5, 2.2, 3.0])
 def test_a_call_ends_soon_after_a_power_cut_even_if_the_announcement_is_lost(name, down_s, monkeypatch):
-    monkeypatch.setattr("stretto.replication.client.SessionClient.on_other_answer", lambda *_: None)
+    monkeypatch.setattr("stretto.replication.clients.session_client.SessionClient.on_other_answer", lambda *_: None)
     cluster = Cluster(name, durability="disk")
     cluster.call()
     for machine in cluster.replicas:

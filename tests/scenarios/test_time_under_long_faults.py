@@ -13,8 +13,8 @@ from test_time import HOUR_S, SECOND, Cluster
 from kinds import all_if_thorough
 from stretto.core.config import Timeouts
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
+from stretto.replication.clocks.samples import origin_of
 from stretto.replication.messages import Join
-from stretto.replication.readings import origin_of
 
 RARE_HEARTBEATS = Timeouts(
     sync_interval_ms=100,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from acting import MS, open_sessions
 
-from stretto.core.beginning import Beginning
+from stretto.core.bootstrap import Beginning
 from stretto.core.config import Limits
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.unreplicated import UNREPLICATED

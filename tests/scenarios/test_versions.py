@@ -15,7 +15,7 @@ from stretto.core.config import Limits
 from stretto.core.node import Client
 from stretto.core.state_machine import StateMachine
 from stretto.protocols.adaptive import ADAPTIVE
-from stretto.replication.administration import OperatorRequest
+from stretto.replication.clients.admin import OperatorRequest
 from stretto.replication.group import Status
 from stretto.replication.messages import (
     CONFIGURATION,
@@ -32,7 +32,7 @@ from stretto.replication.messages import (
     ViewEntered,
 )
 from stretto.replication.replica import Replica
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing.stage import CLIENT_BASE, InFlight, Stage
 
@@ -724,7 +724,7 @@ def test_an_upgrade_is_stored_by_a_later_checkpoint_if_its_own_was_not_read(monk
     cluster = Cluster("multipaxos", n=1, durable=True)
     assert cluster.call("add", 100) == 100
     with monkeypatch.context() as patch:
-        patch.setattr("stretto.replication.reader.CheckpointReader.begin", lambda self: None)
+        patch.setattr("stretto.replication.recovery.checkpoint_reader.CheckpointReader.begin", lambda self: None)
         cluster.restart(0, Renamed)
         cluster.stage.call(cluster.client, ServiceCodec(Renamed).encode("grow", (1,)))
         cluster.stage.run(300 * MS)

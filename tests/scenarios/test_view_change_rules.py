@@ -16,7 +16,6 @@ from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.protocols.multipaxos.replica import MultiPaxosReplica
 from stretto.protocols.speculative.messages import SpeculativeReply
 from stretto.replication.group import Status
-from stretto.replication.log import chain
 from stretto.replication.messages import (
     CONFIGURATION,
     CheckpointChunk,
@@ -37,6 +36,7 @@ from stretto.replication.messages import (
     ViewBegins,
     ViewEntered,
 )
+from stretto.replication.rsm.log import chain
 from stretto.testing.stage import InFlight, Stage
 
 

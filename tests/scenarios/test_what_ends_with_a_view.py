@@ -16,8 +16,8 @@ from stretto.protocols.adaptive.replica import AdaptiveReplica
 from stretto.protocols.fastpaxos import FASTPAXOS
 from stretto.protocols.fastpaxos.fast_path import Accepted
 from stretto.protocols.fastpaxos.replica import FastPaxosReplica
-from stretto.replication import leader_log
 from stretto.replication.group import Status
+from stretto.replication.leader import log_replication
 from stretto.replication.messages import Heartbeat, Prepare, PrepareOk, Request
 from stretto.replication.part import Part
 from stretto.replication.replica import Replica
@@ -105,7 +105,7 @@ def test_an_acknowledgement_of_entries_that_the_leader_lacks_is_ignored() -> Non
 
 
 def test_no_more_early_prepares_are_kept_than_there_is_room_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_log, "MAX_OUT_OF_ORDER", 2)
+    monkeypatch.setattr(log_replication, "MAX_OUT_OF_ORDER", 2)
     _, (_, _, r2), _ = begin(1)
     for first in range(100, 110):
         r2.on_message(0, Prepare(r2.group.incarnations, 0, first, b"?" * 16, [], 0, True))

@@ -28,10 +28,10 @@ from stretto import NotPermitted, OutcomeUnknown
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import ClusterConfig, Member, Timeouts
 from stretto.core.roles import Role
-from stretto.runtime import upkeep
-from stretto.runtime.addresses import endpoint_of
-from stretto.runtime.batching import Datagram, send_many
-from stretto.runtime.client_host import ClientHost
+from stretto.runtime.host import network_monitor
+from stretto.runtime.host.client_host import ClientHost
+from stretto.runtime.net.addresses import endpoint_of
+from stretto.runtime.net.mmsg import Datagram, send_many
 from stretto.security.keys import Ring, client_key, new_ring, revoked, rotated, write_keys
 from waiting import wait_for
 
@@ -55,7 +55,7 @@ class Sealed:
         write_keys(self.file, self.ring)
         self.config = local_config(3, protocol="adaptive", keys=str(self.file))
         # Keys are read again sooner than usual, so that the tests need not wait.
-        self.processes = Processes(self.config, folder, partial(setattr, upkeep, "_LOOKUPS_NS", SOON_NS))
+        self.processes = Processes(self.config, folder, partial(setattr, network_monitor, "_LOOKUPS_NS", SOON_NS))
         self.sent: list[Datagram] = []
 
     def use(self, ring: Ring) -> None:
@@ -222,7 +222,7 @@ class Translator:
 @pytest.mark.thorough
 def test_keys_are_replaced_and_revoked_while_clients_call(sealed: Sealed, monkeypatch: pytest.MonkeyPatch) -> None:
     """No call fails during a rotation, in which clients get new keys. A revoked one is not heard any more."""
-    monkeypatch.setattr(upkeep, "_LOOKUPS_NS", SOON_NS)
+    monkeypatch.setattr(network_monitor, "_LOOKUPS_NS", SOON_NS)
     failures: list[BaseException] = []
     ends = threading.Event()
     names = ("one", "two")

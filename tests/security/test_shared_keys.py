@@ -5,7 +5,7 @@ import pytest
 
 from hosting import local_config
 from stretto.core.errors import ClusterUnavailable
-from stretto.runtime import metrics
+from stretto.runtime.admin import metrics
 from stretto.security.keys import new_ring, write_keys
 
 

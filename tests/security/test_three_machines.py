@@ -16,7 +16,7 @@ from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member, Multicast, Timeouts
 from stretto.core.errors import ConfigurationError
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 
 GROUP, PORT = "239.83.84.1", 7_100
 

@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from stretto.services import containers, ordered, parted
+from stretto.services import containers, sharded_dict, sorted_keys
 from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
-from stretto.services.journal import Container, Journal, roll_back
 from stretto.services.service import Service
+from stretto.services.undo_log import Container, Journal, roll_back
 
 Step = tuple[str, tuple[Any, ...]]
 
@@ -155,8 +155,8 @@ def test_sorted_map_reads_in_order(content: dict[bytes, int], start: bytes, stop
 @pytest.mark.parametrize("seed", range(3))
 def test_a_large_map_is_in_parts(kind: Any, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also where the keys have equal lowest bits, and where an operation is undone during which the parts were divided."""
-    monkeypatch.setattr(parted, "PART", 4)
-    monkeypatch.setattr(parted, "LARGE", 8)
+    monkeypatch.setattr(sharded_dict, "PART", 4)
+    monkeypatch.setattr(sharded_dict, "LARGE", 8)
     monkeypatch.setattr(containers, "LARGE", 8)
     random = Random(seed)
     container, journal = attached(kind[int, int]())
@@ -191,9 +191,9 @@ def test_a_large_map_is_in_parts(kind: Any, seed: int, monkeypatch: pytest.Monke
 
 
 def test_equal_hashes_do_not_divide_a_dict_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(parted, "PART", 1)
-    monkeypatch.setattr(parted, "_MAX_PARTS", 64)
-    items = parted.PartedDict({})
+    monkeypatch.setattr(sharded_dict, "PART", 1)
+    monkeypatch.setattr(sharded_dict, "_MAX_PARTS", 64)
+    items = sharded_dict.PartedDict({})
     for number in range(5):
         items[number * (2**61 - 1)] = number
     assert len(items) == 5
@@ -218,7 +218,7 @@ def outcome(call: Callable[[], Any]) -> Any:
 @pytest.mark.parametrize("bound", [("b", None), ("b", float("nan")), ("b", "1"), "b", ["b"], 5, ("b",), (), ("b", 2.5), ("b", 9, "more")])
 def test_a_mistaken_bound_is_found_out_whatever_led_to_the_keys(bound: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A search that compares it with few keys may not notice it; so replicas had different results."""
-    monkeypatch.setattr(ordered, "_MOST", 4)
+    monkeypatch.setattr(sorted_keys, "_MOST", 4)
     (one, _), (other, _) = (attached(SortedSet[tuple[str, int]]()) for _ in range(2))
     mapping, _ = attached(SortedMap[tuple[str, Annotated[int, msgspec.Meta(ge=0)]], int]())
     members = [(name, number) for name in "abc" for number in range(20)]
@@ -239,10 +239,10 @@ def test_a_mistaken_bound_is_found_out_whatever_led_to_the_keys(bound: Any, monk
 
 @pytest.mark.parametrize("seed", range(5))
 def test_ordered_keys_over_many_chunks(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ordered, "_MOST", 4)
+    monkeypatch.setattr(sorted_keys, "_MOST", 4)
     random = Random(seed)
     plain = list(range(0, 60, 3))
-    keys = ordered.OrderedKeys(plain)
+    keys = sorted_keys.OrderedKeys(plain)
     for turn in range(600):
         key = random.randrange(60)
         if key not in plain and random.random() < (0.8 if turn % 200 < 100 else 0.2):
@@ -267,7 +267,7 @@ def test_ordered_keys_over_many_chunks(seed: int, monkeypatch: pytest.MonkeyPatc
         check_chunks(keys)
 
 
-def check_chunks(keys: ordered.OrderedKeys) -> None:
+def check_chunks(keys: sorted_keys.OrderedKeys) -> None:
     """The invariant that the class states."""
     chunks, bounds = keys._chunks, keys._bounds
     assert chunks == [[]] or all(0 < len(chunk) <= 4 for chunk in chunks)
@@ -422,7 +422,7 @@ def test_a_container_belongs_to_one_service():
 
 @pytest.mark.parametrize("count", [3, 4, 5])
 def test_a_huge_limit_has_one_outcome_whatever_led_to_the_keys(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ordered, "_MOST", 4)
+    monkeypatch.setattr(sorted_keys, "_MOST", 4)
     grown, _ = attached(SortedSet[int]())
     for member in range(count):
         grown.add(member)
@@ -448,7 +448,7 @@ def test_a_list_may_be_extended_by_itself() -> None:
 
 @pytest.mark.parametrize("size", [0, 1, 40])
 def test_count_is_the_length_of_the_range(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ordered, "_MOST", 4)
+    monkeypatch.setattr(sorted_keys, "_MOST", 4)
     (mapping, _), (members, _) = attached(SortedMap[int, int]()), attached(SortedSet[int]())
     keys = Random(size).sample(range(50), size)
     for key in keys:

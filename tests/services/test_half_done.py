@@ -9,20 +9,20 @@ from itertools import count
 
 import pytest
 
-from stretto.services import containers, ordered, parted
+from stretto.services import containers, sharded_dict, sorted_keys
 from stretto.services.containers import List, Map, SortedMap, SortedSet
-from stretto.services.journal import roll_back
 from stretto.services.service import Service
+from stretto.services.undo_log import roll_back
 
 KEYS, NEW_KEYS = range(0, 16, 2), range(1, 21, 2)
 
 
 @pytest.fixture(autouse=True)
 def small_chunks_and_parts(monkeypatch):
-    monkeypatch.setattr(ordered, "_MOST", 4)
-    monkeypatch.setattr(parted, "PART", 4)
-    monkeypatch.setattr(parted, "_WAYS", 2)
-    for module in (containers, parted):
+    monkeypatch.setattr(sorted_keys, "_MOST", 4)
+    monkeypatch.setattr(sharded_dict, "PART", 4)
+    monkeypatch.setattr(sharded_dict, "_WAYS", 2)
+    for module in (containers, sharded_dict):
         monkeypatch.setattr(module, "LARGE", 2)
 
 

@@ -11,7 +11,7 @@ import stretto
 import stretto.transactions
 from stretto import Cell, Service, operation
 from stretto.core.config import Limits
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 from stretto.services.service import ServiceMachine
 
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from stretto import ApplicationError, Cell, Map, NotActive, OperationFailed, Service, operation, query
-from stretto.services.combining import combine
+from stretto.services.combine import combine
 from stretto.services.service import ServiceCodec, ServiceMachine, newest
 from stretto.testing import local
 

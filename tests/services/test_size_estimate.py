@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from stretto import Cell, List, Map, SortedMap, SortedSet
-from stretto.services.parted import LARGE
+from stretto.services.sharded_dict import LARGE
 from stretto.services.sizes import SizeEstimate
 
 VALUES = [bytes([number]) * 10_000 for number in range(100)]

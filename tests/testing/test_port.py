@@ -10,7 +10,7 @@ from stretto.core.config import ClusterConfig, Member
 from stretto.core.protocol import BOOTSTRAP, Start
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.unreplicated.replica import Server
-from stretto.replication.client import LeaderClient
+from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.messages import OPEN_SESSION, Bootstrap, Reply, Request, StartView
 from stretto.replication.records import Committed, Known, Outcome
 from stretto.testing import RecordingPort

@@ -10,7 +10,7 @@ import pytest
 
 import stretto
 from stretto.cli.main import run
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 from stretto.transactions import Store
 
 PAGE = (Path(__file__).parents[2] / "docs" / "transactions.md").read_text(encoding="utf-8")

@@ -10,7 +10,7 @@ import pytest
 from local_groups import World
 from stretto.core.errors import RequestTimeout
 from stretto.lab.verify.anomalies import Anomaly
-from stretto.services.combining import combine
+from stretto.services.combine import combine
 from stretto.services.service import operation, query
 from stretto.transactions import TransactionalStore
 from stretto.transactions.directory import Directory

@@ -15,7 +15,7 @@ from stretto.batteries.locks import HeldLock, Holder, LockLost, Locks, NotLocked
 from stretto.batteries.queues import Job, JobLost, NoJob, Queues, take, take_async
 from stretto.batteries.rates import RateLimits
 from stretto.batteries.records import Record, Records, WrongVersion
-from stretto.batteries.watching import changes_of, watch, watch_async
+from stretto.batteries.watches import changes_of, watch, watch_async
 
 __all__ = [
     "AsyncIds",

@@ -13,7 +13,7 @@ import os
 import threading
 from weakref import WeakValueDictionary
 
-from stretto.batteries.renewing import Origin, origin_of, origin_of_async
+from stretto.batteries.keepalive import Origin, origin_of, origin_of_async
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError

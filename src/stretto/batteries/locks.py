@@ -33,11 +33,11 @@ from typing import TypeVar
 import msgspec
 
 from stretto.batteries.blocks import block
-from stretto.batteries.renewing import Origin, grantor, milliseconds, origin_of, origin_of_async, renewing, renewing_async
+from stretto.batteries.keepalive import Origin, grantor, milliseconds, origin_of, origin_of_async, renewing, renewing_async
 from stretto.batteries.returning import unless_cancelled
 from stretto.batteries.sweeping import EVERY, sweep
 from stretto.batteries.waiting import AsyncWait, Wait
-from stretto.batteries.watching import changes_of
+from stretto.batteries.watches import changes_of
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.core.errors import ApplicationError, ClusterReset, StrettoError

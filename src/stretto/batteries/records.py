@@ -11,7 +11,7 @@ from __future__ import annotations
 import msgspec
 
 from stretto.batteries.sweeping import EVERY, sweep
-from stretto.batteries.watching import changes_of
+from stretto.batteries.watches import changes_of
 from stretto.core.errors import ApplicationError
 from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query

@@ -18,7 +18,7 @@ from stretto.checkup.measuring import measure_links, measure_sync
 from stretto.checkup.responder import answering
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterUnavailable, ConfigurationError
-from stretto.runtime.metrics import fetch_metrics
+from stretto.runtime.admin.metrics import fetch_metrics
 
 A = TypeVar("A")
 R = TypeVar("R")

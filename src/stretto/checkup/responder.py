@@ -14,8 +14,8 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address, Message, Port
 from stretto.replication.messages import COMMON_MESSAGES, GetTime, TimeReply
-from stretto.runtime.host import NodeHost
-from stretto.runtime.sockets import open_member_sockets
+from stretto.runtime.host.node_host import NodeHost
+from stretto.runtime.net.sockets import open_member_sockets
 
 
 class Responder:

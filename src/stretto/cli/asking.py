@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from stretto.core.config import ClusterConfig
-    from stretto.replication.administration import Question, Reply
+    from stretto.replication.clients.admin import Question, Reply
 
 
 def load_present(config_file: Path, *, must_answer: bool = True) -> ClusterConfig:
@@ -22,8 +22,8 @@ def load_present(config_file: Path, *, must_answer: bool = True) -> ClusterConfi
     If none of them answers, raises ClusterUnavailable, or returns what the file says. Raises ConfigurationError.
     """
     from stretto.core.config import load_config
-    from stretto.runtime.inquiry import present_members
-    from stretto.runtime.status import ask_members
+    from stretto.runtime.admin.discovery import present_members
+    from stretto.runtime.admin.status import ask_members
 
     config = load_config(config_file)
     try:
@@ -46,7 +46,7 @@ def refuse_other_members(config_file: Path, config: ClusterConfig) -> None:
 
     A command would count or change the wrong members.
     """
-    from stretto.runtime.inquiry import names_other_members, why_to_call_neither
+    from stretto.runtime.admin.discovery import names_other_members, why_to_call_neither
 
     if reason := why_to_call_neither(config):
         raise ConfigurationError(reason, file=config_file)
@@ -57,7 +57,7 @@ def refuse_other_members(config_file: Path, config: ClusterConfig) -> None:
 
 def await_client_network(config: ClusterConfig, host: str) -> None:
     """Wait until this machine has the address `host`, and a way to the cluster; after it was started, that may take a while."""
-    from stretto.runtime.sockets import await_network, check_is_ours, open_client_sockets
+    from stretto.runtime.net.sockets import await_network, check_is_ours, open_client_sockets
 
     def attempt() -> None:
         check_is_ours(host, "--listen")
@@ -69,10 +69,10 @@ def await_client_network(config: ClusterConfig, host: str) -> None:
 async def ask_leader(config: ClusterConfig, ask: Callable[[int], Question], reply: type[Reply], timeout_s: float) -> Reply:
     """Ask the question that `ask` makes with a nonce, until the leader answers. Raises ClusterUnavailable if it does not in time."""
     from stretto.catalog import protocol_for
-    from stretto.replication.administration import OperatorRequest
-    from stretto.runtime.host import NodeHost
-    from stretto.runtime.sockets import open_client_sockets
-    from stretto.runtime.status import former_leaders
+    from stretto.replication.clients.admin import OperatorRequest
+    from stretto.runtime.admin.status import former_leaders
+    from stretto.runtime.host.node_host import NodeHost
+    from stretto.runtime.net.sockets import open_client_sockets
 
     loop, passed_over = asyncio.get_running_loop(), former_leaders(config)
     answered: asyncio.Future[Reply] = loop.create_future()

@@ -29,7 +29,7 @@ class _MembersChanged(ClusterUnavailable):
 
 def choose_source(config_file: Path, observer: Place | None) -> tuple[ClusterConfig, int, int, bytes]:
     """The configuration with the present members, and what `_wait_until_committed` returns for them. Raises StrettoError."""
-    from stretto.runtime.metrics import require_admin
+    from stretto.runtime.admin.metrics import require_admin
 
     config = load_present(config_file)
     require_admin(config, "copy the state")
@@ -46,7 +46,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
     With an `observer`, that has it too. Only the latest epoch counts: replicas that have missed the end of an earlier one know nothing of
     the calls since.
     """
-    from stretto.runtime.metrics import fetch_metrics
+    from stretto.runtime.admin.metrics import fetch_metrics
 
     target: int | None = None
     epoch = config.epoch_number
@@ -85,8 +85,8 @@ def _last_position(metrics: dict[str, Any]) -> int:
 
 def _in_service(config: ClusterConfig) -> _Answers:
     """Ask the replicas. Returns those that are in service in the life of a majority."""
-    from stretto.runtime.inquiry import majority_life
-    from stretto.runtime.metrics import metrics_or_none
+    from stretto.runtime.admin.discovery import majority_life
+    from stretto.runtime.admin.metrics import metrics_or_none
 
     known = {index: metrics for index in range(config.n) if (metrics := metrics_or_none(config, index)) and metrics["in_service"]}
     life = majority_life(config, known.values())
@@ -98,7 +98,7 @@ def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:
 
     A replica counts only under its own index: an outdated record of another's name may lead to it too.
     """
-    from stretto.runtime.inquiry import members_in
+    from stretto.runtime.admin.discovery import members_in
 
     epoch = config.epoch_number
     named = {index: members for index, metrics in known.items() if (members := members_in(metrics)) is not None}
@@ -115,8 +115,8 @@ def _most_advanced(config: ClusterConfig, known: _Answers) -> _Answers:
     Every majority has each call that has returned, and a replica that is cut off may have entries that are never committed. A member that
     lacks the state with which its epoch began is in no majority.
     """
-    from stretto.runtime.inquiry import lacks_beginning, members_in
-    from stretto.runtime.metrics import is_normal
+    from stretto.runtime.admin.discovery import lacks_beginning, members_in
+    from stretto.runtime.admin.metrics import is_normal
 
     began = max((members.position for members in map(members_in, known.values()) if members is not None), default=0)
     counting = [

@@ -34,8 +34,8 @@ def command(config_file: Path, data: Path | None, serve: bool, as_json: bool) ->
     from stretto.checkup import check
     from stretto.checkup.findings import exchange_ms
     from stretto.core.config import load_config
-    from stretto.runtime.kernel_clock import clock_error_ms
-    from stretto.runtime.status import ask_members, one_round_trip_share, round_trip_line
+    from stretto.runtime.admin.status import ask_members, one_round_trip_share, round_trip_line
+    from stretto.runtime.system.kernel_clock import clock_error_ms
 
     config = load_config(config_file) if serve else load_present(config_file, must_answer=False)
     protocol_for(config)

@@ -55,7 +55,7 @@ def init(
     """Write a configuration for a cluster on the loopback address, on free ports."""
     from stretto import catalog
     from stretto.cli.redis_clusters import redis_config
-    from stretto.runtime.local_cluster import LocalCluster, loopback_config
+    from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
     sequencers = catalog.protocol(protocol).usual_sequencers
     if redis:
@@ -103,7 +103,7 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
     Replicas that died recover from the others. With durability "disk", every replica restarts from its data.
     """
     from stretto.cli.backup import backup_for
-    from stretto.runtime.local_cluster import LocalCluster
+    from stretto.runtime.local.cluster import LocalCluster
 
     cluster = LocalCluster(directory)
     _check(cluster.config)
@@ -126,7 +126,7 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
 @directory_argument
 def down(directory: Path) -> None:
     """End all replicas and sequencers. What they have in memory is lost; logs, configuration and data on disk stay."""
-    from stretto.runtime.local_cluster import LocalCluster
+    from stretto.runtime.local.cluster import LocalCluster
 
     cluster = LocalCluster(directory)
     with progress_line(start="waiting for the replicas to stop"):
@@ -143,9 +143,9 @@ def down(directory: Path) -> None:
 @json_option
 def status(directory: Path, watch: bool, as_json: bool) -> int:
     """Show what stretto status shows, and the processes. Exit status 1 unless all of them serve, and calls complete."""
-    from stretto.runtime.local_cluster import LocalCluster
-    from stretto.runtime.local_members import with_latest_members
-    from stretto.runtime.status import ask_present_members
+    from stretto.runtime.admin.status import ask_present_members
+    from stretto.runtime.local.cluster import LocalCluster
+    from stretto.runtime.local.members import with_latest_members
 
     def ask() -> tuple[ClusterConfig, list[dict[str, Any]]]:
         cluster = LocalCluster(directory)  # its file has other members after a change

@@ -10,7 +10,7 @@ from rich.console import ConsoleOptions, RenderableType
 from rich.segment import Segment
 from rich.text import Text
 
-from stretto.core.text import escape_controls
+from stretto.core.text_files import escape_controls
 
 _PIPE_WIDTH = 180
 

@@ -36,9 +36,9 @@ async def copy_state(
 ) -> None:
     from msgspec.structs import replace
 
-    from stretto.replication.copying import Copying
-    from stretto.runtime.host import NodeHost
-    from stretto.runtime.sockets import open_client_sockets
+    from stretto.replication.clients.backup import Copying
+    from stretto.runtime.host.node_host import NodeHost
+    from stretto.runtime.net.sockets import open_client_sockets
 
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[None] = loop.create_future()

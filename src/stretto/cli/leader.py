@@ -89,6 +89,6 @@ def _wait_for(config: ClusterConfig, view: int, timeout_s: float) -> tuple[int, 
 
 
 def _replicas(config: ClusterConfig) -> list[dict[str, Any]]:
-    from stretto.runtime.status import ask_members, described
+    from stretto.runtime.admin.status import ask_members, described
 
     return described(config, ask_members(config))[: config.n]

@@ -68,7 +68,7 @@ def verify(directory: Path, as_json: bool) -> int:
     A torn end is what a crash leaves of a burst that was not acknowledged (or, while the replica runs, one that is being written). Exit
     status 1 if anything is corrupt.
     """
-    from stretto.runtime.disk import check_trust
+    from stretto.runtime.datadir.disk import check_trust
     from stretto.storage.files import REPAIR, Corrupt
 
     try:
@@ -95,7 +95,7 @@ def verify(directory: Path, as_json: bool) -> int:
 
 def read_directory(directory: Path) -> tuple[ReadableFiles, list[File]]:
     """The current files. If a running replica removes some while they are read, they are read again."""
-    from stretto.runtime.files import ReadOnlyDirectory
+    from stretto.runtime.datadir.files import ReadOnlyDirectory
     from stretto.storage.contents import read_contents
     from stretto.storage.files import Corrupt
 
@@ -130,7 +130,7 @@ def check_epoch_file(directory: Path, records: list[Any]) -> None:
     Records of later epochs do not name the life, and the names of sessions depend on it.
     """
     from stretto.replication.records import EpochBegan
-    from stretto.runtime.epochs import EPOCH, read_epoch
+    from stretto.runtime.datadir.epoch_file import EPOCH, read_epoch
 
     if read_epoch(directory) is None and any(isinstance(record, EpochBegan) for record in records):
         raise ConfigurationError(f"lacks the file {EPOCH}, without which its log cannot be executed; put it back", file=directory)
@@ -148,7 +148,7 @@ class Entered(NamedTuple):
 
 def last_entered(records: list[Any]) -> Entered:
     """The last view that these records have entered. A view or an epoch that was only begun has not brought its log yet."""
-    from stretto.replication.first_format import FirstStartView
+    from stretto.replication.legacy_records import FirstStartView
     from stretto.replication.messages import StartView
     from stretto.replication.records import EpochBegan
 
@@ -171,7 +171,7 @@ class Positions(NamedTuple):
 
     def after(self, records: list[Any]) -> Positions:
         """The positions once these records, of any format, have followed."""
-        from stretto.replication.first_format import FirstCheckpoint, FirstRequest
+        from stretto.replication.legacy_records import FirstCheckpoint, FirstRequest
         from stretto.replication.messages import Request, StartView, StoredChunk
         from stretto.replication.records import Committed, EpochBegan, Matched, RolledBack
 

@@ -94,7 +94,7 @@ def run(arguments: list[str]) -> int:
 
 def main() -> None:
     """What the installed script calls."""
-    from stretto.runtime.threads import notice_failed_starts
+    from stretto.runtime.system.threads import notice_failed_starts
 
     notice_failed_starts()
     # A service of one's own is found in the directory where the command is run, as with `python -m`.

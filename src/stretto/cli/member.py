@@ -79,8 +79,8 @@ def show(config_file: Path, write: bool, as_json: bool) -> None:
 
 def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]:
     """By place, what is known of the members and observers that may not have the state."""
-    from stretto.runtime.inquiry import lacks_beginning
-    from stretto.runtime.status import DOING, ask_members, ask_observers
+    from stretto.runtime.admin.discovery import lacks_beginning
+    from stretto.runtime.admin.status import DOING, ask_members, ask_observers
 
     members, lacking = ask_members(config), {}
     for member in members[: config.n]:
@@ -155,7 +155,7 @@ def _require_member(config: ClusterConfig, place: Place) -> None:
 def _present(config_file: Path) -> tuple[ClusterConfig, list[str]]:
     """The configuration with the members that the cluster has now, and who waits to become one."""
     from stretto.core.config import load_config
-    from stretto.runtime.inquiry import present_members
+    from stretto.runtime.admin.discovery import present_members
 
     config, joining = present_members(written := load_config(config_file))
     if config.epoch == written.epoch:
@@ -176,7 +176,7 @@ def _change(
 
     from stretto.catalog import protocol_for
     from stretto.core.config import Member
-    from stretto.runtime.inquiry import present_members
+    from stretto.runtime.admin.discovery import present_members
 
     if protocol_for(config).observer is None:
         raise click.UsageError(
@@ -240,9 +240,9 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
 
     Raises StrettoError; that is ClusterUnavailable if a leader may have obeyed, or obey yet.
     """
-    from stretto.replication.administration import IN_DOUBT
+    from stretto.replication.clients.admin import IN_DOUBT
     from stretto.replication.messages import Reconfigure, ReconfigureReply
-    from stretto.runtime.status import ask_members
+    from stretto.runtime.admin.status import ask_members
 
     question = partial(Reconfigure, epoch=config.epoch_number, replicas=places)
     reason = "a member that stays did not confirm it in time: see stretto status, or raise view_change_timeout_ms for slow disks or links"
@@ -275,7 +275,7 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
 
 def _refuse_moved_members(config: ClusterConfig, members: Sequence[dict[str, Any]], wanted: Sequence[Place]) -> None:
     """Raise StrettoError if a member that is to stay runs at an unlisted address. It would believe that it was removed."""
-    from stretto.runtime.status import heard_elsewhere
+    from stretto.runtime.admin.status import heard_elsewhere
 
     for index, place in heard_elsewhere(members).items():
         if config.places[index] in wanted:
@@ -299,8 +299,8 @@ def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[dict[str, Any
 
 def _of_other_lives(config: ClusterConfig, new: Sequence[Place], lives: set[str]) -> list[str]:
     """The new members that have observed none of the members' `lives`. They would end as soon as they noticed."""
-    from stretto.runtime.metrics import metrics_or_none
-    from stretto.runtime.threads import side_by_side
+    from stretto.runtime.admin.metrics import metrics_or_none
+    from stretto.runtime.system.threads import side_by_side
 
     said = side_by_side(lambda index: metrics_or_none(config.observed_at(new[index]), 0) or {}, range(len(new)))
     return [_text(place) for place, metrics in zip(new, said, strict=True) if metrics.get("life", "") not in {"", *lives}]
@@ -308,7 +308,7 @@ def _of_other_lives(config: ClusterConfig, new: Sequence[Place], lives: set[str]
 
 def _held_up(config: ClusterConfig, places: Sequence[Place]) -> str:
     """What the new members among `places` say that they wait for. The leader does not hear one whose disk is full."""
-    from stretto.runtime.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import metrics_or_none
 
     said = {place: (metrics_or_none(config.observed_at(place), 0) or {}).get("busy") for place in places if place not in config.places}
     return "; ".join(f"the process at {_text(place)} is {busy['with']}" for place, busy in said.items() if busy)
@@ -330,7 +330,7 @@ def _await_state(config: ClusterConfig, new: Sequence[str], timeout_s: float) ->
 async def _call_nothing(config: ClusterConfig, timeout_s: float) -> bytes | StrettoError:
     """Make a call that changes nothing. It completes only with a majority of the members, and each of those has the state."""
     from stretto.catalog import protocol_for
-    from stretto.runtime.client_host import ClientHost
+    from stretto.runtime.host.client_host import ClientHost
 
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[bytes | StrettoError] = loop.create_future()
@@ -347,9 +347,9 @@ def _write_after_a_call(config_file: Path, config: ClusterConfig, timeout_s: flo
 
     With the new file, a replica whose directory lacks the new epoch waits for one that has it. After a call, a majority has it.
     """
+    from stretto.core.atomic_write import replace_file
     from stretto.core.errors import ConfigurationError
-    from stretto.core.replacing import replace_file
-    from stretto.core.text import read_text
+    from stretto.core.text_files import read_text
 
     members = ", ".join(map(_text, config.places))
     if isinstance(asyncio.run(_call_nothing(config, timeout_s)), StrettoError):

@@ -17,8 +17,8 @@ import msgspec
 from stretto.catalog import protocol_of_data, service, service_class
 from stretto.core.config import ClusterConfig
 from stretto.moved import names_of
-from stretto.replication.first_format import FIRST_RECORDS, FirstCluster, converted
-from stretto.runtime.files import DirectoryFiles
+from stretto.replication.legacy_records import FIRST_RECORDS, FirstCluster, converted
+from stretto.runtime.datadir.files import DirectoryFiles
 from stretto.services.service import Service
 from stretto.storage.contents import File, is_data_file, read_contents
 from stretto.storage.files import Corrupt, ReadableFiles

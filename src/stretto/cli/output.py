@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from stretto.core.errors import ConfigurationError
-from stretto.core.text import escape_controls
+from stretto.core.text_files import escape_controls
 
 if TYPE_CHECKING:
     from rich.text import Text

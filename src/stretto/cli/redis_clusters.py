@@ -21,7 +21,7 @@ def redis_config(
 ) -> ClusterConfig:
     """A configuration for replicas of a Redis on this machine, on free ports. Raises ConfigurationError if the values are invalid."""
     from stretto.catalog import protocol as protocol_of
-    from stretto.runtime.local_cluster import loopback_config
+    from stretto.runtime.local.cluster import loopback_config
 
     import_module("stretto.redis.store")  # if a package is missing, fail before anything is written
     sequencers = protocol_of(protocol).usual_sequencers

@@ -10,7 +10,7 @@ import click
 from stretto.cli.options import MemberPlace, config_option
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.membership import Place
-from stretto.runtime.hangup import surviving_hangups
+from stretto.runtime.system.sighup import surviving_hangups
 
 
 @click.command()
@@ -42,8 +42,8 @@ def command(
     from stretto.cli.backup import backup_reader
     from stretto.cli.old_data import convert
     from stretto.core.config import load_config
-    from stretto.replication.resumption import OTHER_LIFE
-    from stretto.runtime.replica import run_replica
+    from stretto.replication.recovery.stale_disk import OTHER_LIFE
+    from stretto.runtime.server.replica import run_replica
 
     config = load_config(config_file)
     if (index is None) is (at is None):

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
     from stretto.core.membership import Place
     from stretto.core.node import Message
-    from stretto.replication.survivors import Survivor
-    from stretto.runtime.epochs import LastEpoch
+    from stretto.replication.recovery.rescue import Survivor
+    from stretto.runtime.datadir.epoch_file import LastEpoch
 
 
 class Rescued(NamedTuple):
@@ -37,7 +37,7 @@ def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, resc
     """Copy each source by `rescue`, and keep the best copy as `file`. Raises ConfigurationError if their logs cannot be compared."""
     from stretto.replication.messages import Request, StoredChunk
     from stretto.replication.records import Committed, RolledBack
-    from stretto.replication.survivors import Survivor, best, log_of
+    from stretto.replication.recovery.rescue import Survivor, best, log_of
     from stretto.storage.backup import read_header, read_records, write
 
     if len(sources) == 1:
@@ -65,7 +65,7 @@ def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, resc
 def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -> list[Survivor]:
     """These survivors, each given with its life, in one history. Raises ConfigurationError if they have none in common."""
     from stretto.cli.old_data import former_digests
-    from stretto.replication.first_format import is_converted
+    from stretto.replication.legacy_records import is_converted
 
     if len({life for life, _ in logs}) == 1:
         return [survivor for _, survivor in logs]
@@ -81,9 +81,9 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
     from msgspec.structs import replace
 
     from stretto.core.config import Epoch, Member
-    from stretto.core.http import host_and_port
-    from stretto.runtime.addresses import endpoint_of, member_endpoint
-    from stretto.runtime.metrics import ask, metrics_or_none
+    from stretto.core.config_http import host_and_port
+    from stretto.runtime.admin.metrics import ask, metrics_or_none
+    from stretto.runtime.net.addresses import endpoint_of, member_endpoint
 
     if (metrics_or_none(observed := config.observed_at(place), 0) or {}).get("status") == "observer":  # also at a member's place
         return observed
@@ -102,8 +102,8 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
 def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     """Copy all that the replica at `place` has into `file`."""
     from stretto.catalog import protocol_for
-    from stretto.runtime.inquiry import lacks_beginning
-    from stretto.runtime.metrics import fetch_metrics, require_admin
+    from stretto.runtime.admin.discovery import lacks_beginning
+    from stretto.runtime.admin.metrics import fetch_metrics, require_admin
     from stretto.storage.backup import BackupWriter
 
     require_admin(config, "copy the state")
@@ -147,10 +147,10 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     from stretto.cli.old_data import former_digests, records_of_today
     from stretto.replication.group import life_of
     from stretto.replication.records import Known
-    from stretto.replication.resumption import MERELY_OLD
-    from stretto.runtime.disk import check_trust
-    from stretto.runtime.epochs import check_same_cluster, read_epoch
-    from stretto.runtime.files import is_in_use
+    from stretto.replication.recovery.stale_disk import MERELY_OLD
+    from stretto.runtime.datadir.disk import check_trust
+    from stretto.runtime.datadir.epoch_file import check_same_cluster, read_epoch
+    from stretto.runtime.datadir.files import is_in_use
     from stretto.storage.backup import write
     from stretto.storage.files import Corrupt
 

@@ -8,7 +8,7 @@ import click
 
 from stretto.cli.options import config_option
 from stretto.core.errors import ConfigurationError
-from stretto.runtime.hangup import surviving_hangups
+from stretto.runtime.system.sighup import surviving_hangups
 
 
 @click.command()
@@ -23,7 +23,7 @@ def command(config_file: Path, index: int, log: Path | None) -> None:
     """
     from stretto.catalog import protocol_for
     from stretto.core.config import load_config
-    from stretto.runtime.replica import run_sequencer
+    from stretto.runtime.server.replica import run_sequencer
 
     config = load_config(config_file)
     count = len(config.sequencers)

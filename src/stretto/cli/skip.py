@@ -76,7 +76,7 @@ def command(operation: str | None, config_file: Path, timeout: float, as_json: b
 
 def _find(config: ClusterConfig) -> dict[str, Stuck]:
     """The operations that replicas are busy with, by SESSION:NUMBER."""
-    from stretto.runtime.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import metrics_or_none
 
     found: dict[str, Stuck] = {}
     for index in range(config.n):
@@ -110,7 +110,7 @@ def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> s
 
     Raises StrettoError if that does not happen in time.
     """
-    from stretto.runtime.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import metrics_or_none
 
     request = stuck.session, stuck.number
     deadline = time.monotonic() + timeout_s

@@ -39,7 +39,7 @@ def command(config_file: Path, watch: bool, as_json: bool) -> int:
     For each member: its role, its view, how many requests it lags behind, how far its clock is ahead and how wrong it may be, its
     durability, and the active version of the service. Exit status 1 unless all of them serve as one cluster, and calls complete.
     """
-    from stretto.runtime.status import ask_present_members
+    from stretto.runtime.admin.status import ask_present_members
 
     config = load_present(config_file, must_answer=False)
 
@@ -56,7 +56,7 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
     from rich.live import Live
 
     from stretto.cli.console import Console
-    from stretto.runtime.warnings import is_whole, warned
+    from stretto.runtime.admin.health import is_whole, warned
 
     config, members = ask()
     if as_json:
@@ -75,8 +75,8 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
 
 
 def _as_json(config_file: Path, config: ClusterConfig, members: Members) -> dict[str, Any]:
-    from stretto.runtime.status import ask_observers, described, one_round_trip_share
-    from stretto.runtime.warnings import completes_calls, observer_warnings, warned
+    from stretto.runtime.admin.health import completes_calls, observer_warnings, warned
+    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share
 
     shown, found, observers = described(config, members), warned(config, members), ask_observers(config, members)
     return {
@@ -98,9 +98,9 @@ def _drawn(config: ClusterConfig, members: Members, where: str) -> RenderableTyp
     from rich.table import Table
     from rich.text import Text
 
-    from stretto.runtime.metrics import spoken_name
-    from stretto.runtime.status import ask_observers, described, one_round_trip_share, round_trip_line
-    from stretto.runtime.warnings import observer_warnings, warned
+    from stretto.runtime.admin.health import observer_warnings, warned
+    from stretto.runtime.admin.metrics import spoken_name
+    from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share, round_trip_line
 
     table = Table(box=None, header_style="bold", pad_edge=False)
     for title in ("member", where, "role"):

@@ -56,7 +56,7 @@ def command(config_file: Path, without: tuple[int, ...], timeout: float, as_json
 
 def _is_newest(config: ClusterConfig, active: int, members: list[int]) -> bool:
     """Whether the code of none of these members knows a later version than the active one, and they are enough to say so."""
-    from stretto.runtime.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import metrics_or_none
 
     known: dict[str, int] = {}
     for member in members:
@@ -69,7 +69,7 @@ def _wait_until_active(config: ClusterConfig, version: int, timeout_s: float) ->
 
     The change begins the leader's next view. Until a replica serves in that, a failure that it knows of is an earlier one.
     """
-    from stretto.runtime.metrics import is_normal, metrics_or_none
+    from stretto.runtime.admin.metrics import is_normal, metrics_or_none
 
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:

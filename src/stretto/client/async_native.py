@@ -13,13 +13,13 @@ from typing import Any
 from stretto.client.calls import other_life
 from stretto.client.connection import CLOSED, UNUSED_CHECK_S, AsyncConnection, aborted_error, closed_error, running_loop
 from stretto.client.event_client import EventClients, EventFeed, WakeupFeed, source_of
-from stretto.client.late import Observers
+from stretto.client.stale_reads import Observers
 from stretto.client.subscription import AsyncSubscription, Event, Feed, Interest
 from stretto.client.timeouts import at_most
 from stretto.core.errors import ClusterClosed, StrettoError
 from stretto.replication.messages import LateReply
-from stretto.runtime.client_host import ClientHost, ClientState, logger
-from stretto.runtime.forking import inherited
+from stretto.runtime.host.client_host import ClientHost, ClientState, logger
+from stretto.runtime.system.atfork import inherited
 
 _MIN_EARLY_CALLS = 32
 """The fewest calls that are worth a request of their own before the loop iteration ends."""

@@ -20,10 +20,10 @@ from queue import SimpleQueue
 from time import monotonic_ns
 from typing import Any
 
-from stretto.runtime.client_host import ClientHost, ClientState, ReplaceableClient, logger
-from stretto.runtime.failures import Failures, is_own
-from stretto.runtime.shared_loop import SharedLoop, Wakeup
-from stretto.runtime.timers import NEVER, PolledTimers
+from stretto.runtime.host.client_host import ClientHost, ClientState, ReplaceableClient, logger
+from stretto.runtime.system.error_policy import Failures, is_own
+from stretto.runtime.system.shared_loop import SharedLoop, Wakeup
+from stretto.runtime.system.timers import NEVER, PolledTimers
 
 _CHECK_S = 0.5
 """The interval at which the network thread wakes while callers drive, in seconds."""

@@ -14,17 +14,17 @@ from msgspec.structs import replace
 from stretto.client.streams import Batch, Cursor, Streams
 from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, Event, Interest
 from stretto.core.config import ClusterConfig
+from stretto.core.config_http import host_and_port
 from stretto.core.errors import ClusterReset, ConfigurationError, EventsMissed, StrettoError
-from stretto.core.http import host_and_port
 from stretto.core.membership import Membership
 from stretto.core.node import Message
 from stretto.core.protocol import ProtocolDefinition
-from stretto.replication.wait_queues import Waiter
-from stretto.runtime.client_host import ClientHost
-from stretto.runtime.host import NodeHost
-from stretto.runtime.names import Names
-from stretto.runtime.sockets import open_client_sockets
-from stretto.services.threads import on_own_stack
+from stretto.replication.reads.wait_queues import Waiter
+from stretto.runtime.host.client_host import ClientHost
+from stretto.runtime.host.node_host import NodeHost
+from stretto.runtime.net.resolver import Names
+from stretto.runtime.net.sockets import open_client_sockets
+from stretto.services.deep_stack import on_own_stack
 
 _LINGER_S = 2.0
 """How long a connection keeps these sockets after its last subscription has ended, in seconds."""

@@ -18,8 +18,8 @@ from stretto.client.subscription import Event, Feed, Interest, Subscription
 from stretto.client.waiter import StartedCall
 from stretto.core.errors import ClusterClosed, ClusterUnavailable, StrettoError
 from stretto.replication.messages import LateReply
-from stretto.runtime.client_host import ClientState, logger
-from stretto.runtime.shared_loop import SharedLoop
+from stretto.runtime.host.client_host import ClientState, logger
+from stretto.runtime.system.shared_loop import SharedLoop
 
 R = TypeVar("R")
 

@@ -13,12 +13,12 @@ from stretto.client.calls import other_life
 from stretto.client.connection import CLOSED, UNUSED_CHECK_S, closed_error
 from stretto.client.driver import Driver
 from stretto.client.event_client import EventClient, EventClients, Source
-from stretto.client.late import Observers
+from stretto.client.stale_reads import Observers
 from stretto.client.subscription import Subscription
 from stretto.core.errors import ClusterUnavailable, StrettoError
 from stretto.core.node import Done
-from stretto.runtime.client_host import ClientState
-from stretto.runtime.shared_loop import SharedLoop
+from stretto.runtime.host.client_host import ClientState
+from stretto.runtime.system.shared_loop import SharedLoop
 
 _LAST_ITERATIONS = 3
 """The loop iterations in which closed transports and cancelled tasks finish."""

@@ -17,9 +17,9 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import EventsMissed, StrettoError
 from stretto.core.membership import Membership
 from stretto.core.node import Address, Port
+from stretto.replication.clients.subscriber import Subscriber
 from stretto.replication.messages import MadeEvents, NewEpoch, Published, Subscribe, WaitingReply
-from stretto.replication.subscribing import Subscriber
-from stretto.replication.wait_queues import WaitQueueClient
+from stretto.replication.reads.wait_queues import WaitQueueClient
 
 _MAX_TOPIC_BYTES = 1_000
 """The size of a merged stream's topics. Every request repeats them, and should fit into a datagram."""

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from stretto.client.waiter import Changes, Look
 from stretto.core.errors import StrettoError
-from stretto.runtime.shared_loop import SharedLoop
+from stretto.runtime.system.shared_loop import SharedLoop
 
 _MOST_WAITING = 10_000
 """The number of events that may be queued for the program before the subscription stops fetching."""

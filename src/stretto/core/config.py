@@ -35,12 +35,12 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, get_args
 
 import msgspec
 
+from stretto.core.config_http import Http
+from stretto.core.config_rules import fitted
 from stretto.core.errors import ConfigurationError
 from stretto.core.framing import CLUSTER_BYTES
-from stretto.core.http import Http
 from stretto.core.membership import Membership, Place
-from stretto.core.relations import fitted
-from stretto.core.text import read_text
+from stretto.core.text_files import read_text
 from stretto.moved import SETTINGS, functions_of
 
 DEFAULT_PROTOCOL = "adaptive"

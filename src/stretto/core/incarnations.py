@@ -1,6 +1,6 @@
 """Incarnations: the names of a replica's starts. Each has the start's number, some bits of the cluster's life, and random bits.
 
-`stretto.replication.startup` has the protocol by which a start gets its number.
+`stretto.replication.recovery.startup` has the protocol by which a start gets its number.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """For how long the holder of a lease may count on it.
 
 Leases end by the cluster's time. That time may run 5% faster than true time, and a client's estimate of it may be somewhat behind; see
-`stretto.replication.timekeeping`. So a holder counts on less than it has asked for, from the moment before it made the call.
+`stretto.replication.clocks.cluster_time`. So a holder counts on less than it has asked for, from the moment before it made the call.
 """
 
 from __future__ import annotations

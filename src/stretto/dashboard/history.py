@@ -7,14 +7,14 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from stretto.core.config import ClusterConfig
-from stretto.runtime.metrics import spoken_name
-from stretto.runtime.status import leader_of, one_round_trip_share
+from stretto.runtime.admin.metrics import spoken_name
+from stretto.runtime.admin.status import leader_of, one_round_trip_share
 
 MOST_ROWS = 3_600
 MOST_EVENTS = 200
 
 Members = Sequence[dict[str, Any]]
-"""As `stretto.runtime.status.ask_members` returns them."""
+"""As `stretto.runtime.admin.status.ask_members` returns them."""
 
 
 class Row(NamedTuple):

@@ -8,10 +8,10 @@ from importlib.resources import files
 import msgspec
 
 from stretto.dashboard.history import MOST_ROWS, History, Row
-from stretto.runtime.exposition import CONTENT_TYPE, Exposition
-from stretto.runtime.status import described
-from stretto.runtime.warnings import completes_calls, warned
-from stretto.runtime.web import JSON, NOT_FOUND, Page, WebServer
+from stretto.runtime.admin.health import completes_calls, warned
+from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
+from stretto.runtime.admin.status import described
+from stretto.runtime.net.http_server import JSON, NOT_FOUND, Page, WebServer
 
 _FILES = {
     "/": ("page.html", "text/html; charset=utf-8"),

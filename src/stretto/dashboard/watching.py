@@ -13,8 +13,8 @@ from threading import Event, Lock, Thread
 from stretto.core.config import ClusterConfig, load_config
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.dashboard.history import History, Members
-from stretto.runtime.failures import Failures
-from stretto.runtime.status import ask_present_members
+from stretto.runtime.admin.status import ask_present_members
+from stretto.runtime.system.error_policy import Failures
 
 INTERVAL_SECONDS = 1.0
 _ANSWER_SECONDS = 0.8

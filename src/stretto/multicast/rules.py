@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from stretto.core.errors import ConfigurationError
-from stretto.core.text import read_text
+from stretto.core.text_files import read_text
 
 UNLABELLED = 0
 SHARED = "shared"

@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from stretto.core.errors import ConfigurationError
-from stretto.core.text import read_text
+from stretto.core.text_files import read_text
 
 PS_PER_NS = 1_000
 PS_PER_S = 10**12

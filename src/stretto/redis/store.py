@@ -30,12 +30,12 @@ from stretto.redis.commands import (
 from stretto.redis.commands.descriptions import awaited_keys, consumer_group
 from stretto.redis.commands.out_of_memory import OOM, may_grow
 from stretto.redis.commands.table import COMMANDS, call, find
-from stretto.redis.first.numbers import formerly
-from stretto.redis.keyspace import DATABASES, LONGEST_STRING, Function, Keyspace
-from stretto.redis.notifications import SETTING
-from stretto.redis.replies import NO_LIST, OK, CommandError, Failure, encode, write
-from stretto.redis.stream_values import Stream
-from stretto.redis.values import List, SortedSet
+from stretto.redis.data.keyspace import DATABASES, LONGEST_STRING, Function, Keyspace
+from stretto.redis.data.notifications import SETTING
+from stretto.redis.data.streams import Stream
+from stretto.redis.data.values import List, SortedSet
+from stretto.redis.legacy.numbers import formerly
+from stretto.redis.resp.replies import NO_LIST, OK, CommandError, Failure, encode, write
 from stretto.services.containers import Cell, Map, SortedMap
 from stretto.services.interruption import keep_whole
 from stretto.services.service import Service, operation, query
@@ -108,7 +108,7 @@ class News(msgspec.Struct, frozen=True, array_like=True, gc=False):
     messages: list[tuple[int, bytes, bytes]]
 
 
-keep_whole(*(f"stretto.redis.{name}" for name in ("keyspace", "packed_dict", "packed_list", "scan_order", "stream_values", "values")))
+keep_whole(*(f"stretto.redis.data.{name}" for name in ("keyspace", "packed_dict", "packed_list", "scan_order", "streams", "values")))
 
 
 class RedisStore(Service):

@@ -54,7 +54,7 @@ class Admission(Part):
         self.has_backlog = False
         """Whether pending requests wait for a slice. If so, the timer is set."""
         self.executed_ns = 0
-        """The time that operations have taken in this slice. `_normal.c` adds to it too."""
+        """The time that operations have taken in this slice. `_normal_case.c` adds to it too."""
         self._has_timer = False
         self._slice_ends: deque[int] = deque(maxlen=MAX_SLICES_AHEAD)  # the log's last position after each recent slice of the backlog
         self._delay = QueueDelay(self.port)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, TypeAlias
 
-from stretto.core.beginning import Begin
+from stretto.core.bootstrap import Begin
 from stretto.core.node import Address, Busy, Ended, Message
 from stretto.core.roles import Role, role_of
 from stretto.replication.group import ANY_STATUS, ENTERED, HAS_STATE, IN_SERVICE, IN_VIEW, NORMAL, Group, Status
@@ -70,7 +70,7 @@ from stretto.replication.messages import (
     WrittenReply,
 )
 from stretto.replication.part import Handler, ignore_event
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 
 
 class Sender(Enum):
@@ -209,7 +209,7 @@ LEADER_LOG_RULES: Rules = {
     Commit: in_view(FROM_LEADER, NORMAL),
     Forward: in_view(statuses=NORMAL, to_leader=True),
 }
-"""For protocols whose followers take over their leader's log; see `stretto.replication.leader_log`."""
+"""For protocols whose followers take over their leader's log; see `stretto.replication.leader.log_replication`."""
 
 
 @dataclass(frozen=True)

@@ -14,10 +14,10 @@ from stretto.core.incarnations import FIRST, LIFE_BITS, RANDOM_BITS, merged, sta
 from stretto.core.membership import Membership
 from stretto.core.node import Address, Message, Port
 from stretto.replication.messages import HASH_BYTES, NewEpoch
+from stretto.replication.nonces import Tickets
 from stretto.replication.quorums import Quorums
 from stretto.replication.records import Known
-from stretto.replication.state import ReplicatedState
-from stretto.replication.tickets import Tickets
+from stretto.replication.rsm.state import ReplicatedState
 
 
 class Status(Enum):
@@ -71,7 +71,7 @@ class Group:
       in the view `first_view`.
     - `ended`: the other replicas and the sequencers whose processes have ended, by a notice, and that have not taken part in a view since.
       Each has the time until which its messages do not disprove the notice: a process that is leaving still serves.
-    - `rests`: whether this replica rests; see `stretto.replication.resting`.
+    - `rests`: whether this replica rests; see `stretto.replication.views.quiescence`.
     - `tickets`: by operator, the ticket with which its next order counts.
     - `ignored`: how many messages have changed nothing, by reason.
     - `membership`: the members of this epoch; None in the first one. It names their first incarnations.

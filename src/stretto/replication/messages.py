@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar, TypeAlias
 
 from msgspec import Meta, Struct
 
-from stretto.core.beginning import Begin, BeginReply
+from stretto.core.bootstrap import Begin, BeginReply
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address, Busy, Ended, Message
 
@@ -22,7 +22,7 @@ CONFIGURATION = (1 << 62) - 1
 only operation is an encoded `Configuration`."""
 
 ANNOUNCEMENT = CONFIGURATION - 1
-"""The `session` of an answer to no request, which announces a view to a client; see `stretto.replication.announcing`."""
+"""The `session` of an answer to no request, which announces a view to a client; see `stretto.replication.views.leader_hint`."""
 
 HASH_BYTES = 16
 """The size of the hash at a position of the log."""
@@ -38,7 +38,7 @@ Life: TypeAlias = bytes
 addresses, so a node of another life ignores it."""
 
 Ticket: TypeAlias = bytes
-"""See `stretto.replication.tickets`."""
+"""See `stretto.replication.nonces`."""
 
 MAX_OPERATIONS = 1_024
 """The number of operations that a request may have."""
@@ -78,7 +78,7 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
     max_result_bytes: Annotated[int, Meta(ge=1, lt=1 << 62)] = 1_048_576
     membership: Membership | None = None
     memory_alarm: bool = False
-    """Whether operations that grow the state fail; see `stretto.replication.memory_alarm`."""
+    """Whether operations that grow the state fail; see `stretto.replication.reconfig.memory_alarm`."""
 
 
 class PeerMessage(Message, frozen=True, array_like=True, gc=False):
@@ -422,7 +422,7 @@ class Delay(Message, frozen=True, array_like=True, tag=91, gc=False):
 
 
 DEADLINE_MESSAGES: tuple[type[Message], ...] = (DatedRequest, Delay)
-"""The messages of protocols whose replicas can take requests in the order of deadlines; see `stretto.replication.deadlines`."""
+"""The messages of protocols whose replicas can take requests in the order of deadlines; see `stretto.replication.clocks.deadline_order`."""
 
 
 class Reply(Message, frozen=True, array_like=True, tag=18, gc=False):
@@ -501,7 +501,7 @@ class GetTime(Message, frozen=True, array_like=True, tag=64, gc=False):
 
 
 class TimeQuality(IntEnum):
-    """How reliable a replica's cluster time is; see `stretto.replication.timekeeping`.
+    """How reliable a replica's cluster time is; see `stretto.replication.clocks.cluster_time`.
 
     - MEDIAN: the sender keeps no cluster time, as in a protocol without the shared core. Clients take the median of the wall clocks;
     - STALE: the replica has no time, or has not heard the leader's time for seconds;
@@ -777,4 +777,4 @@ class Forward(ViewMessage, frozen=True, array_like=True, tag=24, gc=False):
 LEADER_LOG_MESSAGES: tuple[type[Message], ...] = (
     Prepare, PrepareOk, Heartbeat, GetLog, EntriesCompacted, Forward,
 )  # fmt: skip
-"""The messages of a protocol whose followers take over the leader's log; see `stretto.replication.leader_log`."""
+"""The messages of a protocol whose followers take over the leader's log; see `stretto.replication.leader.log_replication`."""

@@ -10,7 +10,7 @@ from stretto.core.node import Address, Message, Port
 from stretto.replication.group import Group
 from stretto.replication.messages import Configuration
 from stretto.replication.pending import PendingRequests
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 
 Handler: TypeAlias = Callable[[Address, Any], None]
 Timer: TypeAlias = Callable[[], None]
@@ -103,7 +103,7 @@ class Part:
         """The process of a replica or sequencer has ended, and is in `Group.ended` now: wait for it no longer."""
 
     def on_resting(self) -> None:
-        """The replica begins to rest, or a further offer prolongs its rest; see `stretto.replication.resting`."""
+        """The replica begins to rest, or a further offer prolongs its rest; see `stretto.replication.views.quiescence`."""
 
     def may_rest_on(self) -> bool:
         """At a resting leader, whether this part has heard all that it expects since the last offer."""

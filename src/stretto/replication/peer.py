@@ -11,28 +11,28 @@ from stretto.core.membership import Place
 from stretto.core.node import Address, Message, Port
 from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
-from stretto.replication.checkpoint import Checkpoint
-from stretto.replication.failure_detector import FailureDetector
-from stretto.replication.following import Following
-from stretto.replication.forgetting import Forgetting
-from stretto.replication.forwarding import Forwarding
 from stretto.replication.gate import Actions
 from stretto.replication.group import Status
-from stretto.replication.handing_over import HandingOver
-from stretto.replication.hearing import Hearing
-from stretto.replication.merging import commit_base, latest
+from stretto.replication.leader.forwarding import Forwarding
 from stretto.replication.messages import CONFIGURATION, SEVERAL, DoViewChange, Request
-from stretto.replication.news import News
-from stretto.replication.outcomes import OutcomeComparison
 from stretto.replication.part import Wish
-from stretto.replication.reconfiguration import Reconfiguration
+from stretto.replication.reconfig.members import Reconfiguration
+from stretto.replication.reconfig.observer_feed import Following
 from stretto.replication.records import EpochBegan
+from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.divergence import OutcomeComparison
+from stretto.replication.recovery.stale_disk import Resumption
+from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.replica import STATE_RECORDS, Replica
-from stretto.replication.resting import Resting
-from stretto.replication.resumption import Resumption
-from stretto.replication.sessions import slot
-from stretto.replication.transfer import StateTransfer
-from stretto.replication.view_change import ViewChange, ViewHooks
+from stretto.replication.rsm.checkpoint import Checkpoint
+from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.sessions import slot
+from stretto.replication.views.failure_detector import FailureDetector
+from stretto.replication.views.leader_transfer import HandingOver
+from stretto.replication.views.merge import commit_base, latest
+from stretto.replication.views.multicast_health import Hearing
+from stretto.replication.views.quiescence import Resting
+from stretto.replication.views.view_change import ViewChange, ViewHooks
 
 
 class PeerReplica(Replica):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from stretto.core.node import Address
 from stretto.replication.messages import Request
-from stretto.replication.sessions import identity, slot
+from stretto.replication.rsm.sessions import identity, slot
 
 MAX_BYTES = 33_554_432
 """The bytes of operations in pending requests at which no further request is kept."""

@@ -39,7 +39,7 @@ class Known(Message, frozen=True, array_like=True, tag=202, gc=False):
 
 
 class Matched(Message, frozen=True, array_like=True, tag=204, gc=False):
-    """The log up to `position` is known to be that of the leader of the view; see `stretto.replication.leader_log`."""
+    """The log up to `position` is known to be that of the leader of the view; see `stretto.replication.leader.log_replication`."""
 
     position: int
 
@@ -65,7 +65,8 @@ class EventHistory(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Outcome(Message, frozen=True, array_like=True, tag=207, gc=False):
-    """The outcome digest at the committed position; see `stretto.replication.replay_check`. Data of version 1 and backups have none."""
+    """The outcome digest at the committed position; see `stretto.replication.recovery.replay_check`.
+    Data of version 1 and backups have none."""
 
     is_hint: ClassVar[bool] = True
     digest: int

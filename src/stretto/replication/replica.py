@@ -24,27 +24,27 @@ from stretto.core.node import Address, Message, Port, Standing
 from stretto.core.protocol import Start
 from stretto.core.state_machine import Interrupted, InterruptibleMachine, StateMachine
 from stretto.replication.admission import Admission
-from stretto.replication.checkpoint import Checkpoint
-from stretto.replication.clock import ClusterClock
-from stretto.replication.events import Events
+from stretto.replication.clocks.clock_sync import ClusterClock
 from stretto.replication.gate import Actions, Gate, Rules
 from stretto.replication.group import Group
-from stretto.replication.memory_alarm import MemoryAlarm
 from stretto.replication.messages import OPEN_SESSION, OtherLife, Request, ResultReply, Results, StoredChunk
-from stretto.replication.news import News
 from stretto.replication.part import Handler, Part, Shared, Timer, Wish
 from stretto.replication.pending import PendingRequests
-from stretto.replication.queries import Queries
-from stretto.replication.reader import CheckpointReader
-from stretto.replication.reclaiming import Reclaimer
+from stretto.replication.reads.events import Events
+from stretto.replication.reads.large_results import LargeResults
+from stretto.replication.reads.queries import Queries
+from stretto.replication.reconfig.memory_alarm import MemoryAlarm
+from stretto.replication.reconfig.skip import Skipping
+from stretto.replication.reconfig.upgrade import Versions
 from stretto.replication.records import Committed, EpochBegan, EventHistory, Outcome, RolledBack
-from stretto.replication.replay_check import ReplayCheck
-from stretto.replication.results import LargeResults
-from stretto.replication.sessions import is_of_life
-from stretto.replication.skipping import Skipping
-from stretto.replication.startup import Startup
-from stretto.replication.state import ReplicatedState
-from stretto.replication.versions import Versions
+from stretto.replication.recovery.checkpoint_reader import CheckpointReader
+from stretto.replication.recovery.reclaim import Reclaimer
+from stretto.replication.recovery.replay_check import ReplayCheck
+from stretto.replication.recovery.startup import Startup
+from stretto.replication.rsm.checkpoint import Checkpoint
+from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.sessions import is_of_life
+from stretto.replication.rsm.state import ReplicatedState
 
 P = TypeVar("P", bound=Part)
 

@@ -22,10 +22,10 @@ from typing import Annotated, Any, TypeAlias
 
 import msgspec
 
+from stretto.core.atomic_write import replace_file
 from stretto.core.errors import ConfigurationError
-from stretto.core.replacing import replace_file
 from stretto.core.roles import Role
-from stretto.core.text import read_text
+from stretto.core.text_files import read_text
 
 SECRET_BYTES = 32
 CLUSTER_BYTES = 4

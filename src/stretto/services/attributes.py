@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from stretto.services.journal import Container
+from stretto.services.undo_log import Container
 
 _COLLECTIONS = (MutableMapping, MutableSequence, MutableSet)
 

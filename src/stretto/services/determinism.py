@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 from stretto.core.state_machine import Undo, comparable, name_in
 from stretto.services.attributes import is_mutable, plain_attributes
-from stretto.services.journal import Container
 from stretto.services.service import Service, newest
+from stretto.services.undo_log import Container
 from stretto.services.versions import SINCE_MARK
 from stretto.services.writes import WriteRecorder
 

@@ -12,7 +12,7 @@ import msgspec
 
 from stretto.core.state_machine import encode
 from stretto.services.containers import Cell, List, Map, SortedSet, _insert_item, _remove_item, _set_item
-from stretto.services.journal import Journal, Step
+from stretto.services.undo_log import Journal, Step
 
 _VALUE_BYTES = 8
 """The size of any value without its contents. All numbers have this size, so counting and renewing a lease are not growth."""

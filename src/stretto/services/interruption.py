@@ -17,7 +17,7 @@ from typing import Any
 from stretto.core.state_machine import Interrupted
 from stretto.services.signatures import RUN
 
-_WHOLE = {f"stretto.services.{name}" for name in ("containers", "journal", "ordered", "service", "values")}
+_WHOLE = {f"stretto.services.{name}" for name in ("containers", "undo_log", "sorted_keys", "service", "values")}
 """The modules whose functions must not be left half done."""
 
 

@@ -35,15 +35,15 @@ from stretto.core.errors import ApplicationError, NotActive, NotPermitted, Opera
 from stretto.core.results import LARGE
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
 from stretto.services.attributes import mutable_attributes
+from stretto.services.chunks import ServicePast, ServiceRefill
+from stretto.services.deep_stack import on_own_stack, present_variables, with_reserve
 from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, may_hide_overflow, place_of, release_locals
 from stretto.services.growth import growth_of
 from stretto.services.interruption import is_interrupt, raise_interrupted
-from stretto.services.journal import Container, Journal, roll_back
-from stretto.services.pieces import ServicePast, ServiceRefill
-from stretto.services.pitfalls import warn_of_definition, warn_of_instance
+from stretto.services.lint import warn_of_definition, warn_of_instance
 from stretto.services.signatures import Mark, Method, Runner, methods_of, restored_of
 from stretto.services.sizes import SizeEstimate
-from stretto.services.threads import on_own_stack, present_variables, with_reserve
+from stretto.services.undo_log import Container, Journal, roll_back
 from stretto.services.values import type_name
 from stretto.services.versions import (
     SINCE_MARK,
@@ -278,7 +278,7 @@ class ServiceMachine:
     Every operation ends the same way on every replica: with its result; with its ApplicationError, after its changes are undone; or, if it
     raises anything else, with OperationFailed, after its changes are undone. That includes MemoryError, SystemExit and every other
     BaseException: a call's exception must not end a replica, since it would end all of them. `raise_shortages` makes one exception. An
-    operation that recurses too deep is undone and run once more on a stack of its own; see `stretto.services.threads`.
+    operation that recurses too deep is undone and run once more on a stack of its own; see `stretto.services.deep_stack`.
 
     `on_mistake(error, place)` is called with each such exception, before its text is made; it must not raise.
 

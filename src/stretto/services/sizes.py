@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from stretto.services.journal import Container
-from stretto.services.parted import PartedDict
+from stretto.services.sharded_dict import PartedDict
+from stretto.services.undo_log import Container
 
 _SAMPLED_ITEMS = 16
 """The number of items of a collection that are measured."""

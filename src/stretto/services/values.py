@@ -18,7 +18,7 @@ import msgspec
 from msgspec import inspect
 
 from stretto.core.state_machine import encode
-from stretto.services.journal import Container
+from stretto.services.undo_log import Container
 
 _ATOMS = (
     inspect.NoneType,

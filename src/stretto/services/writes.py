@@ -8,8 +8,8 @@ from typing import Any
 
 from stretto.core.state_machine import encode
 from stretto.services.containers import Cell, List, Map, SortedSet
-from stretto.services.journal import Container, Step
-from stretto.services.threads import on_own_stack
+from stretto.services.deep_stack import on_own_stack
+from stretto.services.undo_log import Container, Step
 
 
 class WriteRecorder:

@@ -20,9 +20,9 @@ from typing import Any, BinaryIO
 
 import msgspec
 
+from stretto.core.atomic_write import Replacement
 from stretto.core.errors import ConfigurationError
 from stretto.core.node import Message
-from stretto.core.replacing import Replacement
 from stretto.storage.files import StorageFailure
 
 VERSION = b"1"

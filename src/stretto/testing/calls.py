@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from stretto.services.combining import combine
+from stretto.services.combine import combine
 from stretto.services.service import Service, newest
 
 _encode = msgspec.msgpack.encode

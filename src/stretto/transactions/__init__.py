@@ -11,7 +11,7 @@ A `Store` is made of clusters, each a group of replicas with a part of the keys:
         transfer(store, "Ada", "Bob", 10)
 """
 
-from stretto.services.combining import combine
+from stretto.services.combine import combine
 from stretto.transactions.async_store import AsyncStore, AsyncTransaction
 from stretto.transactions.directory import Directory, Places
 from stretto.transactions.mending import Mended, MendedRange

@@ -23,7 +23,7 @@ from stretto.lab.bench.histogram import Histogram
 from stretto.lab.bench.latency_floor import datagram_sizes
 from stretto.lab.bench.measure import measure, own_cluster
 from stretto.lab.bench.plan import Plan
-from stretto.runtime.local_cluster import ClusterFailure, LocalCluster, loopback_config
+from stretto.runtime.local.cluster import ClusterFailure, LocalCluster, loopback_config
 from waiting import alive, wait_for
 
 NULL_SERVICE = "stretto.core.state_machine:NullMachine"

@@ -15,7 +15,7 @@ from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError, RequestTimeout
 from stretto.lab.bench.load import OpenLoop
 from stretto.lab.bench.plan import Plan
-from stretto.runtime.alarm import Alarm
+from stretto.runtime.system.timerfd import Alarm
 
 MS = 1_000_000
 CONFIG = ClusterConfig(tuple(Member("127.0.0.1", 7000 + index) for index in range(3)))

@@ -9,7 +9,7 @@ import pytest
 
 from stretto.cli.main import stretto
 from stretto.core.errors import ConfigurationError
-from stretto.runtime.local_cluster import loopback_config
+from stretto.runtime.local.cluster import loopback_config
 
 TABLE = Path(__file__).with_name("bench-options.txt")
 WORDS = """

@@ -16,9 +16,9 @@ import pytest
 
 from kinds import all_if_thorough
 from stretto.cli.main import run
+from stretto.lab.support.netns import WHERE
 from stretto.lab.torture.leftovers import remove_leftovers
 from stretto.lab.torture.schedule import KINDS
-from stretto.runtime.namespaces import WHERE
 
 TORTURE = ["torture", "--grace-ms", "600000"]  # how long calls stand still depends on the machine
 
@@ -125,7 +125,7 @@ def test_clients_of_redis_lose_nothing_when_replicas_and_gateways_are_killed(cap
 def test_without_root_it_is_on_loopback_and_says_what_it_skips(
     capsys: pytest.CaptureFixture[str], place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("stretto.runtime.namespaces.os.geteuid", lambda: os.getuid() + 1)
+    monkeypatch.setattr("stretto.lab.support.netns.os.geteuid", lambda: os.getuid() + 1)
     assert run([*TORTURE, "--seconds", "2", "--seed", "3", "--json"]) == 0
     report = json.loads(capsys.readouterr().out)
     network = {kind for kind in KINDS if KINDS[kind].needs == "network"}

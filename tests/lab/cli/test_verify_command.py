@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from stretto.apps.kv import KeyValueStore
-from stretto.apps.kv_workload import workload
 from stretto.cli.main import run
 from stretto.lab.cli import verify
+from stretto.lab.models.kv_workload import workload
 from stretto.lab.verify import linearizability
 from stretto.lab.verify.generate import concurrent_history
 from stretto.lab.verify.history import to_lines

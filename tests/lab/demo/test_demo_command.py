@@ -22,7 +22,7 @@ from stretto.lab.bench.plan import Plan
 from stretto.lab.bench.protocols import measure_protocols
 from stretto.lab.demo.display import print_comparison, print_designs
 from stretto.lab.demo.load import Phase
-from stretto.runtime.local_cluster import ClusterFailure
+from stretto.runtime.local.cluster import ClusterFailure
 
 
 @pytest.mark.thorough

@@ -13,9 +13,9 @@ from stretto.core.config import ClusterConfig
 from stretto.core.node import Message, Port
 from stretto.core.protocol import ProtocolDefinition, Start
 from stretto.core.state_machine import StateMachine
-from stretto.replication.client import SentRequest, SessionClient
+from stretto.replication.clients.session_client import SentRequest, SessionClient
 from stretto.replication.messages import Request, Results
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 
 
 class Order(Message, frozen=True, array_like=True, tag=16, gc=False):

@@ -6,15 +6,15 @@ import msgspec
 import pytest
 
 from stretto.apps.kv import KeyValueStore
-from stretto.apps.kv_workload import workload
 from stretto.lab.fuzzing.shrinking import shrink
 from stretto.lab.fuzzing.swarm import draw_spec
+from stretto.lab.models.kv_workload import workload
 from stretto.lab.simulation.run import simulate
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
 from stretto.protocols.speculative import SPECULATIVE
 from stretto.replication.messages import Request
-from stretto.replication.sessions import SessionTable, SessionUndo
+from stretto.replication.rsm.sessions import SessionTable, SessionUndo
 from stretto.services.service import ServiceMachine
 
 LARGE = msgspec.structs.replace(

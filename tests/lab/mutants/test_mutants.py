@@ -118,7 +118,9 @@ def test_a_scenario_that_passes_or_is_none_has_not_found(
 def test_a_mutant_that_is_no_program_is_not_found_however_much_follows_its_error() -> None:
     old = "self.keeper.resumed_view = record.view"
     hunter = scenario("test_time_after_an_outage.py::test_a_restarted_leader_takes_the_time_over_in_a_new_view")
-    finding = asyncio.run(hunt(Mutant("misfit", "Nothing", "stretto.replication.clock", old, "raise TypeError('x' * 600)", hunter), 240))
+    finding = asyncio.run(
+        hunt(Mutant("misfit", "Nothing", "stretto.replication.clocks.clock_sync", old, "raise TypeError('x' * 600)", hunter), 240)
+    )
     assert (finding.found, finding.kind) == (False, "the mutant is no program")
 
 

@@ -9,7 +9,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.lab.fuzzing.swarm import draw_spec
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
-from stretto.replication.state import ReplicatedState
+from stretto.replication.rsm.state import ReplicatedState
 from stretto.services.service import ServiceCodec, ServiceMachine
 
 CODEC = ServiceCodec(KeyValueStore)

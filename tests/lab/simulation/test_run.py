@@ -11,9 +11,7 @@ from typing import Any, Literal, cast
 import msgspec
 import pytest
 
-from stretto.apps import kv_workload
 from stretto.apps.kv import KeyValueStore
-from stretto.apps.kv_model import KeyValueModel
 from stretto.cli.options import KEY_VALUE_STORE
 from stretto.core.config import Limits
 from stretto.core.errors import ConfigurationError
@@ -23,6 +21,8 @@ from stretto.core.state_machine import Undo
 from stretto.core.trace import TraceRecord, from_lines, to_line
 from stretto.lab.cli.simulate import simulation_of
 from stretto.lab.fuzzing.swarm import draw_spec
+from stretto.lab.models import kv_workload
+from stretto.lab.models.kv_model import KeyValueModel
 from stretto.lab.simulation.faults import ATTACKER, faults_for
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.network import Delay, Links
@@ -34,7 +34,7 @@ from stretto.protocols.adaptive import ADAPTIVE
 from stretto.protocols.speculative import SPECULATIVE
 from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.protocols.unreplicated.replica import Server
-from stretto.replication.client import LeaderClient
+from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.gate import PEER_RULES, REQUEST_RULES
 from stretto.replication.messages import PEER_MESSAGES, DoViewChange, Reply, Request, StartViewChange
 from stretto.replication.peer import PeerReplica

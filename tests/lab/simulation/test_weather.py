@@ -13,14 +13,14 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address
 from stretto.core.state_machine import NullMachine
 from stretto.core.trace import Delivered, FaultBegun, Reported, TraceRecord
-from stretto.core.weather import possible_weather
 from stretto.lab.simulation.faults.weather import BEGIN
 from stretto.lab.simulation.result import SimulationResult
 from stretto.lab.simulation.run import simulate
 from stretto.lab.simulation.spec import SimulationSpec
+from stretto.lab.support.degradations import possible_weather
 from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.protocols.unreplicated import UNREPLICATED
-from stretto.replication.failure_detector import FailureDetector
+from stretto.replication.views.failure_detector import FailureDetector
 
 SPEC = SimulationSpec("multipaxos", clients=2, sessions=6, operations=150, think_ns=2_000_000, settle_ns=20_000_000_000)
 

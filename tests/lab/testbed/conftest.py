@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from stretto.lab.support.netns import WHERE
 from stretto.lab.testbed import fabric, probe
 from stretto.lab.testbed.fabric import Fabric
 from stretto.lab.testbed.plan import DIRECTORY, Plan
 from stretto.multicast.topologies import named
-from stretto.runtime.namespaces import WHERE
 
 SMALL = "leaf_spine(2,2,2,host_gbps=1,fabric_gbps=1)"
 """Two racks of two hosts, with two paths between the racks."""

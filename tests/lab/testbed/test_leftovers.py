@@ -12,11 +12,11 @@ from collections.abc import Callable
 import pytest
 
 from kinds import all_if_thorough
+from stretto.lab.support import netns
 from stretto.lab.testbed import fabric, record
 from stretto.lab.testbed.fabric import Fabric
 from stretto.lab.testbed.plan import Plan
 from stretto.multicast.topologies import named
-from stretto.runtime import namespaces
 
 from .conftest import leftovers
 
@@ -73,14 +73,14 @@ def test_nothing_is_left_when_a_switch_does_not_start(name: str, monkeypatch: py
 
 def test_names_taken_by_others_are_refused_and_not_touched(name: str) -> None:
     theirs = f"stretto-{name}-leaf0h1"
-    namespaces.make([theirs])
+    netns.make([theirs])
     try:
         with pytest.raises(record.TestbedFailure, match=f"{theirs} exists, but no testbed made it"):
             Fabric(Plan(named(TINY), name)).up()
         assert not fabric.down(name)
-        assert leftovers(name) == [str(namespaces.WHERE / theirs)]
+        assert leftovers(name) == [str(netns.WHERE / theirs)]
     finally:
-        namespaces.delete([theirs])
+        netns.delete([theirs])
 
 
 def test_ctrl_c_leaves_nothing(name: str, start_python: Callable[..., subprocess.Popen[str]]) -> None:

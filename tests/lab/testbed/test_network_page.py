@@ -23,7 +23,7 @@ from stretto.core.config import parse
 from stretto.lab.testbed.fabric import Fabric
 from stretto.lab.testbed.plan import Plan
 from stretto.multicast import topology
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 
 pytestmark = [pytest.mark.thorough, pytest.mark.xdist_group("testbed")]
 

@@ -8,10 +8,10 @@ import shutil
 import pytest
 
 from stretto.core.errors import ConfigurationError
+from stretto.lab.support.netns import NoNetwork
 from stretto.lab.testbed import probe
 from stretto.lab.testbed.plan import Plan
 from stretto.multicast.topologies import leaf_spine
-from stretto.runtime.namespaces import NoNetwork
 
 PLAN = Plan(leaf_spine(2, 1, 1))
 

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from stretto.apps import kv_torture
 from stretto.apps.kv import KeyValueStore
 from stretto.core.errors import RequestTimeout
+from stretto.lab.models import kv_torture
 from stretto.lab.torture.faults import Faults
 from stretto.lab.torture.load import Load
 from stretto.lab.torture.overload import Overload

@@ -12,9 +12,9 @@ import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.core.config import ClusterConfig, Limits, Member, Multicast, Timeouts
 from stretto.core.errors import ClusterUnavailable
+from stretto.lab.support import netns
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address, replica_port
-from stretto.runtime import namespaces
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 from waiting import wait_for
 
 GROUP = "239.83.84.1"
@@ -70,7 +70,7 @@ def test_a_call_of_which_nothing_left_did_not_happen(network: Network, cluster: 
 
 def hears_the_group(network: Network, index: int) -> bool:
     command = network.command(index)
-    return GROUP in namespaces.run(*command, "ip", "maddr", "show", "dev", "eth0")
+    return GROUP in netns.run(*command, "ip", "maddr", "show", "dev", "eth0")
 
 
 @pytest.mark.thorough

@@ -11,17 +11,17 @@ from pathlib import Path
 
 import pytest
 
+from stretto.lab.support.netns import WHERE
 from stretto.lab.torture.disk import NoDisk, SmallDisk, go_on_below, unmount_below
 from stretto.lab.torture.leftovers import own_directory, remove_leftovers
-from stretto.runtime.namespaces import WHERE
-from stretto.runtime.pid_file import PidFile
+from stretto.runtime.system.pid_file import PidFile
 
 HALF_A_RUN = """
 import os, signal, subprocess, sys
 from subprocess import DEVNULL as quiet
-from stretto.runtime.pid_file import PidFile
+from stretto.runtime.system.pid_file import PidFile
 from stretto.lab.torture.disk import NoDisk, SmallDisk
-from stretto.runtime.namespaces import NoNetwork
+from stretto.lab.support.netns import NoNetwork
 from stretto.lab.torture.namespaces import Network
 from stretto.lab.torture.leftovers import own_directory
 

@@ -10,9 +10,9 @@ from time import monotonic
 import msgspec
 import pytest
 
-from stretto.apps import kv_torture
 from stretto.apps.kv import KeyValueStore
 from stretto.core.errors import RequestTimeout
+from stretto.lab.models import kv_torture
 from stretto.lab.torture.load import CONTENDING, PAGE, Load, Marks
 from stretto.lab.verify.history import Operation
 from stretto.services.service import ServiceMachine

@@ -10,11 +10,11 @@ import sys
 
 import pytest
 
+from stretto.lab.support.netns import WHERE, NoNetwork
 from stretto.lab.torture import namespaces
 from stretto.lab.torture.faults import cut_rules
 from stretto.lab.torture.namespaces import ALL_MULTICAST, CLIENTS, Network, host_address, replica_port
 from stretto.lab.torture.schedule import Strike
-from stretto.runtime.namespaces import WHERE, NoNetwork
 from waiting import wait_for
 
 GROUP = "239.83.84.1"

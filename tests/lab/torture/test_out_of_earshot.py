@@ -13,8 +13,8 @@ from kinds import all_if_thorough
 from separate_hosts import ALL_MULTICASTS, cluster_in
 from stretto.apps.kv import KeyValueStore
 from stretto.lab.torture.namespaces import CLIENTS, Network, replica_port
-from stretto.runtime.local_cluster import LocalCluster
-from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.local.cluster import LocalCluster
 from waiting import wait_for
 
 

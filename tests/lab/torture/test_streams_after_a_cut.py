@@ -11,10 +11,10 @@ import pytest
 
 from stretto.core.node import Busy
 from stretto.lab.torture.namespaces import Network, host_address, replica_port
-from stretto.runtime.addresses import endpoint_to_int
-from stretto.runtime.failures import Failures
-from stretto.runtime.questions import Questions
-from stretto.runtime.streams import Streams, frame_prefix
+from stretto.runtime.net.addresses import endpoint_to_int
+from stretto.runtime.net.admin_frames import Questions
+from stretto.runtime.net.tcp import Streams, frame_prefix
+from stretto.runtime.system.error_policy import Failures
 
 CLUSTER = bytes(8)
 MESSAGE = Busy(1)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from stretto.core.weather import WEATHER, possible_weather
+from stretto.lab.support.degradations import WEATHER, possible_weather
 from stretto.lab.torture.load import Service
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
 from stretto.lab.torture.schedule import WEATHERS
@@ -55,7 +55,7 @@ def test_a_watch_knows_the_longest_time_without_an_answer_since_it_began(monkeyp
 RESOLVE = """
 import socket, subprocess, sys
 from pathlib import Path
-from stretto.runtime.namespaces import NoNetwork
+from stretto.lab.support.netns import NoNetwork
 from stretto.lab.torture.names import own_names
 
 ASK = "import socket\\ntry: print(socket.gethostbyname('one.test'))\\nexcept OSError: print('unknown')"

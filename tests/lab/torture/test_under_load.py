@@ -18,8 +18,8 @@ from separate_hosts import cluster_in
 from stretto.apps.kv import KeyValueStore
 from stretto.core.errors import StrettoError
 from stretto.lab.torture.namespaces import Network, replica_port
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
-from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 CALLERS = 16
 

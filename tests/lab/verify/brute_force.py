@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any
 
-from stretto.apps.kv_model import KeyValueModel
 from stretto.core.model import UNKNOWN
+from stretto.lab.models.kv_model import KeyValueModel
 from stretto.lab.verify.search import Step
 
 Items = tuple[tuple[bytes, bytes], ...]

@@ -6,7 +6,7 @@ from itertools import pairwise
 from random import Random
 
 from stretto.apps.kv import KeyValueStore
-from stretto.apps.kv_workload import workload
+from stretto.lab.models.kv_workload import workload
 from stretto.lab.verify.generate import concurrent_history
 from stretto.lab.verify.history import Operation
 from stretto.services.service import ServiceMachine

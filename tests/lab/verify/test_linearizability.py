@@ -11,8 +11,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from stretto.apps.kv import KeyValueStore
-from stretto.apps.kv_workload import workload
 from stretto.core.model import UNKNOWN
+from stretto.lab.models.kv_workload import workload
 from stretto.lab.verify.generate import concurrent_history
 from stretto.lab.verify.history import Operation
 from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, UNDECIDED, Verdict, at_most, check, check_steps, is_linearization

@@ -9,8 +9,8 @@ from xml.etree import ElementTree
 import pytest
 
 from stretto.apps.kv import KeyValueStore
-from stretto.apps.kv_model import model
-from stretto.apps.kv_workload import workload
+from stretto.lab.models.kv_model import model
+from stretto.lab.models.kv_workload import workload
 from stretto.lab.verify.generate import concurrent_history
 from stretto.lab.verify.linearizability import check, check_steps
 from stretto.lab.verify.picture import MOST_BARS, page

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from stretto.apps.kv_model import model_of_texts
 from stretto.core.model import UNKNOWN
+from stretto.lab.models.kv_model import model_of_texts
 from stretto.lab.verify.edn import Keyword, parsed
 from stretto.lab.verify.events import steps_of
 from stretto.lab.verify.jepsen import events_of_edn, events_of_log

@@ -25,8 +25,8 @@ from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.lab.bench import turns
 from stretto.lab.bench.measure import Progress
 from stretto.lab.bench.plan import Plan
-from stretto.runtime.batching import BATCHED
-from stretto.runtime.processes import interrupts_blocked
+from stretto.lab.support.children import interrupts_blocked
+from stretto.runtime.net.mmsg import BATCHED
 
 Measure: TypeAlias = Callable[[], dict[str, float]]
 """Measures one tree once. Returns its figures by name."""
@@ -63,7 +63,7 @@ def source_of(tree: Path) -> Path:
         raise ConfigurationError(f"{tree} is no checkout of stretto: it has no src/stretto/__main__.py", key="--against")
     if BATCHED and not list((source / "stretto" / "runtime").glob("_batch*.so")):
         reason = (
-            f"{tree} has no batched sockets, and this code has; build src/stretto/runtime/_batch.c there, or copy this code's _batch*.so"
+            f"{tree} has no batched sockets, and this code has; build src/stretto/runtime/net/_mmsg.c there, or copy this code's _batch*.so"
         )
         raise ConfigurationError(reason, key="--against")
     return source.resolve()

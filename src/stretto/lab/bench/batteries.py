@@ -14,9 +14,9 @@ from stretto.core.config import ClusterConfig, Durability
 from stretto.lab.bench.errands import ERRANDS, PUT, Errand
 from stretto.lab.bench.measure import Progress, own_cluster
 from stretto.lab.bench.report import Figures
-from stretto.runtime.local_cluster import loopback_config
-from stretto.runtime.loop import DatagramLoop
-from stretto.runtime.metrics import fetch_metrics
+from stretto.runtime.admin.metrics import fetch_metrics
+from stretto.runtime.local.cluster import loopback_config
+from stretto.runtime.system.loop import DatagramLoop
 
 SERVICE = "stretto.lab.bench.errands:Together"
 _TURNS = 10

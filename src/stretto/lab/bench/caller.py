@@ -139,11 +139,11 @@ async def await_puts(file: str) -> None:
 
 def many_calls(callers: str, kind: str, file: str) -> None:
     """The same with this number of closed loops, made by callbacks as in `stretto.lab.bench.load`. `kind`: of the operations."""
-    from stretto.apps.kv_workload import workload
     from stretto.catalog import protocol_for
     from stretto.core.config import load_config
-    from stretto.runtime.client_host import ClientHost
-    from stretto.runtime.loop import DatagramLoop
+    from stretto.lab.models.kv_workload import workload
+    from stretto.runtime.host.client_host import ClientHost
+    from stretto.runtime.system.loop import DatagramLoop
 
     random, config, loop = Random(0), load_config(file), DatagramLoop()
     operations = cycle([workload(random) for _ in range(_DRAWN_OPERATIONS)] if kind == "kv" else [b""])

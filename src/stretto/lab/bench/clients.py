@@ -34,10 +34,10 @@ from stretto.core.errors import StrettoError
 from stretto.lab.bench.load import ClosedLoops, Load, OpenLoop
 from stretto.lab.bench.plan import QUERY, Plan
 from stretto.lab.bench.recording import Recorded, Recording
-from stretto.runtime.batching import Datagram, Send, send_many
-from stretto.runtime.client_host import ClientHost
-from stretto.runtime.loop import DatagramLoop
-from stretto.runtime.processes import end, interrupts_blocked
+from stretto.lab.support.children import end, interrupts_blocked
+from stretto.runtime.host.client_host import ClientHost
+from stretto.runtime.net.mmsg import Datagram, Send, send_many
+from stretto.runtime.system.loop import DatagramLoop
 
 OPEN_SECONDS = 30.0
 ANSWER_SECONDS = 30.0

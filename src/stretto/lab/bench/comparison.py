@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from stretto.core.errors import ConfigurationError
-from stretto.core.text import read_text
+from stretto.core.text_files import read_text
 from stretto.lab.bench.histogram import Histogram
 from stretto.lab.bench.report import cpu_of_followers_us, cpu_of_leader_us
 

@@ -21,7 +21,7 @@ from stretto.core.state_machine import NullMachine, Undo
 from stretto.lab.bench.clients import client_processes
 from stretto.lab.bench.measure import Progress
 from stretto.lab.bench.plan import Plan
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 
 SERVICE = "stretto.lab.bench.divergence:DifferingMachine"
 _DIFFER = b"differ"

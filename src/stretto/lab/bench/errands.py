@@ -8,7 +8,7 @@ from typing import NamedTuple
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries import Job, Locks, Queues
 from stretto.client.async_cluster import AsyncCluster
-from stretto.services.combining import combine
+from stretto.services.combine import combine
 
 Together = combine(KeyValueStore, Locks, Queues)
 """What the replicas replicate."""

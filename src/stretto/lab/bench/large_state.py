@@ -23,10 +23,10 @@ from stretto.lab.bench.large_map import LargeMap, key_of
 from stretto.lab.bench.measure import Progress, measure, own_cluster
 from stretto.lab.bench.plan import KV, Plan
 from stretto.lab.bench.report import Figures, figures_of
-from stretto.runtime.client_host import ClientHost
-from stretto.runtime.inspection import resident_bytes
-from stretto.runtime.loop import DatagramLoop
-from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.host.client_host import ClientHost
+from stretto.runtime.host.node_metrics import resident_bytes
+from stretto.runtime.system.loop import DatagramLoop
 from stretto.services.service import ServiceCodec, ServiceMachine
 
 SERVICE = "stretto.lab.bench.large_map:LargeMap"

@@ -20,9 +20,9 @@ from stretto.core.protocol import BOOTSTRAP
 from stretto.lab.bench.clients import LoadFailure
 from stretto.lab.bench.ports import IdlePort
 from stretto.lab.bench.report import percentile_us
-from stretto.runtime.addresses import endpoint_of, endpoint_to_int, member_endpoint
-from stretto.runtime.processes import end, interrupts_blocked
-from stretto.runtime.sockets import open_client_sockets, open_member_sockets
+from stretto.lab.support.children import end, interrupts_blocked
+from stretto.runtime.net.addresses import endpoint_of, endpoint_to_int, member_endpoint
+from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets
 
 WARM_UP_ROUNDS = 500
 ROUNDS = 5_000

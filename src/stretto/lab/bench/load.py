@@ -21,7 +21,7 @@ from typing import TypeAlias
 from stretto.core.errors import StrettoError
 from stretto.core.node import Done
 from stretto.lab.bench.recording import Recording
-from stretto.runtime.alarm import Alarm
+from stretto.runtime.system.timerfd import Alarm
 
 _NOTHING_DUE = 1 << 63
 
@@ -31,7 +31,7 @@ Call: TypeAlias = Callable[[bytes, Done], None]
 class Load(ABC):
     """`count` sessions on one client node. `all_open` is done when each session has had its first result, which is not recorded.
 
-    `call` makes a call; see `stretto.runtime.client_host.ClientHost.call`.
+    `call` makes a call; see `stretto.runtime.host.client_host.ClientHost.call`.
     """
 
     def __init__(self, loop: AbstractEventLoop, call: Call, count: int) -> None:

@@ -16,8 +16,8 @@ from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.lab.bench.clients import ClientRun, Clients, OnHost, client_processes
 from stretto.lab.bench.plan import Plan
 from stretto.lab.bench.profiling import profiled
-from stretto.runtime.local_cluster import ClusterFailure, LocalCluster, in_service
-from stretto.runtime.metrics import is_normal, metrics_or_none
+from stretto.runtime.admin.metrics import is_normal, metrics_or_none
+from stretto.runtime.local.cluster import ClusterFailure, LocalCluster, in_service
 
 Progress = Callable[[str, float | None], None]
 """Called with the present step, and the part of it that is done, from 0 to 1; None if that is not known."""

@@ -15,7 +15,7 @@ from stretto.lab.bench.against import Side
 from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress
 from stretto.lab.bench.windows import Calm, Variant, ahead, calling, cluster_of, may_go_ahead, running, wait_until_ready
-from stretto.runtime.ports import free_ports
+from stretto.runtime.net.ports import free_ports
 
 CALLS = 200
 """The calls of a window."""

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 from stretto.core.errors import StrettoError
 from stretto.lab.bench.writer import HOST, etcd_client
-from stretto.runtime.ports import free_ports
-from stretto.runtime.processes import interrupts_blocked
+from stretto.lab.support.children import interrupts_blocked
+from stretto.runtime.net.ports import free_ports
 
 _START_TIMEOUT_S = 60
 _ETCD_MEMBERS = 3

@@ -101,7 +101,7 @@ class Plan:
         """The operations that this client process sends repeatedly. They are drawn before the measurement and so cost it nothing."""
         if self.operation != KV:
             return [b""]
-        from stretto.apps.kv_workload import workload
+        from stretto.lab.models.kv_workload import workload
 
         random = Random(f"{self.seed}/{process}")
         return [workload(random) for _ in range(_DRAWN_OPERATIONS)]

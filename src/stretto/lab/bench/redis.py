@@ -26,9 +26,9 @@ from stretto.core.state_machine import encode
 from stretto.lab.bench.measure import Progress
 from stretto.lab.bench.redis_tasks import reported_bytes, tasks
 from stretto.redis.store import RedisStore
-from stretto.runtime.inspection import resident_bytes
-from stretto.runtime.local_cluster import LocalCluster
-from stretto.runtime.ports import free_ports
+from stretto.runtime.host.node_metrics import resident_bytes
+from stretto.runtime.local.cluster import LocalCluster
+from stretto.runtime.net.ports import free_ports
 from stretto.services.service import newest
 
 _HOST = "127.0.0.1"

@@ -14,7 +14,7 @@ from stretto.lab.bench.machine import measured_on
 from stretto.lab.bench.measure import Progress, measure, own_cluster
 from stretto.lab.bench.plan import SERVICES, Plan
 from stretto.lab.bench.report import Figures, figures_of
-from stretto.runtime.local_cluster import loopback_config
+from stretto.runtime.local.cluster import loopback_config
 
 
 def own_config(

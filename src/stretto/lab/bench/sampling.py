@@ -11,7 +11,7 @@ from pathlib import Path
 from shutil import which
 
 from stretto.core.errors import ConfigurationError, StrettoError
-from stretto.runtime.processes import interrupts_blocked
+from stretto.lab.support.children import interrupts_blocked
 
 _SAMPLES_A_SECOND = 10_000
 

@@ -12,7 +12,7 @@ from stretto.lab.simulation.load import OpenLoop
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
-from stretto.runtime.wire import MAX_BURST_MESSAGES
+from stretto.runtime.host.io_loop import MAX_BURST_MESSAGES
 
 _SECOND_NS = 1_000_000_000
 _MAX_EVENTS = 100_000_000

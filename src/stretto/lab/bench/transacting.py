@@ -17,7 +17,7 @@ from stretto.core.errors import StrettoError
 from stretto.lab.bench.measure import Progress, own_cluster
 from stretto.lab.bench.mixes import MIXES, Zipf
 from stretto.lab.bench.report import Figures, latencies
-from stretto.runtime.local_cluster import loopback_config
+from stretto.runtime.local.cluster import loopback_config
 from stretto.transactions import AsyncStore, AsyncTransaction
 
 SERVICE = "stretto.transactions:TransactionalStore"

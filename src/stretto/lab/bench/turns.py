@@ -30,11 +30,11 @@ from stretto.catalog import protocol_for, service
 from stretto.core.config import ClusterConfig, Order, Timeouts
 from stretto.core.errors import StrettoError
 from stretto.core.protocol import BOOTSTRAP
-from stretto.runtime.batching import send_many
-from stretto.runtime.client_host import ClientHost
-from stretto.runtime.host import NodeHost
-from stretto.runtime.loop import DatagramLoop, Turn
-from stretto.runtime.sockets import open_member_sockets
+from stretto.runtime.host.client_host import ClientHost
+from stretto.runtime.host.node_host import NodeHost
+from stretto.runtime.net.mmsg import send_many
+from stretto.runtime.net.sockets import open_member_sockets
+from stretto.runtime.system.loop import DatagramLoop, Turn
 
 try:
     from stretto.lab.bench import plan as plans
@@ -213,7 +213,8 @@ class Turns:
 def _take_turns_in_python() -> None:
     """In C, the parts of a turn cannot be told apart. Older code has no turn in C."""
     with suppress(ImportError):
-        from stretto.runtime import bursts, wire
+        from stretto.runtime.host import bursts
+        from stretto.runtime.host import io_loop as wire
 
         vars(bursts)["Wire"] = wire.PlainWire
 

@@ -8,9 +8,9 @@ from time import perf_counter
 
 import msgspec
 
-from stretto.apps import kv_workload
 from stretto.apps.kv import KeyValueStore
-from stretto.apps.kv_model import model
+from stretto.lab.models import kv_workload
+from stretto.lab.models.kv_model import model
 from stretto.lab.verify.generate import concurrent_history
 from stretto.lab.verify.linearizability import check
 from stretto.services.service import ServiceMachine

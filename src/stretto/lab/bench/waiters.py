@@ -14,9 +14,9 @@ from stretto.catalog import protocol
 from stretto.client.async_cluster import AsyncCluster
 from stretto.core.config import ClusterConfig
 from stretto.lab.bench.measure import Progress, own_cluster
-from stretto.runtime.local_cluster import loopback_config
-from stretto.runtime.metrics import fetch_metrics
-from stretto.services.combining import combine
+from stretto.runtime.admin.metrics import fetch_metrics
+from stretto.runtime.local.cluster import loopback_config
+from stretto.services.combine import combine
 
 Together = combine(Locks, Queues, Records)
 

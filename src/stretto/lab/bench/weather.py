@@ -15,13 +15,13 @@ from dataclasses import replace
 from functools import partial
 
 from stretto import connect_async
-from stretto.apps import kv_torture
 from stretto.catalog import protocol
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
 from stretto.lab.bench.measure import Measurement, Progress, measure, refuse_the_dead
 from stretto.lab.bench.plan import SERVICES, Plan
 from stretto.lab.bench.report import Figures, figures_of
+from stretto.lab.models import kv_torture
 from stretto.lab.torture.environment import Environment, environment
 from stretto.lab.torture.schedule import Spell
 from stretto.lab.torture.weather import MAKE, Scene

@@ -23,7 +23,7 @@ from stretto.core.errors import StrettoError
 from stretto.lab.bench import caller
 from stretto.lab.bench.against import Side
 from stretto.lab.bench.sampling import sampled, shares
-from stretto.runtime.processes import interrupts_blocked
+from stretto.lab.support.children import interrupts_blocked
 
 _AHEAD = 2
 """The priority of what is measured; what keeps processors free has 1."""

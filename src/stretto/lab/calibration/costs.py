@@ -16,9 +16,9 @@ from typing import Any, Literal
 
 import msgspec
 
+from stretto.core.atomic_write import replace_file
 from stretto.core.errors import ConfigurationError
-from stretto.core.replacing import replace_file
-from stretto.core.text import read_text
+from stretto.core.text_files import read_text
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
 

@@ -17,7 +17,7 @@ from stretto.core.errors import StrettoError
 from stretto.lab.bench.measure import Measurement, Metrics, Progress, measure, own_cluster
 from stretto.lab.bench.plan import NULL, SERVICES, Plan
 from stretto.lab.calibration.costs import CLIENT, REPLICA
-from stretto.runtime.local_cluster import loopback_config
+from stretto.runtime.local.cluster import loopback_config
 
 _REPLICAS = 3
 RECEIVE_MESSAGE = "receive_message_ns"

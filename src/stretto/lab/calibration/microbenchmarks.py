@@ -21,9 +21,9 @@ from stretto.core.state_machine import NullMachine
 from stretto.lab.bench.ports import IdlePort
 from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.replication.messages import OPEN_SESSION, Request
-from stretto.replication.state import ReplicatedState
-from stretto.runtime.addresses import endpoint_to_int
-from stretto.runtime.batching import Receiver, send_many
+from stretto.replication.rsm.state import ReplicatedState
+from stretto.runtime.net.addresses import endpoint_to_int
+from stretto.runtime.net.mmsg import Receiver, send_many
 
 _ROUNDS = 7
 _REQUESTS = 2_000

@@ -25,7 +25,7 @@ from stretto.lab.calibration.loads import CROWDING, Load, Sample, crowded
 from stretto.lab.simulation.network import Delay, Links
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
-from stretto.runtime.local_cluster import LOOPBACK_DATAGRAM_BYTES
+from stretto.runtime.local.cluster import LOOPBACK_DATAGRAM_BYTES
 
 _LOOPBACK = Links(Delay("uniform", 5_000, 1_000), Delay())
 _REQUEST_BYTES = 64

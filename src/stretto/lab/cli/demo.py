@@ -60,7 +60,7 @@ def command(
     from stretto import catalog
     from stretto.lab.demo import crash
     from stretto.lab.demo.display import print_comparison, print_phases
-    from stretto.runtime.local_cluster import loopback_config
+    from stretto.runtime.local.cluster import loopback_config
 
     if plot is not None and not comparison:
         raise ConfigurationError("draws the comparison; leave --no-comparison out", key="--plot")
@@ -111,7 +111,7 @@ def _serve_redis(replicas: int, protocol: str, multicast: bool) -> None:
     from stretto.cli.redis_clusters import LISTEN, redis_config
     from stretto.lab.demo.crash import uninterrupted
     from stretto.lab.demo.redis import instructions, keep_up
-    from stretto.runtime.local_cluster import LocalCluster
+    from stretto.runtime.local.cluster import LocalCluster
 
     async def serve() -> None:
         async with gateway(cluster.config, *LISTEN) as made:

@@ -16,7 +16,7 @@ from stretto.cli.options import durability_option, json_option, protocol_option
 from stretto.cli.output import Fact, echo, exit_status, print_facts, print_json, writing
 from stretto.core.errors import ConfigurationError
 from stretto.core.protocol import ProtocolDefinition
-from stretto.core.text import read_text
+from stretto.core.text_files import read_text
 from stretto.lab.cli.bars import Bars
 from stretto.lab.cli.options import NumberRange, seed_option
 from stretto.lab.exploration.bounds import Bounds, parse_bounds

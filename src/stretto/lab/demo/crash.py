@@ -16,8 +16,8 @@ from stretto import connect_async
 from stretto.core.config import ClusterConfig
 from stretto.lab.demo.display import Display
 from stretto.lab.demo.load import Load, Phase
-from stretto.runtime.local_cluster import LocalCluster
-from stretto.runtime.metrics import is_normal, metrics_or_none
+from stretto.runtime.admin.metrics import is_normal, metrics_or_none
+from stretto.runtime.local.cluster import LocalCluster
 
 _TICK_SECONDS = 0.25
 _BACK_WITHIN_SECONDS = 20.0

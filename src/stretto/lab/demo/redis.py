@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 
 _PAUSE_SECONDS = 0.5
 

@@ -16,7 +16,7 @@ from hashlib import blake2b
 from random import Random
 from typing import Any, NamedTuple, TypeAlias, cast
 
-from stretto.core.beginning import Beginning
+from stretto.core.bootstrap import Beginning
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import StrettoError
 from stretto.core.membership import Membership

@@ -9,7 +9,7 @@ import msgspec
 
 from stretto.core.config import with_present_names
 from stretto.core.errors import ConfigurationError
-from stretto.core.text import read_text
+from stretto.core.text_files import read_text
 from stretto.lab.fuzzing.hunt import Finding
 from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.simulation.result import SimulationResult

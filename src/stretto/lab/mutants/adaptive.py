@@ -6,11 +6,11 @@ from stretto.lab.mutants.hunters import adaptive, scenario
 from stretto.lab.mutants.mutant import Mutant
 
 _CLIENT = "stretto.protocols.adaptive.client"
-_LOG = "stretto.replication.leader_log"
-_MERGE = "stretto.replication.merging"
-_PIPELINE = "stretto.replication.pipeline"
+_LOG = "stretto.replication.leader.log_replication"
+_MERGE = "stretto.replication.views.merge"
+_PIPELINE = "stretto.replication.leader.pipeline"
 _SLOW_PATH = "stretto.protocols.adaptive.slow_path"
-_STATE = "stretto.replication.state"
+_STATE = "stretto.replication.rsm.state"
 
 MUTANTS = (
     Mutant(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import Hunter, deadlines, scenario
 from stretto.lab.mutants.mutant import Mutant
 
-_DEADLINES = "stretto.replication.deadlines"
+_DEADLINES = "stretto.replication.clocks.deadline_order"
 _MENDING = "stretto.protocols.adaptive.mending"
 _SLOW_PATH = "stretto.protocols.adaptive.slow_path"
 

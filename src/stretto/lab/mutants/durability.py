@@ -5,8 +5,8 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import disks, scenario, steady
 from stretto.lab.mutants.mutant import Mutant
 
-_VIEWS = "stretto.replication.view_change"
-_STATE = "stretto.replication.state"
+_VIEWS = "stretto.replication.views.view_change"
+_STATE = "stretto.replication.rsm.state"
 _CONTENTS = "stretto.storage.contents"
 _FORMAT = "stretto.storage.format"
 _STORE = "stretto.storage.store"

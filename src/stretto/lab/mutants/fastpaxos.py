@@ -6,8 +6,8 @@ from stretto.lab.mutants.hunters import disks, network
 from stretto.lab.mutants.mutant import Mutant
 
 _FAST_PATH = "stretto.protocols.fastpaxos.fast_path"
-_LEADER_LOG = "stretto.replication.leader_log"
-_MERGE = "stretto.replication.merging"
+_LEADER_LOG = "stretto.replication.leader.log_replication"
+_MERGE = "stretto.replication.views.merge"
 _PROTOCOL = ("--protocol", "fastpaxos")
 
 MUTANTS = (

@@ -6,9 +6,9 @@ from stretto.lab.mutants.hunters import network, scenario, steady
 from stretto.lab.mutants.mutant import Mutant
 
 _REPLICA = "stretto.protocols.multipaxos.replica"
-_MERGING = "stretto.replication.merging"
-_PIPELINE = "stretto.replication.pipeline"
-_LEADER_LOG = "stretto.replication.leader_log"
+_MERGING = "stretto.replication.views.merge"
+_PIPELINE = "stretto.replication.leader.pipeline"
+_LEADER_LOG = "stretto.replication.leader.log_replication"
 _PLAIN = ("--protocol", "multipaxos")
 
 _BUSY_LEADERS_CHANGE = (
@@ -79,7 +79,7 @@ MUTANTS = (
     Mutant(
         "requests-are-not-forwarded",
         "A follower forwards what its leader's log lacks at two signs of life in a row",
-        "stretto.replication.forwarding",
+        "stretto.replication.leader.forwarding",
         "if identity(request) in before",
         "if identity(request) in before and False",
         scenario("test_deaf_replicas.py::test_a_leader_that_hears_some_client_leads_on"),

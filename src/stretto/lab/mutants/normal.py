@@ -8,7 +8,7 @@ from stretto.lab.mutants.mutant import Mutant
 _CLIENT = "stretto.protocols.speculative.client"
 _REPLICA = "stretto.protocols.speculative.replica"
 _SYNC = "stretto.protocols.speculative.synchronisation"
-_NORMAL = "stretto.replication.normal"
+_NORMAL = "stretto.replication.normal_case"
 _QUORUMS = "stretto.replication.quorums"
 
 _ONE_DIFFERS = ("links.reorder=0.05", "limits.sync_operations=2")

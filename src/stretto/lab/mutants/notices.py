@@ -5,9 +5,9 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import scenario
 from stretto.lab.mutants.mutant import Mutant
 
-_DETECTOR = "stretto.replication.failure_detector"
+_DETECTOR = "stretto.replication.views.failure_detector"
 _GROUP = "stretto.replication.group"
-_VIEWS = "stretto.replication.view_change"
+_VIEWS = "stretto.replication.views.view_change"
 
 
 def _mutant(name: str, rule: str, module: str, old: str, new: str, test: str) -> Mutant:
@@ -82,7 +82,7 @@ MUTANTS = (
     _mutant(
         "new-leader-not-announced",
         "A client that sends only to the leader hears of the new one",
-        "stretto.replication.announcing",
+        "stretto.replication.views.leader_hint",
         "if self.group.is_leader and not self._has_led:",
         "if False:",
         "a_client_on_the_slow_path_hears_of_the_new_leader",

@@ -5,13 +5,13 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import members, network, operators, scenario, steady, walks
 from stretto.lab.mutants.mutant import Mutant
 
-_STATE = "stretto.replication.state"
+_STATE = "stretto.replication.rsm.state"
 
 MUTANTS = (
     Mutant(
         "configuration-executed-at-once",
         "A configuration is executed, and followed by other entries, only when a majority has entered the view whose log ends with it",
-        "stretto.replication.view_change",
+        "stretto.replication.views.view_change",
         "        if not sealed:\n            self._work(",
         "        if sealed:\n            self._unseal()\n        else:\n            self._work(",
         operators("skip,partition,one_way_partition", "--protocol", "multipaxos"),
@@ -19,7 +19,7 @@ MUTANTS = (
     Mutant(
         "epoch-ended-by-too-few-who-stay",
         "An epoch ends only when enough of the members that stay have its log for one to be left after the tolerated failures",
-        "stretto.replication.sealing",
+        "stretto.replication.views.config_barrier",
         "    return min(n, next_n) // 2 + 1\n",
         "    return min(n, next_n) // 2\n",
         scenario("test_reconfiguration.py::test_an_epoch_does_not_end_before_enough_members_that_stay_have_its_end"),
@@ -27,7 +27,7 @@ MUTANTS = (
     Mutant(
         "epoch-ended-without-one-who-stays",
         "An epoch ends only in a view that a staying member has entered; a former leader may have dropped the entry",
-        "stretto.replication.sealing",
+        "stretto.replication.views.config_barrier",
         "is_kept and self",
         "self",
         scenario("test_reconfiguration.py::test_an_epoch_does_not_end_without_the_only_member_that_stays"),
@@ -35,7 +35,7 @@ MUTANTS = (
     Mutant(
         "dropped-end-forgotten",
         "A member keeps each log that was to end the epoch, even if a later view drops it: others may count on that",
-        "stretto.replication.sealing",
+        "stretto.replication.views.config_barrier",
         "self.ends[membership] = start_view",
         "self.ends = {membership: start_view}",
         scenario("test_reconfiguration.py::test_a_leader_that_has_given_a_change_up_still_has_its_log_if_others_complete_it"),
@@ -59,7 +59,7 @@ MUTANTS = (
     Mutant(
         "change-of-a-former-life",
         "A client does not follow a change of members that it has left behind",
-        "stretto.replication.followed",
+        "stretto.replication.clients.seen_epochs",
         " and membership.epoch > self._epochs.get(theirs, 0)",
         "",
         steady("restore,member"),
@@ -67,7 +67,7 @@ MUTANTS = (
     Mutant(
         "late-join-counts",
         "A change names a new member only if it has brought a recent ticket back",
-        "stretto.replication.reconfiguration",
+        "stretto.replication.reconfig.members",
         "is_close, self._alive_ns(message))",
         "is_close, self.port.now_ns)",
         scenario("test_new_members.py::test_late_joins_do_not_make_a_start_that_is_over_a_member"),
@@ -83,7 +83,7 @@ MUTANTS = (
     Mutant(
         "lost-state-begins-an-epoch",
         "A member begins an epoch with what it has only in the incarnation that the epoch names; in any other it has lost its state",
-        "stretto.replication.startup",
+        "stretto.replication.recovery.startup",
         "if incarnation == self.group.incarnation:",
         "if incarnation in (0, self.group.incarnation):",
         members(),
@@ -99,7 +99,7 @@ MUTANTS = (
     Mutant(
         "old-copy-resumes",
         "A replica does not resume with data that are older than what the others have heard of",
-        "stretto.replication.resumption",
+        "stretto.replication.recovery.stale_disk",
         "if message.number > self.found:",
         "if message.number > self.found and message.incarnation > group.incarnation:",
         operators("old_copy,kill", durability="disk"),
@@ -123,7 +123,7 @@ MUTANTS = (
     Mutant(
         "first-start-with-a-majority",
         "A first start is complete when all members have said the same first incarnations, not when a majority has",
-        "stretto.replication.startup",
+        "stretto.replication.recovery.startup",
         "if len(self.answered) == len(self.group.peers):",
         "if len(self.answered) >= self.group.quorums.f:",
         walks("operations=1,timers=2,views=3,crashes=1,starting=1,mistakes=1"),
@@ -131,7 +131,7 @@ MUTANTS = (
     Mutant(
         "skipped-after-its-execution",
         "An operation that has taken effect is not skipped any more",
-        "stretto.replication.sessions",
+        "stretto.replication.rsm.sessions",
         "if record is not None and record.number < number:",
         "if record is not None and record.number <= number:",
         steady("skip", "links.between_replicas_ns=2000000", "links.loss=0.3", "queries=0", protocol="multipaxos"),

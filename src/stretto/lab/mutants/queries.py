@@ -5,7 +5,7 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import scenario, swarm
 from stretto.lab.mutants.mutant import Mutant
 
-_CALLS = "stretto.replication.query_calls"
+_CALLS = "stretto.replication.clients.query_client"
 
 _READS = ("--replicas", "3", "--operations-per-run", "100", "--durability", "memory", "--set", "queries=0.5", "--set", "keys=1")
 _FAULTS = ("--faults", "loss,reordering,partition,one_way_partition,pause,slow")
@@ -30,7 +30,7 @@ MUTANTS = (
     Mutant(
         "query-of-another-life-answered",
         "A client that knows an earlier life of the cluster gets no answer to a query",
-        "stretto.replication.queries",
+        "stretto.replication.reads.queries",
         "if message.life in (0, life) and",
         "if",
         scenario("test_cluster_started_anew.py::test_a_client_that_reads_again_in_another_life_is_told"),

@@ -305,7 +305,7 @@ MUTANTS = (
     Mutant(
         "admitted-by-the-leader-alone",
         "A view admits an incarnation only if all its voters knew it, not if only its leader does",
-        "stretto.replication.view_change",
+        "stretto.replication.views.view_change",
         "admitted_incarnations(self.merging)",
         "group.incarnations",
         after(_LATE_VOTE_QUICK_RECOVERY),
@@ -313,7 +313,7 @@ MUTANTS = (
     Mutant(
         "admitted-by-one-voter",
         "A view admits an incarnation only if all its voters knew it, not if one did",
-        "stretto.replication.merging",
+        "stretto.replication.views.merge",
         "tuple(min(known) for known in",
         "tuple(max(known) for known in",
         after(_LATE_VOTE_QUICK_RECOVERY),
@@ -329,7 +329,7 @@ MUTANTS = (
     Mutant(
         "support-of-unmatched-logs",
         "In Fast Paxos, a log that differs from the matched one supports no entries after it",
-        "stretto.replication.merging",
+        "stretto.replication.views.merge",
         "if has_hash(vote, position, summary)}",
         "if vote.view >= 0}",
         after(_COLLISION_OF_WHICH_ONE_VOTER_KNOWS),
@@ -337,7 +337,7 @@ MUTANTS = (
     Mutant(
         "answers-of-two-views-counted",
         "A client counts only answers of one view together",
-        "stretto.replication.client",
+        "stretto.replication.clients.session_client",
         """\
         if tally is None or view > tally.view:
             sent.answered = True
@@ -368,7 +368,7 @@ MUTANTS = (
     Mutant(
         "recovered-by-copying",
         "A replica that lost its state does not come back with the log of another as it is",
-        "stretto.replication.view_change",
+        "stretto.replication.views.view_change",
         'self.start_next(f"replica {source} recovers")',
         "log, base, view = self.state.log, self.state.committed, self.group.view\n"
         "            entries, known = tuple(log.entries(base + 1)), self.group.incarnations\n"
@@ -378,7 +378,7 @@ MUTANTS = (
     Mutant(
         "fastpaxos-merge-without-the-matched",
         "A merge keeps the entries that a vote reports as matched, whatever the others have there",
-        "stretto.replication.merging",
+        "stretto.replication.views.merge",
         "kept = matched_prefix(candidates, base)",
         "kept: list[Request] = []",
         after(_COLLISION_OF_WHICH_ONE_VOTER_KNOWS),
@@ -418,7 +418,7 @@ MUTANTS = (
     Mutant(
         "adaptive-merge-without-matched",
         "The next view begins with the entries that a voter has matched",
-        "stretto.replication.merging",
+        "stretto.replication.views.merge",
         "    kept = matched_prefix(candidates, base)\n",
         "    kept = matched_prefix(candidates, base)[:0]\n",
         after(_MATCHED_BY_THE_LAST_VOTER),
@@ -426,7 +426,7 @@ MUTANTS = (
     Mutant(
         "adaptive-matched-not-persisted",
         "What a follower has matched survives a crash",
-        "stretto.replication.leader_log",
+        "stretto.replication.leader.log_replication",
         "        if not self.passive_followers and self.port.durable:\n",
         "        if self.passive_followers and self.port.durable:\n",
         after(_MATCHED_BY_THE_LAST_VOTER),
@@ -450,7 +450,7 @@ MUTANTS = (
     Mutant(
         "restart-commits-its-whole-log",
         "After a restart, the log with which the view started is that of its StartView, not the whole log",
-        "stretto.replication.view_change",
+        "stretto.replication.views.view_change",
         "self.start_last = max(self.state.committed, start_view.commit_base + len(start_view.entries))",
         "self.start_last = log.last",
         after(_LEADER_RESTARTS_WITH_AN_ENTRY_OF_ITS_OWN),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import false_starts, restarts, scenario, steady
 from stretto.lab.mutants.mutant import Mutant
 
-_STARTUP = "stretto.replication.startup"
+_STARTUP = "stretto.replication.recovery.startup"
 _GATE = "stretto.replication.gate"
 _GROUP = "stretto.replication.group"
 
@@ -46,7 +46,7 @@ MUTANTS = (
     Mutant(
         "begun-without-one-member",
         "An operator begins a cluster only when all members have said that they have no state",
-        "stretto.core.beginning",
+        "stretto.core.bootstrap",
         "len(self.ready) == self._n:",
         "len(self.ready) >= self._n - 1:",
         scenario("test_begin.py::test_no_order_is_given_until_all_members_have_answered"),

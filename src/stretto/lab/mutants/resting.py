@@ -5,7 +5,7 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import scenario
 from stretto.lab.mutants.mutant import Mutant
 
-_RESTING = "stretto.replication.resting"
+_RESTING = "stretto.replication.views.quiescence"
 
 MUTANTS = (
     Mutant(
@@ -19,7 +19,7 @@ MUTANTS = (
     Mutant(
         "rest-counts-as-silence",
         "A follower that wakes gives its leader the whole timeout",
-        "stretto.replication.failure_detector",
+        "stretto.replication.views.failure_detector",
         "now_ns = self._leader_heard_ns = self.port.now_ns",
         "now_ns = self.port.now_ns",
         scenario("test_resting.py::test_followers_whose_wake_is_lost_repeat_it_and_change_no_view"),

@@ -5,11 +5,11 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import network, scenario
 from stretto.lab.mutants.mutant import Mutant
 
-_CHECKPOINT = "stretto.replication.checkpoint"
-_CHECKPOINTS = "stretto.replication.checkpoints"
-_SESSIONS = "stretto.replication.sessions"
-_STATE = "stretto.replication.state"
-_TRANSFER = "stretto.replication.transfer"
+_CHECKPOINT = "stretto.replication.rsm.checkpoint"
+_CHECKPOINTS = "stretto.replication.rsm.checkpoint_policy"
+_SESSIONS = "stretto.replication.rsm.sessions"
+_STATE = "stretto.replication.rsm.state"
+_TRANSFER = "stretto.replication.recovery.state_transfer"
 
 _SMALL = ("--set", "limits.checkpoint_operations=7")
 _CHUNKS = ("--set", "limits.max_transfer_bytes=200", "--set", "settle_ns=5000000000")
@@ -114,7 +114,7 @@ MUTANTS = (
     Mutant(
         "refused-request-always-sent-again",
         "A client sends a refused operation in another session only if it was certainly not executed",
-        "stretto.replication.sent_requests",
+        "stretto.replication.clients.inflight",
         "0 < oldest_use <= self.after.position",
         "0 < oldest_use",
         scenario("test_dropped_sessions.py::test_an_operation_whose_answer_was_lost_before_its_session_was_dropped_is_not_sent_again"),
@@ -122,7 +122,7 @@ MUTANTS = (
     Mutant(
         "stopped-observer-answers",
         "An observer whose code lacks the active version answers nobody",
-        "stretto.replication.observing",
+        "stretto.replication.reconfig.observer",
         "        self.reads.end()\n",
         "",
         scenario("test_observers.py::test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade"),
@@ -138,7 +138,7 @@ MUTANTS = (
     Mutant(
         "fetching-observer-misses-new-life",
         "An observer that gets no piece of a checkpoint asks for the cluster's life",
-        "stretto.replication.observing",
+        "stretto.replication.reconfig.observer",
         "if self._next is not None:  # a cluster",
         "if False:  # a cluster",
         scenario("test_observers.py::test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_started_anew"),

@@ -5,9 +5,9 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import Hunter, scenario, swarm
 from stretto.lab.mutants.mutant import Mutant
 
-_TIMEKEEPING = "stretto.replication.timekeeping"
-_READINGS = "stretto.replication.readings"
-_STAMPS = "stretto.replication.stamps"
+_TIMEKEEPING = "stretto.replication.clocks.cluster_time"
+_READINGS = "stretto.replication.clocks.samples"
+_STAMPS = "stretto.replication.clocks.timestamp_check"
 _WENT_BACK = scenario("test_time_after_an_outage.py::test_replicas_that_were_away_let_no_stamp_from_before_the_time_went_back_into_the_log")
 
 
@@ -27,7 +27,7 @@ MUTANTS = (
     Mutant(
         "time-from-old-answers",
         "A client stamps only with answers of the last two seconds",
-        "stretto.replication.client_clock",
+        "stretto.replication.clients.clock_estimate",
         "return now_ns + self.offset_ns if now_ns < self.until_ns",
         "return now_ns + self.offset_ns if self.until_ns > 0",
         scenario("test_time.py::test_a_client_that_was_idle_asks_before_it_stamps"),
@@ -35,7 +35,7 @@ MUTANTS = (
     Mutant(
         "time-by-the-monotonic-clock",
         "A client counts the time that its machine has slept",
-        "stretto.replication.client_clock",
+        "stretto.replication.clients.clock_estimate",
         "        now_ns = self._port.boot_ns\n        return now_ns + self.offset_ns",
         "        now_ns = self._port.now_ns\n        return now_ns + self.offset_ns",
         _seconds_of("sleep"),
@@ -75,7 +75,7 @@ MUTANTS = (
     Mutant(
         "time-told-after-a-pause",
         "A replica whose wall clock was set tells no time until others confirm it",
-        "stretto.replication.clock",
+        "stretto.replication.clocks.clock_sync",
         "self.keeper.doubt(self.port.boot_ns)",
         "pass",
         scenario("test_time.py::test_a_replica_whose_wall_clock_shows_a_pause_tells_no_time_until_others_confirm_it"),
@@ -123,7 +123,7 @@ MUTANTS = (
     Mutant(
         "time-lowest-answer-stamps",
         "A client stamps with the highest time that f+1 replicas tell",
-        "stretto.replication.client_clock",
+        "stretto.replication.clients.clock_estimate",
         "max((reading.offset_ns for reading in told), default=self.samples.offset_ns)",
         "min((reading.offset_ns for reading in told), default=self.samples.offset_ns)",
         scenario("test_time.py::test_a_follower_whose_virtual_machine_was_paused_misleads_no_client"),
@@ -155,7 +155,7 @@ MUTANTS = (
     Mutant(
         "time-lost-within-a-view",
         "A restarted leader starts a new view before it takes the time over",
-        "stretto.replication.clock",
+        "stretto.replication.clocks.clock_sync",
         "self.keeper.resumed_view = record.view",
         "pass",
         _WENT_BACK,
@@ -203,7 +203,7 @@ MUTANTS = (
     Mutant(
         "members-changed-after-others-served",
         "A leader drops its change of members if others have served since it checked their time",
-        "stretto.replication.sealing",
+        "stretto.replication.views.config_barrier",
         "if have_served:",
         "if False:",
         scenario("test_reconfiguration.py::test_a_leader_that_was_cut_off_does_not_make_the_change_that_it_wanted_before"),

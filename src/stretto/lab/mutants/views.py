@@ -5,10 +5,10 @@ from __future__ import annotations
 from stretto.lab.mutants.hunters import network, walks
 from stretto.lab.mutants.mutant import Mutant
 
-_MERGING = "stretto.replication.merging"
+_MERGING = "stretto.replication.views.merge"
 _GATE = "stretto.replication.gate"
 _GROUP = "stretto.replication.group"
-_VIEWS = "stretto.replication.view_change"
+_VIEWS = "stretto.replication.views.view_change"
 
 MUTANTS = (
     Mutant(
@@ -123,7 +123,7 @@ MUTANTS = (
     Mutant(
         "base-not-compared",
         "The log up to a view's commit base is compared by hash, and fetched if it differs",
-        "stretto.replication.state",
+        "stretto.replication.rsm.state",
         "        return position <= self.committed or self.log.matches(position, summary)\n",
         "        return position <= self.committed or self.log.last >= position\n",
         network(3),

@@ -56,7 +56,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
       the last of the others;
     - `sequencers`: how many nodes number the requests, for a protocol that has sequencers;
     - `faults`: names from `stretto.lab.simulation.faults.FAULTS`; `strengths`: their strengths, if not the usual ones;
-    - `weather`: names from `stretto.core.weather`; it lasts for the whole run;
+    - `weather`: names from `stretto.lab.support.degradations`; it lasts for the whole run;
     - `fault_ns`: faults are healed after this virtual time, or when the operations have ended; `settle_ns`: the virtual time in which
       every call must then complete;
     - `checks`: observe every step. Messages are then encoded and decoded too, so that nodes share no object;

@@ -80,7 +80,7 @@ class World:
     a burst of a machine with a disk is over and its records are on the disk; `on_report`, with the address, event and details of every
     report; `on_crash`, with each machine that crashes; `tap`, with the source, destination and messages of each datagram that a node sends.
     `watchdog_ns`: a replica that works on one thing for longer tells the others at this interval that it is busy, as
-    `stretto.runtime.watchdog` does; 0 if it does not. `post`: seals all datagrams, if the cluster has keys; this needs a codec.
+    `stretto.runtime.server.watchdog` does; 0 if it does not. `post`: seals all datagrams, if the cluster has keys; this needs a codec.
     `members`: which machine is which member, if that changes; this cannot be sealed.
     """
 

@@ -23,6 +23,7 @@ import numpy as np
 
 from stretto.core.errors import ConfigurationError
 from stretto.lab.packets.traffic import Background
+from stretto.lab.support import netns
 from stretto.lab.testbed.datagrams import HEADERS_BYTES
 from stretto.lab.testbed.fabric import Fabric
 from stretto.lab.testbed.sending import Sends, open_socket, sender
@@ -33,7 +34,6 @@ from stretto.multicast.groups import Group
 from stretto.multicast.routes import Failed, Routes
 from stretto.multicast.topology import PS_PER_S, Topology
 from stretto.multicast.verification import walk
-from stretto.runtime import namespaces
 
 PORT = 8384
 PERIOD_S = 20
@@ -112,7 +112,7 @@ def background(fabric: Fabric, chosen: Sequence[Target], traffic: Background) ->
 def busy_s(fabric: Fabric, target: Target) -> float:
     """The total time in seconds for which a target's link has been sending since it was made."""
     interface = fabric.plan.interface(target.switch, target.port)
-    shown = namespaces.run(*fabric.command(target.switch), "ip", "-json", "-statistics", "link", "show", "dev", interface)
+    shown = netns.run(*fabric.command(target.switch), "ip", "-json", "-statistics", "link", "show", "dev", interface)
     sent = msgspec.json.decode(shown)[0]["stats64"]["tx"]
     wire_bytes = sent["bytes"] + sent["packets"] * _UNSEEN_BYTES
     return float(wire_bytes * _BITS / rate_bps(fabric.plan, target.switch, target.port, fabric.scale))

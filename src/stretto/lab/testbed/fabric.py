@@ -15,15 +15,15 @@ from typing import Literal, TypeAlias
 import msgspec
 
 from stretto.core.errors import ConfigurationError
+from stretto.lab.support import netns
+from stretto.lab.support.netns import NoNetwork
 from stretto.lab.testbed import plan as planning
 from stretto.lab.testbed import probe, record, wiring
 from stretto.lab.testbed.plan import HOST_INTERFACE, Cable, Plan
 from stretto.lab.testbed.process import Process
 from stretto.lab.testbed.record import Record, TestbedFailure
 from stretto.lab.testbed.switch import Switch, start_all
-from stretto.runtime import namespaces
-from stretto.runtime.namespaces import NoNetwork
-from stretto.runtime.pid_file import PidFile
+from stretto.runtime.system.pid_file import PidFile
 
 SCALE = 0.02
 """The default factor on link rates: a link of 1 Gbit/s has 20 Mbit/s, so that the switches of one machine can fill several links."""
@@ -96,11 +96,11 @@ class Fabric:
 
     def command(self, node: str) -> tuple[str, ...]:
         """The prefix that makes a command run on a host or switch. The process id stays that of the started process."""
-        return namespaces.command(self.plan.namespace(node))
+        return netns.command(self.plan.namespace(node))
 
     def entered(self, node: str) -> AbstractContextManager[None]:
         """Move this thread, and the threads and processes that it starts, to a host or switch. Raises NoNetwork if it does not exist."""
-        return namespaces.entered(self.plan.namespace(node))
+        return netns.entered(self.plan.namespace(node))
 
     def up(self, progress: Progress = lambda what: None) -> Literal["made", "mended", "unchanged"]:
         """Make the testbed, or bring back what is missing of it. Returns what was done.
@@ -182,16 +182,16 @@ class Fabric:
             raise
 
     def _refuse_if_taken(self, made: Record) -> None:
-        taken = [str(namespaces.WHERE / name) for name in made.namespaces if namespaces.exists(name)]
+        taken = [str(netns.WHERE / name) for name in made.namespaces if netns.exists(name)]
         taken += map(str, self.plan.directory.iterdir())
         if taken:
             more = f" (and {len(taken) - 1} more)" if len(taken) > 1 else ""
             raise TestbedFailure(f"{taken[0]}{more} exists, but no testbed made it; remove it, or choose another name with --name")
 
     def _make_namespaces(self, names: list[str]) -> None:
-        namespaces.make(names)
+        netns.make(names)
         for name in names:
-            with namespaces.entered(name):
+            with netns.entered(name):
                 for key, value in wiring.SYSCTLS.items():
                     if (file := Path("/proc/sys", key)).exists():  # a kernel may lack IPv6
                         file.write_text(value, encoding="ascii")
@@ -199,18 +199,18 @@ class Fabric:
     def _lay_cables(self) -> None:
         plan = self.plan
         for switch in plan.switches:
-            namespaces.configure(plan.namespace(switch), wiring.cables(plan, switch))
+            netns.configure(plan.namespace(switch), wiring.cables(plan, switch))
         for node in plan.nodes:
-            namespaces.configure(plan.namespace(node), wiring.queue_lengths(plan, node))
+            netns.configure(plan.namespace(node), wiring.queue_lengths(plan, node))
             queues = "\n".join(wiring.queues(plan, node, self.scale))
-            namespaces.run("tc", "-n", plan.namespace(node), "-batch", "-", text=queues)
+            netns.run("tc", "-n", plan.namespace(node), "-batch", "-", text=queues)
         for switch in plan.switches:
-            namespaces.run(*self.command(switch), "nft", "-f", "-", text=wiring.priorities(plan, switch))
-            namespaces.configure(plan.namespace(switch), wiring.ports(plan, switch))
+            netns.run(*self.command(switch), "nft", "-f", "-", text=wiring.priorities(plan, switch))
+            netns.configure(plan.namespace(switch), wiring.ports(plan, switch))
         for host in plan.topology.hosts:
             # Switches forward packets unchanged, and no hardware adds checksums, so the host must compute them.
-            namespaces.run(*self.command(host), "ethtool", "-K", HOST_INTERFACE, "tx", "off")
-            namespaces.configure(plan.namespace(host), wiring.host(plan, host))
+            netns.run(*self.command(host), "ethtool", "-K", HOST_INTERFACE, "tx", "off")
+            netns.configure(plan.namespace(host), wiring.host(plan, host))
 
     def _start_controller(self) -> None:
         """Start the controller unless it runs, and wait until it answers.
@@ -258,13 +258,13 @@ class Fabric:
 
     def _set_ports(self, switches: Collection[str], killed: Collection[str]) -> None:
         for switch in switches:
-            namespaces.configure(self.plan.namespace(switch), wiring.ports(self.plan, switch, killed))
+            netns.configure(self.plan.namespace(switch), wiring.ports(self.plan, switch, killed))
 
     def _working_ports(self, switch: str) -> set[int]:
         """The ports of a switch that have a carrier."""
-        if not namespaces.exists(self.plan.namespace(switch)):
+        if not netns.exists(self.plan.namespace(switch)):
             return set()
-        links = msgspec.json.decode(namespaces.run("ip", "-n", self.plan.namespace(switch), "-json", "link", "show"))
+        links = msgspec.json.decode(netns.run("ip", "-n", self.plan.namespace(switch), "-json", "link", "show"))
         working = {link["ifname"] for link in links if {"UP", "LOWER_UP"} <= set(link["flags"])}
         return {port for port, name in self.plan.interfaces(switch).items() if name in working}
 
@@ -281,7 +281,7 @@ def down(name: str) -> bool:
 
 
 def _require_root() -> None:
-    namespaces.require({"ip": probe.TOOLS["ip"]})
+    netns.require({"ip": probe.TOOLS["ip"]})
 
 
 def _remove(directory: Path, made: Record) -> None:
@@ -293,7 +293,7 @@ def _remove(directory: Path, made: Record) -> None:
         if not process.wait(_END_SECONDS):
             process.signal(signal.SIGKILL)
             process.wait(_END_SECONDS)
-    namespaces.delete(made.namespaces)
+    netns.delete(made.namespaces)
     record.remove(directory)
 
 

@@ -12,8 +12,8 @@ import subprocess
 from pathlib import Path
 
 from stretto.core.errors import ConfigurationError
+from stretto.lab.support.netns import NoNetwork
 from stretto.lab.testbed.plan import Plan
-from stretto.runtime.namespaces import NoNetwork
 
 TOOLS = {
     "ip": "iproute2",

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from stretto.lab.testbed.record import TestbedFailure
-from stretto.runtime.pid_file import PidFile
+from stretto.runtime.system.pid_file import PidFile
 
 _START_SECONDS = 20.0
 _END_SECONDS = 5.0

@@ -23,10 +23,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from stretto.core.errors import StrettoError
+from stretto.lab.support import netns
+from stretto.lab.support.children import end, interrupts_blocked
 from stretto.lab.testbed.datagrams import numbered
 from stretto.lab.testbed.plan import Plan
-from stretto.runtime import namespaces
-from stretto.runtime.processes import end, interrupts_blocked
 
 WATCHED_NS = 100_000
 """How long before a message is due the sender stops sleeping. Timers are late by about this much."""
@@ -56,7 +56,7 @@ class Sends:
 
 def open_socket(plan: Plan, host: str) -> socket.socket:
     """A UDP socket on a host, which can also send multicasts. Raises NoNetwork if the host does not exist."""
-    with namespaces.entered(plan.namespace(host)):
+    with netns.entered(plan.namespace(host)):
         sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     sock.setblocking(False)
     sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(plan.address(host)))

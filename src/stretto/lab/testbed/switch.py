@@ -13,11 +13,11 @@ import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
 
+from stretto.lab.support import netns
 from stretto.lab.testbed.plan import BRIDGE, Plan
 from stretto.lab.testbed.probe import REAL_TIME, real_time
 from stretto.lab.testbed.process import Process
 from stretto.lab.testbed.record import TestbedFailure
-from stretto.runtime import namespaces
 
 _CONFIGURE_SECONDS = 20
 _SETTINGS = ("datapath_type=netdev", "fail_mode=secure", "protocols=OpenFlow13", "other_config:disable-in-band=true")
@@ -45,7 +45,7 @@ class Switch:
             self._directory.mkdir(exist_ok=True)
             file = self._directory / "database"
             if not file.exists():
-                namespaces.run("ovsdb-tool", "create", str(file))
+                netns.run("ovsdb-tool", "create", str(file))
             self._run(self._database, ["ovsdb-server", str(file), f"--remote=punix:{self._plan.database_socket(self.name)}"])
 
     def start_forwarding(self) -> None:
@@ -79,7 +79,7 @@ class Switch:
         return (self._daemon if self.pid is None else self._configuration).last_line()
 
     def _run(self, process: Process, command: Sequence[str]) -> None:
-        where = namespaces.command(self._plan.namespace(self.name))
+        where = netns.command(self._plan.namespace(self.name))
         options = (f"--unixctl={process.log.with_suffix('.ctl')}", "--no-chdir")
         process.start([*where, "env", f"OVS_RUNDIR={self._directory}", *command, *options])
 

@@ -11,6 +11,7 @@ from typing import TypeVar
 import msgspec
 
 from stretto.core.config import ClusterConfig, Durability, Limits, Member, Multicast, Order
+from stretto.lab.support.netns import NoNetwork
 from stretto.lab.torture.clocks import Clocks, own_clocks
 from stretto.lab.torture.disk import NoDisk, SmallDisk
 from stretto.lab.torture.leftovers import own_directory
@@ -18,8 +19,7 @@ from stretto.lab.torture.names import Names, own_names, replica_name
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
 from stretto.lab.torture.schedule import CLOCKS_SET, KINDS, NO_MULTICAST, PAUSED_VM, RESTORE, WEATHERS, Need
 from stretto.lab.torture.slow_syncs import slower_syncs
-from stretto.runtime.local_cluster import LocalCluster, loopback_config
-from stretto.runtime.namespaces import NoNetwork
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
 T = TypeVar("T")
 

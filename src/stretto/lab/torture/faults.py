@@ -35,8 +35,8 @@ from stretto.lab.torture.schedule import (
     Strike,
 )
 from stretto.lab.torture.stalls import Cause, Span
-from stretto.runtime.local_cluster import ClusterFailure, LocalCluster
-from stretto.runtime.metrics import is_normal
+from stretto.runtime.admin.metrics import is_normal
+from stretto.runtime.local.cluster import ClusterFailure, LocalCluster
 
 _END_SECONDS = 5.0
 _LATE_SECONDS = 0.5

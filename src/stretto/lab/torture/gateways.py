@@ -17,10 +17,10 @@ from typing import Any
 from stretto.apps.kv import KeyValueStore
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, OutcomeUnknown
 from stretto.core.state_machine import encode
-from stretto.redis.copying import Connection, connect
-from stretto.runtime.local_cluster import LocalCluster
-from stretto.runtime.pid_file import PidFile
-from stretto.runtime.ports import free_ports
+from stretto.redis.migrate import Connection, connect
+from stretto.runtime.local.cluster import LocalCluster
+from stretto.runtime.net.ports import free_ports
+from stretto.runtime.system.pid_file import PidFile
 from stretto.services.service import ServiceCodec
 
 GATEWAYS = 2

@@ -20,7 +20,7 @@ from tempfile import gettempdir, mkdtemp
 
 from stretto.lab.torture.disk import go_on_below, unmount_below
 from stretto.lab.torture.namespaces import remove_namespaces
-from stretto.runtime.pid_file import PidFile
+from stretto.runtime.system.pid_file import PidFile
 
 _PREFIX = "stretto-torture-"
 _OWNER = "owner.pid"

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from stretto.runtime.namespaces import NoNetwork
+from stretto.lab.support.netns import NoNetwork
 
 _HOSTS = Path("/etc/hosts")
 _CLONE_NEWNS = 0x00020000

@@ -15,7 +15,7 @@ from collections.abc import Hashable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from threading import Lock
 
-from stretto.runtime import namespaces
+from stretto.lab.support import netns
 
 CLIENTS = "clients"
 ALL_MULTICAST = "ip daddr 224.0.0.0/4"
@@ -50,7 +50,7 @@ class Network:
 
     def up(self) -> None:
         """Make the namespaces. Raises NoNetwork if this machine does not allow it; then nothing is left behind."""
-        namespaces.require(_TOOLS)
+        netns.require(_TOOLS)
         try:
             self._make()
             self._apply()
@@ -64,15 +64,15 @@ class Network:
 
     def command(self, index: int) -> tuple[str, ...]:
         """The prefix that makes a command run on the replica's host. The process id stays that of the started process."""
-        return namespaces.command(self._namespace(replica_port(index)))
+        return netns.command(self._namespace(replica_port(index)))
 
     def entered(self, host: str) -> AbstractContextManager[None]:
         """Move this thread, and the threads and processes that it starts, to a host: `CLIENTS`, or a name from `replica_port`."""
-        return namespaces.entered(self._namespace(host))
+        return netns.entered(self._namespace(host))
 
     def configure(self, host: str, *lines: str) -> None:
         """Run commands of ip(8) on a host, such as "link set eth0 down"."""
-        namespaces.configure(self._namespace(host), lines)
+        netns.configure(self._namespace(host), lines)
 
     def cut(self, name: Hashable, rules: Sequence[str]) -> None:
         """Drop the packets that match the rules (nft expressions in the bridge's forward chain), until `mend(name)`."""
@@ -88,7 +88,7 @@ class Network:
 
     def reset_connections(self, index: int) -> None:
         """Reset all TCP connections of a replica's host, as a firewall does that has forgotten them. New ones can be opened at once."""
-        namespaces.run(*self.command(index), "ss", "--kill", "--tcp", "state", "established")
+        netns.run(*self.command(index), "ss", "--kill", "--tcp", "state", "established")
 
     def check_shaping(self) -> None:
         """Raise NoNetwork if the kernel cannot slow down links."""
@@ -109,7 +109,7 @@ class Network:
     def renew(self, index: int) -> None:
         """Remove the interface of a replica's host, and make it again."""
         host = replica_port(index)
-        namespaces.configure(self._namespace("switch"), [f"link delete {host}"])
+        netns.configure(self._namespace("switch"), [f"link delete {host}"])
         self._wire([host])
 
     def move(self, index: int) -> str:
@@ -123,8 +123,8 @@ class Network:
         return f"{self.name}-{host}"
 
     def _make(self) -> None:
-        namespaces.make([self._namespace(host) for host in ("switch", *self._hosts)])
-        namespaces.configure(self._namespace("switch"), ["link add bridge type bridge mcast_snooping 0", "link set bridge up"])
+        netns.make([self._namespace(host) for host in ("switch", *self._hosts)])
+        netns.configure(self._namespace("switch"), ["link add bridge type bridge mcast_snooping 0", "link set bridge up"])
         self._wire(self._hosts)
 
     def _wire(self, hosts: Iterable[str]) -> None:
@@ -133,7 +133,7 @@ class Network:
         for host in hosts:
             peer = f"eth0 address {_hardware(self._hosts[host])} netns {self._namespace(host)}"
             wires += [f"link add {host} type veth peer name {peer}", f"link set {host} master bridge up"]
-        namespaces.configure(self._namespace("switch"), wires)
+        netns.configure(self._namespace("switch"), wires)
         for host in hosts:
             self._configure(host)
 
@@ -146,10 +146,10 @@ class Network:
             if name != host:
                 addresses = (number, number + _SECOND) if number < _SECOND else (number,)
                 up += [f"neighbour replace {_address(one)} lladdr {_hardware(number)} dev eth0" for one in addresses]
-        namespaces.configure(self._namespace(host), up)
+        netns.configure(self._namespace(host), up)
 
     def _on_switch(self, *command: str, text: str | None = None) -> None:
-        namespaces.run(*namespaces.command(self._namespace("switch")), *command, text=text)
+        netns.run(*netns.command(self._namespace("switch")), *command, text=text)
 
     def _apply(self) -> None:
         """Install all rules in one transaction, in place of the former ones."""
@@ -161,7 +161,7 @@ class Network:
 
 def remove_namespaces(name: str) -> None:
     """Remove every namespace whose name begins with `name` and a dash, with the links in it."""
-    namespaces.delete(path.name for path in namespaces.WHERE.glob(f"{name}-*"))
+    netns.delete(path.name for path in netns.WHERE.glob(f"{name}-*"))
 
 
 def _address(number: int) -> str:

@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import TypeAlias
 
-from stretto.runtime.local_cluster import ClusterFailure, LocalCluster
+from stretto.runtime.local.cluster import ClusterFailure, LocalCluster
 
 _CHECKS_S = 0.005
 """The time between two health checks, in seconds."""

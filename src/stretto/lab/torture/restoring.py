@@ -10,7 +10,7 @@ from stretto.core.errors import StrettoError
 from stretto.lab.torture.load import Load
 from stretto.lab.torture.ordinary import make_backup
 from stretto.lab.torture.returning import RETURN_SECONDS
-from stretto.runtime.local_cluster import ClusterFailure, LocalCluster
+from stretto.runtime.local.cluster import ClusterFailure, LocalCluster
 
 _POLL_SECONDS = 0.01
 

@@ -6,8 +6,8 @@ import asyncio
 from time import monotonic
 from typing import Any
 
-from stretto.runtime.local_cluster import LocalCluster
-from stretto.runtime.metrics import is_normal, metrics_or_none
+from stretto.runtime.admin.metrics import is_normal, metrics_or_none
+from stretto.runtime.local.cluster import LocalCluster
 
 RETURN_SECONDS = 30.0
 """The time after all faults within which the replicas must serve, in seconds."""

@@ -81,7 +81,7 @@ SLOWEST_SYNC_MS = 400.0
 
 
 class Weather(NamedTuple):
-    """One kind of `stretto.core.weather` among real processes: what making it needs, and what it does.
+    """One kind of `stretto.lab.support.degradations` among real processes: what making it needs, and what it does.
 
     `hits_one`: it impairs one replica; `restarts`: whose process is restarted; `stops_ms`: for how long it stops the service by itself.
     """

@@ -23,9 +23,9 @@ from urllib.request import urlopen
 import msgspec
 
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
-from stretto.runtime.local_cluster import LocalCluster
-from stretto.runtime.metrics import ask, fetch_metrics, is_normal, metrics_or_none
-from stretto.runtime.ports import free_ports
+from stretto.runtime.admin.metrics import ask, fetch_metrics, is_normal, metrics_or_none
+from stretto.runtime.local.cluster import LocalCluster
+from stretto.runtime.net.ports import free_ports
 
 ERRORS = {
     "accept4": "ECONNABORTED EMFILE ENFILE ENOBUFS ENOMEM EPERM EPROTO",

@@ -21,7 +21,7 @@ from stretto.batteries.queues import DEAD
 from stretto.client.async_cluster import AsyncCluster
 from stretto.core.errors import StrettoError
 from stretto.core.leases import reliable_s
-from stretto.services.combining import combine
+from stretto.services.combine import combine
 
 P = ParamSpec("P")
 R = TypeVar("R")

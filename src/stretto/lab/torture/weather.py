@@ -1,4 +1,4 @@
-"""How each kind of `stretto.core.weather` is made for real processes, and how the service goes on in it.
+"""How each kind of `stretto.lab.support.degradations` is made for real processes, and how the service goes on in it.
 
 The spells of weather follow one another. After each of them the load is watched until all is calm, so what is missing then is the spell's.
 """
@@ -25,7 +25,7 @@ from stretto.lab.torture.namespaces import CLIENTS, Network, replica_port
 from stretto.lab.torture.returning import RETURN_SECONDS, metrics_of, until_all_serve
 from stretto.lab.torture.schedule import SLOWEST_SYNC_MS, WEATHERS, Impaired, Spell
 from stretto.lab.torture.stalls import Cause, Span
-from stretto.runtime.local_cluster import LocalCluster
+from stretto.runtime.local.cluster import LocalCluster
 
 LONGEST_MS = 1_000.0
 """The time for which the service may be gone after a spell, and during one, besides what that explains."""

@@ -10,7 +10,7 @@ import msgspec
 
 from stretto.core.errors import ConfigurationError
 from stretto.core.model import Model
-from stretto.core.text import opened_text
+from stretto.core.text_files import opened_text
 from stretto.lab.verify import history, jepsen, transactions
 from stretto.lab.verify.events import steps_of as steps_of_events
 from stretto.lab.verify.linearizability import steps_of

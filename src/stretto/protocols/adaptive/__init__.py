@@ -6,7 +6,7 @@ from stretto.core.protocol import ProtocolDefinition
 from stretto.protocols.adaptive.client import AdaptiveClient
 from stretto.protocols.adaptive.messages import MESSAGES
 from stretto.protocols.adaptive.replica import AdaptiveReplica
-from stretto.replication.observing import OBSERVER
+from stretto.replication.reconfig.observer import OBSERVER
 from stretto.replication.records import RECORDS
 
 ADAPTIVE = ProtocolDefinition("adaptive", MESSAGES, RECORDS, AdaptiveReplica, AdaptiveClient, observer=OBSERVER, has_deadlines=True)

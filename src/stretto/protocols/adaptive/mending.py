@@ -16,7 +16,7 @@ from typing import Any
 from stretto.core.node import Address
 from stretto.protocols.adaptive.messages import Conflict, Late
 from stretto.protocols.adaptive.slow_path import SlowPath
-from stretto.replication.leader_log import LeaderLog
+from stretto.replication.leader.log_replication import LeaderLog
 from stretto.replication.part import Part, Shared
 
 _SOON_NS = 200_000

@@ -32,15 +32,15 @@ from stretto.core.state_machine import StateMachine
 from stretto.protocols.adaptive.mending import Mending
 from stretto.protocols.adaptive.messages import COMMITTED, MATCHED, SPECULATIVE, AdaptiveReply, Conflict, Late
 from stretto.protocols.adaptive.slow_path import SlowPath
-from stretto.replication.announcing import Announcing
-from stretto.replication.deadlines import Deadlines
+from stretto.replication.clocks.deadline_order import Deadlines
 from stretto.replication.gate import FROM_CLIENT, LEADER_LOG_RULES, ORDERED_REQUEST_RULES, PEER_RULES, Action, in_view
 from stretto.replication.group import NORMAL
-from stretto.replication.leader_log import LeaderLog, LogEvents
-from stretto.replication.merging import merge_matched
+from stretto.replication.leader.log_replication import LeaderLog, LogEvents
+from stretto.replication.leader.pipeline import PreparePipeline
 from stretto.replication.messages import ANNOUNCEMENT, DoViewChange, Request, Results
-from stretto.replication.normal import Answering, SpeculatingReplica
-from stretto.replication.pipeline import PreparePipeline
+from stretto.replication.normal_case import Answering, SpeculatingReplica
+from stretto.replication.views.leader_hint import Announcing
+from stretto.replication.views.merge import merge_matched
 
 
 class AdaptiveReplica(SpeculatingReplica):

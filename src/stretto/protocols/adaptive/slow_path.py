@@ -16,13 +16,13 @@ from typing import Any
 from stretto.core.node import Address
 from stretto.protocols.adaptive.reordering import ReorderingMonitor
 from stretto.protocols.adaptive.round_trips import RoundTripCounter
-from stretto.replication.deadlines import Deadlines
-from stretto.replication.failure_detector import FailureDetector
-from stretto.replication.leader_log import LeaderLog
+from stretto.replication.clocks.deadline_order import Deadlines
+from stretto.replication.leader.log_replication import LeaderLog
+from stretto.replication.leader.pipeline import PreparePipeline
 from stretto.replication.part import Part, Shared
-from stretto.replication.pipeline import PreparePipeline
 from stretto.replication.quorums import reached_by
-from stretto.replication.view_change import ViewChange
+from stretto.replication.views.failure_detector import FailureDetector
+from stretto.replication.views.view_change import ViewChange
 
 NEVER = 1 << 62
 """A position that no log reaches."""

@@ -6,9 +6,9 @@ from functools import partial
 from stretto.core.protocol import ProtocolDefinition
 from stretto.protocols.fastpaxos.fast_path import Accepted
 from stretto.protocols.fastpaxos.replica import FastPaxosReplica
-from stretto.replication.client import LeaderClient
+from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.messages import LEADER_LOG_MESSAGES, PEER_MESSAGES, Reply, Request
-from stretto.replication.observing import OBSERVER
+from stretto.replication.reconfig.observer import OBSERVER
 from stretto.replication.records import RECORDS
 
 FASTPAXOS = ProtocolDefinition(

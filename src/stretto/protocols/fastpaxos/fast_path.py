@@ -11,13 +11,13 @@ from __future__ import annotations
 from typing import Any
 
 from stretto.core.node import Address
-from stretto.replication.failure_detector import FailureDetector
-from stretto.replication.leader_log import LeaderLog
+from stretto.replication.leader.log_replication import LeaderLog
 from stretto.replication.messages import Position, ViewMessage
-from stretto.replication.outcomes import OutcomeComparison
 from stretto.replication.part import Part, Shared
-from stretto.replication.patience import Backoff
 from stretto.replication.quorums import reached_by
+from stretto.replication.recovery.divergence import OutcomeComparison
+from stretto.replication.rto import Backoff
+from stretto.replication.views.failure_detector import FailureDetector
 
 
 class Accepted(ViewMessage, frozen=True, array_like=True, tag=32, gc=False):

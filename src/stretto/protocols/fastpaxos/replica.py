@@ -23,10 +23,10 @@ from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
 from stretto.protocols.fastpaxos.fast_path import Accepted, FastPath
 from stretto.replication.gate import LEADER_LOG_RULES, PEER_RULES, REQUEST_RULES, in_view
-from stretto.replication.leader_log import LeaderLog, LogEvents
-from stretto.replication.merging import merge_matched
+from stretto.replication.leader.log_replication import LeaderLog, LogEvents
 from stretto.replication.messages import DoViewChange, Reply, Request, Results
 from stretto.replication.peer import PeerReplica
+from stretto.replication.views.merge import merge_matched
 
 
 class FastPaxosReplica(PeerReplica):

@@ -8,9 +8,9 @@ from functools import partial
 from stretto.core.node import Message
 from stretto.core.protocol import ProtocolDefinition
 from stretto.protocols.multipaxos.replica import MultiPaxosReplica
-from stretto.replication.client import LeaderClient
+from stretto.replication.clients.session_client import LeaderClient
 from stretto.replication.messages import LEADER_LOG_MESSAGES, PEER_MESSAGES, Reply, Request
-from stretto.replication.observing import OBSERVER
+from stretto.replication.reconfig.observer import OBSERVER
 from stretto.replication.records import RECORDS
 
 _MESSAGES: tuple[type[Message], ...] = (Request, Reply, *PEER_MESSAGES, *LEADER_LOG_MESSAGES)

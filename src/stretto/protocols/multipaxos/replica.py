@@ -22,13 +22,13 @@ from stretto.core.config import ClusterConfig
 from stretto.core.node import Port
 from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
-from stretto.replication.announcing import Announcing
 from stretto.replication.gate import LEADER_LOG_RULES, PEER_RULES, REQUEST_RULES
-from stretto.replication.leader_log import LeaderLog, LogEvents
-from stretto.replication.merging import merge_longest
+from stretto.replication.leader.log_replication import LeaderLog, LogEvents
+from stretto.replication.leader.pipeline import PreparePipeline
 from stretto.replication.messages import ANNOUNCEMENT, DoViewChange, Reply, Request, Results
 from stretto.replication.peer import PeerReplica
-from stretto.replication.pipeline import PreparePipeline
+from stretto.replication.views.leader_hint import Announcing
+from stretto.replication.views.merge import merge_longest
 
 
 class MultiPaxosReplica(PeerReplica):

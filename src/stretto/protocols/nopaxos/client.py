@@ -7,10 +7,10 @@ from typing import Any
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Port
 from stretto.protocols.nopaxos.messages import NoPaxosReply
-from stretto.replication.client import SessionClient
+from stretto.replication.clients.inflight import SentRequest
+from stretto.replication.clients.session_client import SessionClient
 from stretto.replication.messages import Results
 from stretto.replication.quorums import Quorums
-from stretto.replication.sent_requests import SentRequest
 
 
 class ReplyTally:

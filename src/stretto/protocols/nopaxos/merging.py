@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from stretto.protocols.nopaxos.messages import NO_OP
-from stretto.replication.merging import commit_base, latest
 from stretto.replication.messages import DoViewChange, Request
+from stretto.replication.views.merge import commit_base, latest
 
 
 def merge(votes: Mapping[int, DoViewChange]) -> list[Request]:

@@ -22,11 +22,11 @@ from stretto.core.node import Address
 from stretto.protocols.nopaxos.messages import NO_OP, GapCommit, GapRequest, SequencerAlive, Stamped, StampRequest
 from stretto.protocols.nopaxos.session import SequencerSession
 from stretto.replication.admission import NEXT_ITERATION_NS, Admission, QueueDelay
+from stretto.replication.clocks.timestamp_check import Stamps
 from stretto.replication.messages import Commit, Request
 from stretto.replication.part import Part, Shared
-from stretto.replication.patience import Backoff
-from stretto.replication.stamps import Stamps
-from stretto.replication.view_change import ViewChange
+from stretto.replication.rto import Backoff
+from stretto.replication.views.view_change import ViewChange
 
 _MOST_AT_ONCE = 1_000
 """The number of positions that one GapRequest may name."""

@@ -42,11 +42,11 @@ from stretto.protocols.nopaxos.messages import (
 from stretto.protocols.nopaxos.ordering import Ordering
 from stretto.protocols.nopaxos.session import SequencerSession
 from stretto.protocols.nopaxos.synchronisation import Synchronisation
-from stretto.replication.announcing import announce
 from stretto.replication.gate import FROM_LEADER, PEER_RULES, Action, Rules, Sender, in_view
 from stretto.replication.group import NORMAL
 from stretto.replication.messages import ANNOUNCEMENT, OPEN_SESSION, Commit, DoViewChange, Request, Results
 from stretto.replication.peer import PeerReplica
+from stretto.replication.views.leader_hint import announce
 
 
 class NoPaxosReplica(PeerReplica):

@@ -14,7 +14,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port
 from stretto.protocols.nopaxos.messages import OpenSession, SequencerAlive, SessionOpened, Stamped
 from stretto.replication.messages import GetTime, Request, Rest, TimeReply
-from stretto.replication.resting import PATIENCE_NS
+from stretto.replication.views.quiescence import PATIENCE_NS
 
 _INCARNATION_BITS = 61
 

@@ -17,7 +17,7 @@ from stretto.protocols.nopaxos.messages import NO_SESSION, OpenSession, SessionO
 from stretto.replication.group import IN_VIEW
 from stretto.replication.messages import Rest, StartView
 from stretto.replication.part import Part, Shared
-from stretto.replication.resting import PATIENCE_NS
+from stretto.replication.views.quiescence import PATIENCE_NS
 
 
 class SequencerSession(Part):

@@ -5,7 +5,7 @@ from stretto.core.protocol import ProtocolDefinition
 from stretto.protocols.speculative.client import SpeculativeClient
 from stretto.protocols.speculative.messages import MESSAGES
 from stretto.protocols.speculative.replica import SpeculativeReplica
-from stretto.replication.observing import OBSERVER
+from stretto.replication.reconfig.observer import OBSERVER
 from stretto.replication.records import RECORDS
 
 SPECULATIVE = ProtocolDefinition(

@@ -25,13 +25,13 @@ from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
 from stretto.protocols.speculative.messages import Conflict, SpeculativeReply, Sync, SyncReply
 from stretto.protocols.speculative.synchronisation import Synchronisation
-from stretto.replication.deadlines import Deadlines
+from stretto.replication.clocks.deadline_order import Deadlines
 from stretto.replication.gate import FROM_CLIENT, FROM_LEADER, ORDERED_REQUEST_RULES, PEER_RULES, Action, Rules, in_view
 from stretto.replication.group import NORMAL
-from stretto.replication.merging import merge_supported
 from stretto.replication.messages import Commit, DoViewChange, Forward, Request, Results
-from stretto.replication.normal import Answering, SpeculatingReplica
+from stretto.replication.normal_case import Answering, SpeculatingReplica
 from stretto.replication.part import ignore_event
+from stretto.replication.views.merge import merge_supported
 
 
 class SpeculativeReplica(SpeculatingReplica):

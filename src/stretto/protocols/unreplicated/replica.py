@@ -15,7 +15,6 @@ from stretto.core.config import ClusterConfig
 from stretto.core.node import Message, Port
 from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
-from stretto.replication.forgetting import Forgetting
 from stretto.replication.gate import COMMON_RULES, PEER_RULES, REQUEST_RULES
 from stretto.replication.messages import (
     CONFIGURATION,
@@ -30,9 +29,10 @@ from stretto.replication.messages import (
     Upgrade,
 )
 from stretto.replication.part import Wish, ignore_event
+from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.replica import Replica
-from stretto.replication.state import NEVER
-from stretto.replication.transfer import StateTransfer
+from stretto.replication.rsm.state import NEVER
 
 _OF_PEERS: dict[str, Any] = {
     **dict.fromkeys(("epoch", "followers", "reconciliations", "view_changes"), 0),

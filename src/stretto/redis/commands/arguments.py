@@ -8,7 +8,7 @@ from functools import lru_cache
 from math import isinf
 from typing import Final, NoReturn
 
-from stretto.redis.replies import CommandError
+from stretto.redis.resp.replies import CommandError
 
 LEAST, MOST = -(1 << 63), (1 << 63) - 1
 """The range of an integer."""

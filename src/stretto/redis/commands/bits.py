@@ -9,8 +9,8 @@ from operator import and_, or_, xor
 
 from stretto.redis.commands.arguments import fail, integer
 from stretto.redis.commands.table import SyntaxFailure, command
-from stretto.redis.keyspace import LONGEST_STRING, Database
-from stretto.redis.replies import CommandError, Reply
+from stretto.redis.data.keyspace import LONGEST_STRING, Database
+from stretto.redis.resp.replies import CommandError, Reply
 
 _GROUP = "bitmap"
 _BAD_OFFSET = "ERR bit offset is not an integer or out of range"

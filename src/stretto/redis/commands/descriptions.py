@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from stretto.redis.commands.arguments import read_options
 from stretto.redis.commands.table import Entry
 from stretto.redis.commands.usage import Group, Part, Word, parse
-from stretto.redis.replies import Distinct, Reply, Status
+from stretto.redis.resp.replies import Distinct, Reply, Status
 
 _SINCE = b"1.0.0"
 _TYPES = {

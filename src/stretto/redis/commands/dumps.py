@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from stretto.redis import dumped_values
 from stretto.redis.commands.arguments import MOST, fail, integer
 from stretto.redis.commands.table import MANY, Subcommands, SyntaxFailure, call_subcommand, command
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import OK, Reply
+from stretto.redis.data import rdb_values
+from stretto.redis.data.keyspace import Database
+from stretto.redis.resp.replies import OK, Reply
 
 
 @command("DUMP key", "generic", "readonly", since=2)
@@ -15,7 +15,7 @@ def dump(database: Database, key: bytes) -> Reply:
     value = database.find(key)
     if value is None:
         return None
-    return dumped_values.dump(value) or fail(f"ERR only values of up to {dumped_values.MOST_BYTES >> 20} MB can be dumped, and no streams")
+    return rdb_values.dump(value) or fail(f"ERR only values of up to {rdb_values.MOST_BYTES >> 20} MB can be dumped, and no streams")
 
 
 @command("RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]", "generic", "write", "denyoom", since=2)
@@ -36,11 +36,11 @@ def restore(database: Database, key: bytes, ttl: bytes, data: bytes, *options: b
     milliseconds = integer(ttl)
     if milliseconds < 0:
         fail("ERR Invalid TTL value, must be >= 0")
-    if not dumped_values.is_whole(data):
+    if not rdb_values.is_whole(data):
         fail("ERR DUMP payload version or checksum are wrong")
     try:
-        value = dumped_values.restore(data, database.record, database.space.version)
-    except dumped_values.Unreadable:
+        value = rdb_values.restore(data, database.record, database.space.version)
+    except rdb_values.Unreadable:
         fail("ERR Bad data format")
     now_ms = database.space.now_ms
     time_ms = min(milliseconds if b"ABSTTL" in asked else now_ms + milliseconds, MOST)
@@ -63,7 +63,7 @@ def _usage(database: Database, key: bytes, *options: bytes) -> Reply:
     if options and (len(options) != 2 or options[0].upper() != b"SAMPLES" or integer(options[1]) < 0):
         raise SyntaxFailure
     value = database.find(key)
-    return None if value is None else dumped_values.weight(key, value)
+    return None if value is None else rdb_values.weight(key, value)
 
 
 _MEMORY: Subcommands = {

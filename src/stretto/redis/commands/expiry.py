@@ -6,8 +6,8 @@ from typing import Final
 
 from stretto.redis.commands.arguments import LEAST, MOST, fail, integer
 from stretto.redis.commands.table import command
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import Reply
+from stretto.redis.data.keyspace import Database
+from stretto.redis.resp.replies import Reply
 
 _GROUP = "generic"
 

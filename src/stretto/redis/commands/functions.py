@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from stretto.redis import dumped_libraries
 from stretto.redis.commands.arguments import fail, integer, matcher
 from stretto.redis.commands.scripts import hosting, number_of_keys
 from stretto.redis.commands.table import Subcommands, call_subcommand, command
-from stretto.redis.first import scripting as first
-from stretto.redis.keyspace import Database, Function
+from stretto.redis.data import rdb_functions
+from stretto.redis.data.keyspace import Database, Function
+from stretto.redis.legacy import scripting as first
 from stretto.redis.lua import runtime
-from stretto.redis.replies import OK, Distinct, Reply, Status, shown
+from stretto.redis.resp.replies import OK, Distinct, Reply, Status, shown
 
 _GROUP = "scripting"
 _NO_WRITES = b"no-writes"
@@ -117,17 +117,17 @@ def _registered(library: bytes, code: bytes, version: int) -> dict[bytes, Functi
 
 
 def _dump(database: Database) -> Reply:
-    return dumped_libraries.dump(database.space.libraries.values())
+    return rdb_functions.dump(database.space.libraries.values())
 
 
 def _restore(database: Database, data: bytes, policy: bytes = b"APPEND") -> Reply:
     policy, libraries = policy.upper(), dict[bytes, bytes]()
     if policy not in (b"APPEND", b"REPLACE", b"FLUSH"):
         fail("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
-    if not dumped_libraries.is_whole(data, database.space.version):
+    if not rdb_functions.is_whole(data, database.space.version):
         fail("ERR DUMP payload version or checksum are wrong")
     try:
-        codes = dumped_libraries.restore(data)
+        codes = rdb_functions.restore(data)
     except ValueError as error:
         fail(f"ERR {error}")
     for code in codes:

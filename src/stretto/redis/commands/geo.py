@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 from stretto.redis.commands.arguments import fail, floating, integer
 from stretto.redis.commands.sorted_sets import store_scores, zadd
 from stretto.redis.commands.table import SyntaxFailure, command
-from stretto.redis.keyspace import Database
-from stretto.redis.places import ESTIMATE_M, LIMITS, Area, Place, cover, distance, estimates_from, geohash, place_of, score_of
-from stretto.redis.replies import NO_LIST, Decimal, Reply
-from stretto.redis.values import SortedSet
+from stretto.redis.data.geohash import ESTIMATE_M, LIMITS, Area, Place, cover, distance, estimates_from, geohash, place_of, score_of
+from stretto.redis.data.keyspace import Database
+from stretto.redis.data.values import SortedSet
+from stretto.redis.resp.replies import NO_LIST, Decimal, Reply
 
 _GROUP = "geo"
 _UNITS: Final = {b"M": 1.0, b"KM": 1_000.0, b"FT": 0.3048, b"MI": 1_609.34}

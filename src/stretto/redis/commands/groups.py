@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from stretto.redis.commands.arguments import MOST, fail, integer
 from stretto.redis.commands.streams import LAST_ID, bound, following, id_text, is_id, parse_id, read_request, rows
 from stretto.redis.commands.table import MANY, Subcommands, SyntaxFailure, call_subcommand, command
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import NO_LIST, OK, Reply, Status, Streams, shown
-from stretto.redis.stream_values import NO_ID, Consumer, EntryId, Group, Stream
+from stretto.redis.data.keyspace import Database
+from stretto.redis.data.streams import NO_ID, Consumer, EntryId, Group, Stream
+from stretto.redis.resp.replies import NO_LIST, OK, Reply, Status, Streams, shown
 
 _GROUP = "stream"
 _TRIED = 10

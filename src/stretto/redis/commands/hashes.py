@@ -6,9 +6,9 @@ from stretto.redis.commands.arguments import doubled, fail, integer, signed
 from stretto.redis.commands.keys import random_names, scan_table
 from stretto.redis.commands.strings import add_floats, add_integers
 from stretto.redis.commands.table import SyntaxFailure, command, wrong_number
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import OK, Fields, Reply, Scored
-from stretto.redis.values import Hash
+from stretto.redis.data.keyspace import Database
+from stretto.redis.data.values import Hash
+from stretto.redis.resp.replies import OK, Fields, Reply, Scored
 
 _GROUP = "hash"
 

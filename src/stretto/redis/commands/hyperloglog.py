@@ -12,8 +12,8 @@ from math import log, sqrt
 
 from stretto.redis.commands.arguments import fail
 from stretto.redis.commands.table import command
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import OK, Reply
+from stretto.redis.data.keyspace import Database
+from stretto.redis.resp.replies import OK, Reply
 
 _GROUP = "hyperloglog"
 _MAGIC = b"HYLL"

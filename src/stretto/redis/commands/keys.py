@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from stretto.redis.commands.arguments import NOT_AN_INTEGER, fail, integer, matcher
 from stretto.redis.commands.table import SyntaxFailure, command, help_for, wrong_number
-from stretto.redis.keyspace import DATABASES, Database
-from stretto.redis.replies import OK, CommandError, Reply, Status
-from stretto.redis.stream_values import Stream
-from stretto.redis.values import Hash, List, Set, SortedSet, Table, Value
+from stretto.redis.data.keyspace import DATABASES, Database
+from stretto.redis.data.streams import Stream
+from stretto.redis.data.values import Hash, List, Set, SortedSet, Table, Value
+from stretto.redis.resp.replies import OK, CommandError, Reply, Status
 
 _GROUP = "generic"
 _TYPES = {bytes: b"string", bytearray: b"string", Hash: b"hash", List: b"list", Set: b"set", SortedSet: b"zset", Stream: b"stream"}

@@ -6,9 +6,9 @@ from itertools import islice
 
 from stretto.redis.commands.arguments import MOST, fail, floating, integer, natural, signed, span
 from stretto.redis.commands.table import SyntaxFailure, command, wrong_number
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import NO_LIST, OK, Reply
-from stretto.redis.values import List
+from stretto.redis.data.keyspace import Database
+from stretto.redis.data.values import List
+from stretto.redis.resp.replies import NO_LIST, OK, Reply
 
 _GROUP = "list"
 _SIDES = {b"LEFT": True, b"RIGHT": False}

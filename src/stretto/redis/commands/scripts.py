@@ -12,10 +12,10 @@ from stretto.redis.commands.arguments import fail, integer
 from stretto.redis.commands.descriptions import may_wait
 from stretto.redis.commands.out_of_memory import OOM
 from stretto.redis.commands.table import COMMANDS, Entry, call, command, help_for, wrong_number
-from stretto.redis.first import scripting as first
-from stretto.redis.keyspace import Database
+from stretto.redis.data.keyspace import Database
+from stretto.redis.legacy import scripting as first
 from stretto.redis.lua import headers, runtime
-from stretto.redis.replies import OK, CommandError, Failure, Reply, shown
+from stretto.redis.resp.replies import OK, CommandError, Failure, Reply, shown
 
 _GROUP = "scripting"
 _NOT_ALLOWED = b"ERR This Redis command is not allowed from script"

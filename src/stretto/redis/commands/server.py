@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from stretto.redis.commands.arguments import fail
 from stretto.redis.commands.keys import numbered
 from stretto.redis.commands.table import SyntaxFailure, command, wrong_number
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import OK, SHARD, Reply, Status
+from stretto.redis.data.keyspace import Database
+from stretto.redis.resp.replies import OK, SHARD, Reply, Status
 
 
 @command("PING [message]", "connection", "fast", keys=None)

@@ -8,9 +8,9 @@ from stretto.redis.commands.arguments import fail, natural, signed
 from stretto.redis.commands.keys import random_names, scan_table
 from stretto.redis.commands.lists import positive
 from stretto.redis.commands.table import SyntaxFailure, command
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import Distinct, Reply
-from stretto.redis.values import Set
+from stretto.redis.data.keyspace import Database
+from stretto.redis.data.values import Set
+from stretto.redis.resp.replies import Distinct, Reply
 
 _GROUP = "set"
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from stretto.redis.commands.arguments import fail, matcher
 from stretto.redis.commands.table import command
-from stretto.redis.keyspace import Database
-from stretto.redis.notifications import SETTING, normal
-from stretto.redis.replies import OK, Reply, shown
+from stretto.redis.data.keyspace import Database
+from stretto.redis.data.notifications import SETTING, normal
+from stretto.redis.resp.replies import OK, Reply, shown
 
 
 @command("CONFIG subcommand [argument ...]", "server", "admin", "noscript", keys=None, since=2)

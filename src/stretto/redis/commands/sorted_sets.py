@@ -13,9 +13,9 @@ from stretto.redis.commands.keys import random_names, scan_table
 from stretto.redis.commands.lists import check_timeout, numbered_keys, pop_count
 from stretto.redis.commands.sets import limit_option
 from stretto.redis.commands.table import SyntaxFailure, command, wrong_number
-from stretto.redis.keyspace import EMPTY, Database, WrongType
-from stretto.redis.replies import NO_LIST, Reply, Scored
-from stretto.redis.values import Set, SortedSet
+from stretto.redis.data.keyspace import EMPTY, Database, WrongType
+from stretto.redis.data.values import Set, SortedSet
+from stretto.redis.resp.replies import NO_LIST, Reply, Scored
 
 _GROUP = "sorted-set"
 _NOT_A_NUMBER = "ERR resulting score is not a number (NaN)"

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from stretto.redis.commands.arguments import floating, integer
 from stretto.redis.commands.table import SyntaxFailure, command
-from stretto.redis.keyspace import Database, WrongType
-from stretto.redis.replies import Reply
-from stretto.redis.values import Hash, List, Set, SortedSet
+from stretto.redis.data.keyspace import Database, WrongType
+from stretto.redis.data.values import Hash, List, Set, SortedSet
+from stretto.redis.resp.replies import Reply
 
 _GROUP = "generic"
 _OPTIONS = "[BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]"

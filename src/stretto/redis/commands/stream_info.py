@@ -6,9 +6,9 @@ from stretto.redis.commands.arguments import fail, integer
 from stretto.redis.commands.groups import group_of
 from stretto.redis.commands.streams import LAST_ID, existing, id_text, rows
 from stretto.redis.commands.table import MANY, Subcommands, call_subcommand, command
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import Reply, Status
-from stretto.redis.stream_values import NO_ID, Group, Stream
+from stretto.redis.data.keyspace import Database
+from stretto.redis.data.streams import NO_ID, Group, Stream
+from stretto.redis.resp.replies import Reply, Status
 
 _NODE = 100
 """The number of entries that Redis keeps in one node of its tree."""

@@ -8,9 +8,9 @@ from typing import Final
 
 from stretto.redis.commands.arguments import fail, integer, read_options
 from stretto.redis.commands.table import SyntaxFailure, command, wrong_number
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import NO_LIST, OK, Reply, Streams
-from stretto.redis.stream_values import NO_ID, EntryId, Stream
+from stretto.redis.data.keyspace import Database
+from stretto.redis.data.streams import NO_ID, EntryId, Stream
+from stretto.redis.resp.replies import NO_LIST, OK, Reply, Streams
 
 _GROUP = "stream"
 _LARGEST = (1 << 64) - 1

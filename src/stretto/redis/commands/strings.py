@@ -8,8 +8,8 @@ from fractions import Fraction
 from stretto.redis.commands.arguments import LEAST, MOST, NOT_A_FLOAT, NOT_AN_INTEGER, fail, integer
 from stretto.redis.commands.expiry import EXPIRY_UNITS, expiry_time
 from stretto.redis.commands.table import SyntaxFailure, command
-from stretto.redis.keyspace import LONGEST_STRING, Database
-from stretto.redis.replies import OK, Reply
+from stretto.redis.data.keyspace import LONGEST_STRING, Database
+from stretto.redis.resp.replies import OK, Reply
 
 _GROUP = "string"
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias, TypeVar
 
 from stretto.redis.commands.out_of_memory import OOM, may_grow
-from stretto.redis.keyspace import Database
-from stretto.redis.replies import CommandError, Reply, Status, shown
+from stretto.redis.data.keyspace import Database
+from stretto.redis.resp.replies import CommandError, Reply, Status, shown
 
 F = TypeVar("F", bound=Callable[..., Any])
 

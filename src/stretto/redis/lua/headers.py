@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from stretto.redis.replies import CommandError, shown
+from stretto.redis.resp.replies import CommandError, shown
 
 NO_WRITES: Final = b"no-writes"
 FLAGS: Final = frozenset((NO_WRITES, b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"))

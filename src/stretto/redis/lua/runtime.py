@@ -26,7 +26,7 @@ from stretto.redis.lua.libraries import LibraryError, library_of
 from stretto.redis.lua.memory import memory_of
 from stretto.redis.lua.structs import STRUCT
 from stretto.redis.lua.values import error_of, from_lua, reply_to, shown, to_lua
-from stretto.redis.replies import CommandError, Reply
+from stretto.redis.resp.replies import CommandError, Reply
 
 MOST_INSTRUCTIONS: Final = 100_000_000
 """The most instructions of a script."""

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from lupa import lua51
 
-from stretto.redis.replies import (
+from stretto.redis.resp.replies import (
     NO_LIST,
     BigNumber,
     CommandError,

@@ -10,10 +10,10 @@ from stretto.core.config import ClusterConfig
 from stretto.lab.bench.overload.calls import Outcome
 from stretto.lab.bench.overload.service import Work
 from stretto.lab.torture.load import was_not_sent
-from stretto.runtime.local_cluster import LOOPBACK
+from stretto.runtime.local.cluster import LOOPBACK
 
 if TYPE_CHECKING:
-    from stretto.redis.copying import Connection
+    from stretto.redis.migrate import Connection
 
 _SCRIPT = "local sum = 0 for i = 1, tonumber(ARGV[1]) do sum = sum + i end return redis.call('INCR', KEYS[1])"
 _ITERATIONS_PER_MS = 40_000
@@ -68,6 +68,6 @@ class RedisClient:
         return "answered"
 
     async def _connect(self) -> Connection:
-        from stretto.redis.copying import Connection  # needs the extra `redis`
+        from stretto.redis.migrate import Connection  # needs the extra `redis`
 
         return Connection("the gateway", *await asyncio.open_connection(LOOPBACK, self._port))

@@ -20,8 +20,8 @@ from stretto.lab.bench.overload.calls import Call, answer_times, longest_stall_s
 from stretto.lab.bench.overload.clients import ApiClient, Client, RedisClient
 from stretto.lab.bench.overload.generators import CLIENTS_EACH, Generators
 from stretto.lab.bench.overload.loads import Phase, closed_loop, gathered, open_loop, probe
-from stretto.runtime.local_cluster import loopback_config
-from stretto.runtime.metrics import metrics_or_none
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.local.cluster import loopback_config
 
 _WORK = "stretto.lab.bench.overload.service:Work"
 _REDIS = "stretto.redis.store:RedisStore"

@@ -18,7 +18,7 @@ from stretto.lab.bench.measure import Progress
 from stretto.lab.bench.overload.calls import Call
 from stretto.lab.bench.overload.clients import Client
 from stretto.lab.bench.overload.loads import Caller, Load, warm_up
-from stretto.runtime.processes import end, interrupts_blocked
+from stretto.lab.support.children import end, interrupts_blocked
 
 CLIENTS_EACH = 10
 _PROGRESS_INTERVAL_S = 0.25

@@ -37,7 +37,7 @@ def _run(run: Run, options: dict[str, Any]) -> SystemCallsReport:
     from stretto import connect
     from stretto.lab.torture.leftovers import own_directory
     from stretto.lab.torture.system_calls import Sweep, check_tracing, kinds
-    from stretto.runtime.local_cluster import LocalCluster, loopback_config
+    from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
     check_tracing()
     chosen = kinds(run.durability, options["faults"])

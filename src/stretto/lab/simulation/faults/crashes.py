@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from stretto.core.beginning import Begin
+from stretto.core.bootstrap import Begin
 from stretto.core.node import Address
 from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.faults.base import MILLISECOND, SHORTEST_NS, Fault, MachineFault, log_uniform

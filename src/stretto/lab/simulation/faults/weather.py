@@ -1,4 +1,6 @@
-"""The weather of `stretto.core.weather` in virtual time. It begins with the run and is not healed, so progress is demanded in it.
+"""The weather of `stretto.lab.support.degradations` in virtual time.
+
+It begins with the run and is not healed, so progress is demanded in it.
 
 How long something takes is drawn relative to `leader_timeout_ms`: a configuration has to fit its machines and network.
 """
@@ -13,10 +15,10 @@ from stretto.core.config import Timeouts
 from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address
 from stretto.core.trace import FaultBegun
-from stretto.core.weather import check_weather
 from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.faults.base import MILLISECOND, NETWORK, Copies, Stricken, log_uniform
 from stretto.lab.simulation.world import Machine
+from stretto.lab.support.degradations import check_weather
 
 Details: TypeAlias = dict[str, Any]
 Begin: TypeAlias = Callable[[Stricken, Random, float], Details]

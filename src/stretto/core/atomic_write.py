@@ -1,0 +1,85 @@
+"""The one way to write a file that must survive a power failure. (A replica's data directory has its own, `stretto.runtime.datadir.files`.)
+
+The new contents are written beside the file and synced, take its name, and the directory is synced. So the file has its former contents or
+the new ones, whole, whenever the power fails, and the new ones from the end of `finish` on.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from types import TracebackType
+from typing import BinaryIO
+
+_READABLE = 0o666
+
+
+class Replacement:
+    """A new file that replaces `file` when `finish` is called. Write into `stream`, and use this as a context manager.
+
+    An unfinished file has a unique name, so concurrent writers do not collide. It gets the permissions of the former file, and
+    its owner and group as far as this process may give them. `mode`: the permissions if there is no former file. All methods raise OSError.
+    """
+
+    def __init__(self, file: Path, mode: int | None = None) -> None:
+        self._file = file.resolve()  # a symbolic link stays a link
+        self._unfinished, descriptor = _create(self._file, _READABLE if mode is None else mode)
+        self.stream: BinaryIO = open(descriptor, "wb")  # noqa: SIM115, as `__exit__` closes it
+        with suppress(FileNotFoundError):
+            former = self._file.stat()
+            for owner, group in ((-1, former.st_gid), (former.st_uid, -1)):
+                with suppress(OSError):
+                    os.fchown(descriptor, owner, group)
+            os.fchmod(descriptor, former.st_mode & 0o7777)
+
+    def finish(self, *, is_new: bool = False) -> None:
+        """Make the new file durable, and give it its name. `is_new`: raise FileExistsError if a file has that name."""
+        self.stream.flush()
+        os.fsync(self.stream.fileno())
+        self.stream.close()
+        if is_new:
+            self._take_free_name()
+        else:
+            self._unfinished.rename(self._file)
+        directory = os.open(self._file.parent, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+
+    def _take_free_name(self) -> None:
+        try:
+            os.link(self._unfinished, self._file)
+        except OSError:  # the name is taken, or the file system has no links
+            if self._file.exists():
+                raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST)) from None
+            self._unfinished.rename(self._file)
+        else:
+            self._unfinished.unlink()
+
+    def __enter__(self) -> Replacement:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+        with suppress(OSError):  # closing flushes, and fails again after a failed write
+            self.stream.close()
+        self._unfinished.unlink(missing_ok=True)
+
+
+def _create(file: Path, mode: int) -> tuple[Path, int]:
+    """A new file beside `file`, and its descriptor. Other processes, also those of other machines, may do the same."""
+    for number in count():
+        unfinished = file.with_name(f"{file.name}.{number}.unfinished")
+        with suppress(FileExistsError):
+            return unfinished, os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
+    raise AssertionError
+
+
+def replace_file(file: Path, data: bytes, mode: int | None = None, *, is_new: bool = False) -> None:
+    """Replace the contents of `file` by `data`. See `Replacement`."""
+    with Replacement(file, mode) as new:
+        new.stream.write(data)
+        new.finish(is_new=is_new)

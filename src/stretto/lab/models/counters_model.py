@@ -1,0 +1,45 @@
+"""The sequential model of the counters: what each operation does to one counter, or to the unique numbers of one name.
+
+Timestamps have no model, since a history does not say what time it was.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from stretto.batteries.counters import MOST_AT_ONCE, BadCount, Counters
+from stretto.lab.models.common import Answer, StepsModel
+
+
+def model() -> StepsModel:
+    """The model of `stretto.batteries.counters`. A state is a number."""
+    steps: dict[str, Callable[..., Answer]] = {
+        "add_to_counter": _add,
+        "read_counter": _read,
+        "change_counter": _change,
+        "take_ids": _take_ids,
+    }
+    return StepsModel(Counters, steps, {"read_counter"}, 0, _key)
+
+
+def _key(operation: Any) -> tuple[str, str]:
+    """Unique numbers and counters of the same name have nothing to do with each other."""
+    return "ids" if operation[0] == "take_ids" else "counter", operation[1]
+
+
+def _add(state: int, name: str, amount: int) -> Answer:
+    total = state + amount
+    return (total, total) if -(2**63) <= total < 2**63 else (BadCount, state)
+
+
+def _read(state: int, name: str) -> Answer:
+    return state, state
+
+
+def _change(state: int, name: str, expected: int, value: int) -> Answer:
+    return (True, value) if state == expected else (False, state)
+
+
+def _take_ids(state: int, name: str, count: int) -> Answer:
+    return (state + 1, state + count) if 1 <= count <= MOST_AT_ONCE and state + count < 2**63 else (BadCount, state)

@@ -1,0 +1,71 @@
+"""The sequential model of the queues, without ends of leases and delays. Jobs are numbered over all queues, so a state has all."""
+
+from __future__ import annotations
+
+from typing import Any, TypeAlias
+
+from stretto.batteries.queues import DEAD, LONGEST_MS, MOST_ATTEMPTS, MOST_PRIORITY, BadTime, Job, Queues
+from stretto.lab.models.common import HOUR_MS, Answer, Items, StepsModel, get, put, without
+
+State: TypeAlias = tuple[int, Items, Items]
+"""The last job number; the ready jobs by queue, negated priority and number, each with its value and attempts; and the taken jobs by
+number, each with its key among the ready jobs, its value and its attempts.
+"""
+
+
+def model() -> StepsModel:
+    """The model of `stretto.batteries.queues`."""
+    return StepsModel(
+        Queues,
+        {"put_job": _put, "take_job": _take, "finish_job": _finish, "return_job": _return, "count_jobs": _count},
+        {"count_jobs"},
+        (0, (), ()),
+        lasting={
+            "put_job": lambda queue, value, priority, delay_ms: delay_ms == 0,
+            "take_job": lambda queue, lease_ms: lease_ms >= HOUR_MS,
+            "return_job": lambda number, attempt, delay_ms: delay_ms == 0,
+        },
+        comparable={"take_job": _job},
+    )
+
+
+def _job(result: Job | int) -> Any:
+    return isinstance(result, Job) and (result.queue, -result.priority, result.number, result.value, result.attempt)
+
+
+def _put(state: State, queue: str, value: bytes, priority: int, delay_ms: int) -> Answer:
+    last, ready, taken = state
+    if abs(priority) > MOST_PRIORITY:
+        return BadTime, state
+    return last + 1, (last + 1, put(ready, (queue, -priority, last + 1), (value, 0)), taken)
+
+
+def _take(state: State, queue: str, lease_ms: int) -> Answer:
+    last, ready, taken = state
+    if lease_ms > LONGEST_MS:
+        return BadTime, state
+    for place, (value, attempt) in ready:
+        if place[0] == queue:
+            after = put(taken, place[2], (place, (value, attempt + 1)))
+            return (*place, value, attempt + 1), (last, without(ready, place), after)
+    return False, state
+
+
+def _finish(state: State, number: int, attempt: int) -> Answer:
+    last, ready, taken = state
+    job = get(taken, number)
+    return (False, state) if job is None or job[1][1] != attempt else (True, (last, ready, without(taken, number)))
+
+
+def _return(state: State, number: int, attempt: int, delay_ms: int) -> Answer:
+    finished, (last, ready, taken) = _finish(state, number, attempt)
+    if not finished:
+        return False, state
+    place, contents = get(state[2], number)
+    if attempt >= MOST_ATTEMPTS and not place[0].endswith(DEAD):
+        place = (place[0] + DEAD, *place[1:])
+    return True, (last, put(ready, place, contents), taken)
+
+
+def _count(state: State, queue: str) -> Answer:
+    return sum(place[0] == queue for place, _ in state[1]), state

@@ -1,0 +1,29 @@
+"""The sequential model of the rate limits: what is missing in one bucket, of which nothing is refilled.
+
+It knows buckets whose tokens take whole hours each. So what is refilled within a history, which has minutes, decides nothing.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from stretto.batteries.rates import LONGEST_REFILL_MS, BadRate, RateLimits
+from stretto.lab.models.common import HOUR_MS, Answer, StepsModel
+
+
+def model() -> StepsModel:
+    """The model of `stretto.batteries.rates`. A state is in how many milliseconds the bucket is full."""
+    lasting = {"take_tokens": lambda bucket, size, refill_ms, count: size > 0 and refill_ms > 0 and refill_ms % (size * HOUR_MS) == 0}
+    return StepsModel(RateLimits, {"take_tokens": _take}, set(), 0, _bucket, lasting, {"take_tokens": lambda wait_ms: not wait_ms})
+
+
+def _bucket(operation: Any) -> str:
+    bucket: str = operation[1]
+    return bucket
+
+
+def _take(state: int, bucket: str, size: int, refill_ms: int, count: int) -> Answer:
+    if not 1 <= count <= size or refill_ms > LONGEST_REFILL_MS:
+        return BadRate, state
+    missing = state + count * refill_ms // size
+    return (True, missing) if missing <= refill_ms else (False, state)

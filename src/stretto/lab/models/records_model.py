@@ -1,0 +1,60 @@
+"""The sequential model of the records that do not expire. Versions are given in one order to all of them, so a state has all records."""
+
+from __future__ import annotations
+
+from typing import Any, TypeAlias
+
+from stretto.batteries.records import MOST_LISTED, BadRecord, Record, Records, WrongVersion
+from stretto.lab.models.common import Answer, Items, StepsModel, get, put, without
+
+State: TypeAlias = tuple[int, Items]
+"""The last version; and by key, the value and the version of each record."""
+
+
+def model() -> StepsModel:
+    """The model of `stretto.batteries.records`."""
+    return StepsModel(
+        Records,
+        {"write_record": _write, "delete_record": _delete, "read_record": _read, "present_record": _read, "list_records": _list},
+        {"read_record", "present_record", "list_records"},
+        (0, ()),
+        lasting={"write_record": lambda key, value, expected, ttl_ms: ttl_ms is None},
+        comparable={
+            "read_record": _contents,
+            "present_record": lambda result: _contents(result[0]),
+            "list_records": lambda result: tuple((key, _contents(record)) for key, record in result),
+        },
+    )
+
+
+def _contents(record: Record | None) -> Any:
+    return None if record is None else (record.value, record.version)
+
+
+def _is_expected(records: Items, key: str, expected: int | None) -> bool:
+    _, version = get(records, key) or (b"", 0)
+    return expected is None or expected == version
+
+
+def _write(state: State, key: str, value: bytes, expected: int | None, ttl_ms: int | None) -> Answer:
+    last, records = state
+    if not _is_expected(records, key, expected):
+        return WrongVersion, state
+    return last + 1, (last + 1, put(records, key, (value, last + 1)))
+
+
+def _delete(state: State, key: str, expected: int | None) -> Answer:
+    last, records = state
+    if not _is_expected(records, key, expected):
+        return WrongVersion, state
+    return (False, state) if get(records, key) is None else (True, (last, without(records, key)))
+
+
+def _read(state: State, key: str) -> Answer:
+    return get(state[1], key), state
+
+
+def _list(state: State, prefix: str, limit: int) -> Answer:
+    if not 1 <= limit <= MOST_LISTED:
+        return BadRecord, state
+    return tuple(record for record in state[1] if record[0].startswith(prefix))[:limit], state

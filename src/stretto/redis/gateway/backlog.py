@@ -1,0 +1,89 @@
+"""The gateway's queue under overload.
+
+A command that was sent cannot be taken back, and Redis clients do not tell their timeouts. So the gateway gives the cluster only about
+250 ms of work. Other connections wait here, each with one call, which costs the cluster nothing if the client gives up.
+
+As in `stretto.replication.clients.call_queue`, the newest leave first once the oldest has used a
+quarter of its timeout. That timeout is estimated from the last client that gave up. Some clients
+never do, so a share of the calls is still taken from the front.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from time import monotonic
+
+MIN_WINDOW, INITIAL_WINDOW = 16, 32
+"""Limits on the calls that are outstanding."""
+OLDEST_EVERY = 16
+"""One in this many calls is the oldest, even while the newest leave first."""
+_TARGET_S = 0.25
+"""The round trip above which the window shrinks."""
+_DEFAULT_TIMEOUT_S = 10.0
+
+
+class Backlog:
+    """A window of outstanding calls, and the connections that wait for it. Each call that is sent must be followed by one `release`."""
+
+    def __init__(self, clock: Callable[[], float] = monotonic) -> None:
+        self._clock = clock
+        self._window = INITIAL_WINDOW
+        self._outstanding = self._dequeued = 0
+        self._waiting: OrderedDict[int, tuple[float, Callable[[], None]]] = OrderedDict()  # by connection: since when, and how to send
+        self._since_s = 0.0
+        self._timeout_s = _DEFAULT_TIMEOUT_S
+        self._is_draining = False
+
+    def __contains__(self, connection: int) -> bool:
+        return connection in self._waiting
+
+    @property
+    def duration_s(self) -> float:
+        """For how long the queue has not been empty."""
+        return self._clock() - self._since_s if self._waiting else 0.0
+
+    def try_acquire(self) -> bool:
+        """Count a call as outstanding, if the window has space. If not, `add` it."""
+        if self._outstanding >= self._window:
+            return False
+        self._outstanding += 1
+        return True
+
+    def add(self, connection: int, send: Callable[[], None]) -> None:
+        """Queue the call of a connection."""
+        if not self._waiting:
+            self._since_s, self._timeout_s = self._clock(), _DEFAULT_TIMEOUT_S
+        self._waiting[connection] = self._clock(), send
+
+    def send_now(self, connection: int) -> None:
+        """Send a queued call, whatever the window."""
+        _, send = self._waiting.pop(connection)
+        self._outstanding += 1
+        send()
+
+    def abandon(self, connection: int) -> None:
+        """Forget a queued call, whose client has given up."""
+        queued_s, _ = self._waiting.pop(connection)
+        self._timeout_s = self._clock() - queued_s
+
+    def release(self, took_s: float) -> None:
+        """A call has ended, this long after it entered the window. Adapt the window, and fill it."""
+        self._outstanding -= 1
+        if took_s > _TARGET_S:
+            self._window = max(MIN_WINDOW, min(self._window - 1, self._outstanding))
+        elif self._waiting:
+            self._window += 1
+        if self._waiting and not self._is_draining:  # a call may end within its `send`
+            self._is_draining = True
+            try:
+                while self._waiting and self._outstanding < self._window:
+                    self.send_now(self._next())
+            finally:
+                self._is_draining = False
+
+    def _next(self) -> int:
+        self._dequeued += 1
+        oldest, (queued_s, _) = next(iter(self._waiting.items()))
+        is_old = 4 * (self._clock() - queued_s) > self._timeout_s
+        return next(reversed(self._waiting)) if is_old and self._dequeued % OLDEST_EVERY else oldest

@@ -1,0 +1,329 @@
+"""Clients that wait for an element: BLPOP and the like.
+
+Nothing waits in the replicas. The gateway lets them try the command, and tries again right behind each command that may bring something,
+within the same operation; what comes through other gateways is told by an event. Of several clients that wait for one key, the one that has
+waited longest is tried first. What it takes is a change of the key, so another event follows if something is left. If it fails, or may have
+taken from another key, the next one is tried. Streams keep what was read: all clients of XREAD are tried, and of the consumers of a group
+one after the other, as long as they find something.
+
+Replicas tell only of the keys that they keep marked, which are at most MOST_MARKED. So the gateway also looks at all keys at each tick, and
+tries a client once more when its time is up.
+
+A client that has gone is not tried. What an attempt has taken stays taken, as with Redis: others may have seen that it is missing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+import msgspec
+from hiredis import Reader, ReplyError
+
+from stretto.core.errors import StrettoError
+from stretto.redis.commands.descriptions import awaited_keys, consumer_group, named_keys, timeout_of
+from stretto.redis.commands.table import find
+from stretto.redis.resp.parser import Command
+from stretto.redis.resp.replies import NO_LIST, CommandError, encode
+from stretto.redis.store import Answer, Turn
+
+if TYPE_CHECKING:
+    from stretto.redis.gateway.connection import Client
+
+RETRY_SECONDS = 10.0
+"""The time after which a client is tried again in any case, in seconds: replicas forget keys that nobody has asked for of late."""
+
+Place: TypeAlias = tuple[int, bytes, str]
+"""A database, a key, and the type of value that is waited for; "" if it is for the end of a stream."""
+
+Queue: TypeAlias = object
+"""Stands for those at one place of whom each may take what the others wait for: the name of a group, or None for elements."""
+
+_ATTEMPT_BYTES: Final = 32
+"""What an attempt has besides its command."""
+_KINDS: Final = ("list", "sorted-set", "stream")
+_LOOKING: Final = {"list": (b"LLEN",), "sorted-set": (b"ZCARD",), "stream": (b"XINFO", b"GROUPS")}
+_NOTHING: Final = frozenset(encode(reply, protocol) for reply in (None, NO_LIST) for protocol in (2, 3))
+_decode: Final = msgspec.msgpack.Decoder(Answer).decode
+
+
+class Waiting:
+    """The clients of a gateway that wait, by what they wait for."""
+
+    def __init__(self) -> None:
+        self._places: dict[Place, dict[Queue, dict[Waiter, None]]] = {}
+        self.count = 0
+        self._looking = 0  # questions of `look` without an answer
+
+    def add(self, waiter: Waiter) -> None:
+        """This one waits from now on."""
+        self.count += 1
+        for place in waiter.places:
+            self._places.setdefault(place, {}).setdefault(waiter.queue, {})[waiter] = None
+
+    def remove(self, waiter: Waiter) -> None:
+        """This one does not wait any more."""
+        self.count -= 1
+        for place in waiter.places:
+            queues = self._places[place]
+            del queues[waiter.queue][waiter]
+            if not queues[waiter.queue]:
+                del queues[waiter.queue]
+            if not queues:
+                del self._places[place]
+
+    def wake(self, places: Iterable[Place]) -> None:
+        """There is something at these places."""
+        for place in places:
+            for queue in tuple(self._places.get(place, {})):
+                self.try_first(place, queue)
+
+    def look(self, call: Callable[[Sequence[Any], Callable[[bytes | StrettoError], None]], None]) -> None:
+        """Read whether there is something of which no event has told. `call`: calls the store."""
+        if self._looking:
+            return
+        for place, queues in self._places.items():
+            database, key, kind = place
+            for queue in queues if kind else ():
+                if not isinstance(queue, Waiter):
+                    command = [*_LOOKING[kind], key]
+                elif place == queue.places[0]:
+                    command = list(queue.command)  # XREAD takes nothing
+                else:
+                    continue
+                self._looking += 1
+                call(("read", database, 2, [command]), partial(self._on_look, place, queue))
+
+    def _on_look(self, place: Place, queue: Queue, outcome: bytes | StrettoError) -> None:
+        self._looking -= 1
+        waiters = self._places.get(place, {}).get(queue)
+        if waiters and isinstance(outcome, bytes) and not next(iter(waiters)).is_trying:  # else the next might overtake the first
+            for waiter in list(islice(waiters, _served(queue, _decode(outcome).reply))):
+                waiter.try_now(woken_at=place)
+
+    def next_for(self, database: int, command: Command) -> list[Waiter]:
+        """The waiting clients that are served first if this command brings an element: at most one for each element."""
+        try:
+            entry = find(command)
+        except CommandError:
+            return []
+        if "write" not in entry.flags and entry.group != "scripting":
+            return []
+        kinds, most = ((entry.group,), len(command) - 2) if entry.group in _KINDS else (_KINDS, 1)
+        queues = [
+            queue
+            for key in named_keys(entry, command)
+            for kind in kinds
+            for name, queue in self._places.get((database, key, kind), {}).items()
+            if not isinstance(name, Waiter) or entry.name == b"XADD"  # who reads a stream for no group takes nothing from later ones
+        ]
+        return list(dict.fromkeys(waiter for queue in queues for waiter in islice((each for each in queue if each.is_ready), most)))
+
+    def try_first(self, place: Place, queue: Queue) -> None:
+        """There may be something for this queue. Nobody overtakes one whose turn is under way, since that may have to be repeated."""
+        for waiter in self._places.get(place, {}).get(queue, ()):
+            if waiter.put_off is not None:
+                return waiter.put_off.append(place)
+            if waiter.is_ready:
+                return waiter.try_now(woken_at=place)
+        return None
+
+
+def _served(queue: Queue, reply: bytes) -> int:
+    """How many of a queue are to be tried, by the answer to the question of `Waiting.look`."""
+    if not reply or reply in _NOTHING:
+        return 0
+    if queue is None:
+        return int(reply[1:]) if reply[:1] == b":" else 0
+    if isinstance(queue, Waiter):
+        return 1
+    reader = Reader()
+    reader.feed(reply)
+    found = reader.gets()
+    groups = [] if isinstance(found, ReplyError) else [dict(zip(facts[::2], facts[1::2], strict=True)) for facts in found]
+    return int(not any(group[b"name"] == queue and group[b"lag"] == 0 for group in groups))
+
+
+class Waiter:
+    """A blocking command of a client.
+
+    `places`, `queue`: where it waits, once it has found nothing; `is_trying`: an attempt is under way, or about to be sent;
+    `put_off`: the places at which its queue is to be tried after its turn; None if no turn is under way.
+    """
+
+    def __init__(self, client: Client, command: Command) -> None:
+        self.places: tuple[Place, ...] = ()
+        self.queue: Queue = None
+        self.is_trying = False
+        self.put_off: list[Place] | None = None
+        self._client = client
+        self.command = command
+        self._moves = command[0].upper() in (b"BLMOVE", b"BRPOPLPUSH")
+        self._last: bytes | None = None  # the answer if the present attempt finds nothing
+        self._is_overdue = False  # whether that is a time-out, which no pause may give without the attempt
+        self._watchers: list[Callable[[bytes | StrettoError | None], None]] = []
+        self._timeout: asyncio.TimerHandle | None = None
+        self._again: asyncio.TimerHandle | None = None
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it can be given the next element."""
+        return not self.is_trying and not self._client.has_gone
+
+    @property
+    def size(self) -> int:
+        """The bytes that an attempt adds to a request, at most."""
+        return len(msgspec.msgpack.encode(self.command)) + _ATTEMPT_BYTES
+
+    def try_now(self, *, woken_at: Place | None = None) -> None:
+        """Let the replicas execute the command, if there is something for it. `woken_at`: where an element has come."""
+        if not self.is_trying:
+            self.is_trying = True
+            gateway = self._client.gateway
+            gateway.unanswered.when_known(partial(gateway.liveness.when_alive, self.size, partial(self._try, woken_at)))
+
+    def resume(self) -> None:
+        """Make the first or the last attempt, if a pause has held it back. `Waiting.look` makes up for the others."""
+        if not self.places or self._is_overdue:
+            self.try_now()
+
+    def _try(self, woken_at: Place | None) -> None:
+        client = self._client
+        if client.has_gone:
+            client.drop("it has gone while it waited")
+            client.gateway.waiting.wake(self.places)  # it may have been woken in place of another
+        elif client.gateway.pause.holds(self.command):
+            self.is_trying = False
+            if self._last is not None and not self._is_overdue:
+                self.end(self._last)
+        else:
+            client.note_sent()
+            call = ("attempt", client.database, client.protocol, self.command, bool(self.places))
+            client.gateway.call(call, partial(self._on_attempt, woken_at))
+
+    def _on_attempt(self, woken_at: Place | None, outcome: bytes | StrettoError) -> None:
+        self._on_outcome(_decode(outcome) if isinstance(outcome, bytes) else outcome, woken_at)
+
+    def turn(self) -> Turn:
+        """The command as a turn of `run`, whose answer `on_turn` takes."""
+        self.is_trying, self.put_off = True, self.put_off or []
+        self._client.note_sent()
+        looking = [[b"LLEN", self.command[1]]] if self._moves else []
+        return self._client.database, self._client.protocol, [*looking, list(self.command)]
+
+    def was_passed_over(self, outcome: bytes | StrettoError) -> bool:
+        """Whether large answers to others have left no room for its turn, and its client still waits."""
+        is_left = isinstance(outcome, bytes) and _decode(outcome).executed < 1 + self._moves
+        return is_left and self._client.waiter is self and not self._client.has_gone
+
+    def on_turn(self, outcome: bytes | StrettoError) -> None:
+        """Take the answer to its turn."""
+        places, self.put_off = self.put_off or [], None
+        self._on_outcome(self._as_attempt(_decode(outcome)) if isinstance(outcome, bytes) else outcome)
+        for place in dict.fromkeys(places):
+            self._client.gateway.waiting.try_first(place, self.queue)
+
+    def _as_attempt(self, answer: Answer) -> Answer:
+        """The answer to a turn as that to an attempt. One that says that there is nothing, or nothing of the right type, is no end.
+
+        A move fails for its source or for its destination. It is the destination, which ends the wait, if the source has a length.
+        """
+        is_vain = answer.reply[:1] == b"-"
+        if self._moves and answer.executed:
+            answer = msgspec.structs.replace(answer, executed=answer.executed - 1, reply=answer.reply.partition(b"\r\n")[2])
+        if not answer.executed or is_vain:  # this does not show that any event has brought nothing
+            answer = Answer(0, answer.selected, 0, b"")
+        elif answer.reply in _NOTHING:
+            answer = Answer(0, answer.selected, answer.last_event, b"")
+        return answer
+
+    def _on_outcome(self, answer: Answer | StrettoError, woken_at: Place | None = None) -> None:
+        self.is_trying = False
+        client = self._client
+        client.note_answered()
+        if client.waiter is not self:  # it has gone, but may have taken something
+            self._pass_on(answer, woken_at)
+            return
+        if not isinstance(answer, Answer):
+            self.end(answer)
+            self._pass_on(answer, woken_at)
+            return
+        events = client.gateway.events
+        if answer.executed or self._last is not None:
+            self.end(answer.reply if answer.executed or self._last is None else self._last)
+            self._pass_on(answer, woken_at)
+        elif client.has_gone:
+            client.drop("it has gone while it waited")
+        else:
+            self.command = answer.again or self.command
+            if not self.places:
+                self._begin(answer.last_event)
+            if events.have_passed(answer.last_event):  # and this one was not woken, since it was busy with this attempt
+                self.try_now()
+        events.note(answer.last_event)
+
+    def _pass_on(self, answer: Answer | StrettoError, woken_at: Place | None) -> None:
+        """This one waits no more. Try the next ones, where no event may tell them that something is left."""
+        waiting = self._client.gateway.waiting
+        if isinstance(self.queue, bytes):  # what a consumer takes is no event
+            for place in self.places:
+                if place[-1]:  # it was also at the same place for the end of the stream
+                    waiting.try_first(place, self.queue)
+        elif woken_at is not None and (len(self.places) > 1 or not isinstance(answer, Answer) or answer.reply[:1] == b"-"):
+            waiting.try_first(woken_at, self.queue)
+
+    def _begin(self, event: int) -> None:
+        """Wait: there was nothing up to this event."""
+        entry = find(self.command)
+        group = consumer_group(entry, self.command)
+        if entry.group == "stream":
+            self.queue = self if group is None else group  # who reads for no group takes nothing from others
+        kinds = (entry.group,) if group is None else (entry.group, "")
+        keys = awaited_keys(entry, self.command)
+        self.places = tuple(dict.fromkeys((self._client.database, key, kind) for key in keys for kind in kinds))
+        self._client.gateway.waiting.add(self)
+        self._client.read_on()  # the end of its connection comes behind all that it has sent
+        self._client.gateway.events.follow(event)
+        self._again = asyncio.get_running_loop().call_later(RETRY_SECONDS, self._try_again)
+        seconds = timeout_of(entry, self.command)
+        if seconds:
+            self._timeout = asyncio.get_running_loop().call_later(seconds, self._on_timeout)
+
+    def _try_again(self) -> None:
+        self._again = asyncio.get_running_loop().call_later(RETRY_SECONDS, self._try_again)
+        self.try_now()
+
+    def _on_timeout(self) -> None:
+        self.try_now()
+        if self._last is None:
+            self._last, self._is_overdue = encode(NO_LIST, self._client.protocol), True
+
+    def give_up(self, reply: bytes) -> None:
+        """Wait no longer. The client gets this answer, unless it has taken something already."""
+        if self.is_trying:
+            self._last, self._is_overdue = reply, False
+        else:
+            self.end(reply)
+
+    def watch(self, tell: Callable[[bytes | StrettoError | None], None]) -> None:
+        """Call `tell` when the wait ends, with the client's answer; with None if the client has gone."""
+        self._watchers.append(tell)
+
+    def end(self, outcome: bytes | StrettoError) -> None:
+        """Give the client this answer."""
+        self.leave(outcome)
+        self._client.unblock(outcome)
+
+    def leave(self, outcome: bytes | StrettoError | None = None) -> None:
+        """Do not wait any more."""
+        self._client.waiter = None
+        for timer in (self._timeout, self._again):
+            if timer is not None:
+                timer.cancel()
+        if self.places:
+            self._client.gateway.waiting.remove(self)
+        for tell in self._watchers:
+            asyncio.get_running_loop().call_soon(tell, outcome)

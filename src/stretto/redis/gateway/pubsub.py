@@ -1,0 +1,112 @@
+"""Which clients of a gateway want which messages."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
+
+from stretto.redis.commands.arguments import matcher
+from stretto.redis.resp.replies import SHARD
+from stretto.redis.store import News
+
+if TYPE_CHECKING:
+    from stretto.redis.gateway.connection import Client
+
+_MOST_COUNTS = 10_000
+"""The number of delivered messages whose receivers stay counted, for a PUBLISH whose answer they have overtaken."""
+
+
+class Subscriptions:
+    """Subscribers by the channels and patterns that they have subscribed to, each with the last event before that."""
+
+    def __init__(self) -> None:
+        self.channels: dict[bytes, dict[Client, int]] = {}
+        self.patterns: dict[bytes, dict[Client, int]] = {}
+        self.shards: dict[bytes, dict[Client, int]] = {}
+        self._tables = {b"": self.channels, b"p": self.patterns, b"s": self.shards}
+        self._counts: OrderedDict[int, int] = OrderedDict()  # by event: how many got its message
+        self._sealed = 0
+
+    def __bool__(self) -> bool:
+        return any(self._tables.values())
+
+    def add(self, client: Client, names: Iterable[bytes], event: int, kind: bytes = b"") -> None:
+        """Subscribe to channels, or with `kind` b"p" to patterns, with b"s" to channels of shards, and tell the client so."""
+        table, told = self._tables[kind], []
+        for name in names:
+            there = table.setdefault(name, {})
+            if client not in there:
+                there[client] = max(event, self._sealed)
+                client.subscriptions += 1
+            told.append([kind + b"subscribe", name, self._count(client, kind)])
+        client.confirm(told)
+
+    def remove(self, client: Client, names: Iterable[bytes], kind: bytes = b"") -> None:
+        """Unsubscribe from these names, or from all if there are none, and tell the client so."""
+        table, told = self._tables[kind], []
+        chosen = list(names) or [name for name, there in table.items() if client in there]
+        for name in chosen:
+            self._drop(client, table, name)
+            told.append([kind + b"unsubscribe", name, self._count(client, kind)])
+        client.confirm(told or [[kind + b"unsubscribe", None, self._count(client, kind)]])
+
+    def leave(self, client: Client) -> None:
+        """This client wants nothing any more."""
+        for table in self._tables.values():
+            for name in [name for name, there in table.items() if client in there]:
+                self._drop(client, table, name)
+
+    def _count(self, client: Client, kind: bytes) -> int:
+        """How many subscriptions an answer tells of: those to shards are counted by themselves."""
+        ours = sum(client in there for there in self.shards.values())
+        return ours if kind == b"s" else client.subscriptions - ours
+
+    def _drop(self, client: Client, table: dict[bytes, dict[Client, int]], name: bytes) -> None:
+        there = table.get(name, {})
+        if there.pop(client, None) is not None:
+            client.subscriptions -= 1
+            if not there:
+                del table[name]
+
+    def forget_events(self) -> None:
+        """The cluster numbers its events anew."""
+        self._counts.clear()
+        self._sealed = 0
+
+    def seal(self, event: int) -> None:
+        """Give later subscribers no message up to this event, since its receivers are being counted."""
+        self._sealed = max(self._sealed, event)
+
+    def count_receivers(self, channel: bytes, event: int) -> tuple[int, bool]:
+        """How many get the message of this event, and whether that is final: a busy client may unsubscribe before the message comes."""
+        if event in self._counts:
+            return self._counts[event], True
+        clients = [client for client, since, _ in self._receivers(channel) if since < event]
+        return len(clients), all(client.is_idle for client in clients)
+
+    def _receivers(self, channel: bytes) -> list[tuple[Client, int, list[Any]]]:
+        """The receivers of a channel's messages: the client, the last event before it subscribed, and what comes before the message."""
+        if channel.startswith(SHARD):
+            channel = channel.removeprefix(SHARD)
+            return [(client, event, [b"smessage", channel]) for client, event in self.shards.get(channel, {}).items()]
+        found: list[tuple[Client, int, list[Any]]] = [
+            (client, event, [b"message", channel]) for client, event in self.channels.get(channel, {}).items()
+        ]
+        for pattern, there in self.patterns.items():
+            if matcher(pattern).fullmatch(channel):
+                found += [(client, event, [b"pmessage", pattern, channel]) for client, event in there.items()]
+        return found
+
+    def tell(self, news: News, miss: Callable[[Client], None]) -> None:
+        """Hand out messages. `miss` is called with each client that has missed some."""
+        if news.has_gap:
+            for client in {client for table in self._tables.values() for there in table.values() for client in there}:
+                miss(client)
+        for number, channel, message in news.messages:
+            for client, event, beginning in self._receivers(channel):
+                if number > event:
+                    client.push([*beginning, message])
+                    self._counts[number] = self._counts.get(number, 0) + 1
+        while len(self._counts) > _MOST_COUNTS:
+            self._counts.popitem(last=False)

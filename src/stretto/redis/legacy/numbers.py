@@ -1,0 +1,24 @@
+"""Floating-point numbers as text."""
+
+from __future__ import annotations
+
+from stretto.redis.resp.replies import Decimal, Distinct, NoList, Reply, Scored, Streams
+
+
+def number_text(value: float) -> bytes:
+    """The shortest text that stands for a number, as Python writes it, without a fraction of zero."""
+    if value == int(value) if -1e17 < value < 1e17 else False:
+        return b"%d" % value if value or str(value)[0] != "-" else b"-0"
+    return repr(value).encode()
+
+
+def formerly(reply: Reply) -> Reply:
+    """An answer with its numbers in these digits."""
+    kind = type(reply)
+    if kind is float:
+        return Decimal(number_text(reply))
+    if kind is dict:
+        return {formerly(key): formerly(value) for key, value in reply.items()}
+    if kind in (list, tuple, Distinct, Scored, Streams) and not isinstance(reply, NoList):
+        return kind(formerly(part) for part in reply)
+    return reply

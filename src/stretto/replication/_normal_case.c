@@ -1,0 +1,468 @@
+/* The normal case of a replica: the gate, `place` and `ReplicatedState.append` in one function; see stretto.replication.normal_case.
+ *
+ * It keeps no part of the replica's state. It appends to the lists of the log and sets its attributes, as Python does.
+ */
+#define PY_SSIZE_T_CLEAN
+#include <Python.h>
+#include <structmember.h>
+
+#include <stddef.h>
+
+#define MOST_REST 8 /* fields of an answer after its results */
+
+enum Column { ENTRIES, HASHES, SIZES, RESULTS, MACHINE_UNDOS, SESSION_UNDOS, COLUMNS };
+
+/* `normal.Terms`; its tuple owns the objects. */
+typedef struct {
+    long long until, until_bytes, limit_ns, clients_from, due_ns;
+    PyObject *state, *log, *records, *times, *columns[COLUMNS], *made_events, *execute, *send, *reply, *view, *rest;
+    PyObject *read_clock, *admission;
+} Terms;
+
+typedef struct {
+    PyObject_HEAD
+    PyObject *replica, *executing;
+    PyObject *tuple; /* NULL while the normal case is closed */
+    Terms terms;
+    char follows_request; /* opening costs about what one request saves, so a lone request opens nothing */
+    char was_used;        /* the last request took the short way, so more are likely to follow */
+} NormalCase;
+
+/* What is taken from Python once */
+
+#define NAMES(X)                                                                                                                          \
+    X(digest) X(gate) X(last) X(last_hash) X(on_large) X(on_message) X(on_published) X(operations) X(size) X(terms)      \
+    X(time_ns) X(update) X(executed_ns)
+#define DECLARE(name) PyObject *name;
+
+static struct {
+    NAMES(DECLARE)
+} names;
+static PyObject *request_type, *record_type, *opening_type, *interrupted, *new_hash, *encode_entry;
+static long long large, first_reader;
+
+/* Where the fields of msgspec's structs are. They are frozen, so none is NULL. */
+static struct {
+    Py_ssize_t client, session, number, time_ns, entropy, operations, last_number, opening, owner;
+} at;
+
+#define FIELD(object, name) (*(PyObject **)((char *)(object) + at.name))
+
+/* Functions that return int return -1 with an exception. */
+
+static int
+forget(PyObject *result)
+{
+    Py_XDECREF(result);
+    return result == NULL ? -1 : 0;
+}
+
+/* Returns whether this is an int that fits. */
+static int
+read_number(PyObject *object, long long *number)
+{
+    int overflows = 1;
+
+    if (object != NULL && PyLong_CheckExact(object))
+        *number = PyLong_AsLongLongAndOverflow(object, &overflows);
+    return !overflows;
+}
+
+static int
+read_attribute(PyObject *object, PyObject *name, long long *number)
+{
+    PyObject *value = PyObject_GetAttr(object, name);
+    int fits = read_number(value, number);
+
+    Py_XDECREF(value);
+    return fits;
+}
+
+static int
+read_clock(const Terms *terms, long long *now_ns)
+{
+    PyObject *value = PyObject_CallNoArgs(terms->read_clock);
+    int fits = read_number(value, now_ns);
+
+    Py_XDECREF(value);
+    return fits;
+}
+
+static int
+set_number(PyObject *object, PyObject *name, long long number)
+{
+    PyObject *value = PyLong_FromLongLong(number);
+    int status = value == NULL ? -1 : PyObject_SetAttr(object, name, value);
+
+    Py_XDECREF(value);
+    return status;
+}
+
+static PyObject *
+last_of(PyObject *list)
+{
+    return PyList_GET_SIZE(list) ? PyList_GET_ITEM(list, PyList_GET_SIZE(list) - 1) : NULL;
+}
+
+/* Opening and closing */
+
+static int
+set_terms(NormalCase *self, PyObject *tuple, void *Py_UNUSED(closure))
+{
+    Terms terms;
+    PyObject **column = terms.columns;
+
+    Py_CLEAR(self->tuple);
+    if (tuple == NULL || tuple == Py_None)
+        return 0;
+    if (!PyTuple_Check(tuple) || PyTuple_GET_SIZE(tuple) < 9 || !PyTuple_Check(PyTuple_GET_ITEM(tuple, 8))) {
+        PyErr_SetString(PyExc_TypeError, "terms are a Terms, whose columns are a tuple");
+        return -1;
+    }
+    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOL", &terms.until, &terms.until_bytes, &terms.limit_ns,
+                          &terms.clients_from, &terms.state, &terms.log, &PyDict_Type, &terms.records, &PyDict_Type, &terms.times,
+                          &PyList_Type, column, &PyList_Type, column + 1, &PyList_Type, column + 2, &PyList_Type, column + 3,
+                          &PyList_Type, column + 4, &PyList_Type, column + 5, &PyList_Type, &terms.made_events, &terms.execute,
+                          &terms.send, &terms.reply, &terms.view, &PyTuple_Type, &terms.rest, &terms.read_clock, &terms.admission,
+                          &terms.due_ns))
+        return -1;
+    if (PyTuple_GET_SIZE(terms.rest) > MOST_REST) {
+        PyErr_Format(PyExc_ValueError, "an answer has at most %d fields after its results", MOST_REST);
+        return -1;
+    }
+    self->terms = terms;
+    Py_XSETREF(self->tuple, Py_NewRef(tuple));
+    return 0;
+}
+
+static PyObject *
+get_terms(NormalCase *self, void *Py_UNUSED(closure))
+{
+    return Py_NewRef(self->tuple == NULL ? Py_None : self->tuple);
+}
+
+static int
+has_one_operation(PyObject *message)
+{
+    return Py_IS_TYPE(message, (PyTypeObject *)request_type) && PyTuple_Check(FIELD(message, operations)) &&
+           PyTuple_GET_SIZE(FIELD(message, operations)) == 1;
+}
+
+static int
+take_general_way(NormalCase *self, PyObject *replica, PyObject *source, PyObject *message)
+{
+    PyObject *gate, *terms;
+    int status, opens = (self->follows_request || self->was_used) && has_one_operation(message);
+
+    Py_CLEAR(self->tuple);
+    if ((gate = PyObject_GetAttr(replica, names.gate)) == NULL)
+        return -1;
+    status = forget(PyObject_VectorcallMethod(names.on_message, (PyObject *[]){gate, source, message}, 3, NULL));
+    Py_DECREF(gate);
+    self->follows_request = Py_IS_TYPE(message, (PyTypeObject *)request_type);
+    if (self->follows_request)
+        self->was_used = 0;
+    if (status < 0 || !opens)
+        return status;
+    status = (terms = PyObject_CallMethodNoArgs(replica, names.terms)) == NULL ? -1 : set_terms(self, terms, NULL);
+    Py_XDECREF(terms);
+    return status;
+}
+
+/* A request in the normal case */
+
+/* The entry that a request becomes. It owns its objects but the request. */
+typedef struct {
+    PyObject *request, *record, *encoded, *executed_at, *result, *undo;
+    long long position, size, operations, began_ns;
+    int is_late; /* stamped before the entry before it */
+} Entry;
+
+/* Returns whether this request fits the terms. If so, the entry lacks only its result and undo. */
+static int
+fits(const Terms *terms, PyObject *source, Entry *entry)
+{
+    PyObject *request = entry->request, *record = PyDict_GetItemWithError(terms->records, FIELD(request, session));
+    long long sender, client, owner, number, last_number, time_ns, former_ns;
+
+    if (record == NULL || !Py_IS_TYPE(record, (PyTypeObject *)record_type) || !Py_IS_TYPE(FIELD(record, opening), (PyTypeObject *)opening_type))
+        return 0;
+    entry->record = Py_NewRef(record);
+    if (!(read_number(FIELD(request, number), &number) && read_number(FIELD(record, last_number), &last_number) && number > last_number &&
+          read_number(source, &sender) && terms->clients_from <= sender && sender < first_reader &&
+          read_number(FIELD(request, client), &client) && client == sender &&
+          read_number(FIELD(FIELD(record, opening), owner), &owner) && owner == sender &&
+          read_number(FIELD(request, time_ns), &time_ns) && time_ns <= terms->limit_ns &&
+          read_attribute(terms->log, names.last, &entry->position) && ++entry->position < terms->until &&
+          read_attribute(terms->state, names.time_ns, &former_ns) && read_attribute(terms->state, names.operations, &entry->operations) &&
+          read_number(last_of(terms->columns[SIZES]), &entry->size) && (entry->encoded = PyObject_CallOneArg(encode_entry, request)) != NULL &&
+          (entry->size += PyBytes_GET_SIZE(entry->encoded)) < terms->until_bytes &&
+          read_clock(terms, &entry->began_ns)))
+        return 0;
+    entry->is_late = time_ns < former_ns;
+    entry->executed_at = entry->is_late ? PyLong_FromLongLong(former_ns) : Py_NewRef(FIELD(request, time_ns));
+    return entry->executed_at != NULL;
+}
+
+static int
+take_outcome(Entry *entry, PyObject *outcome)
+{
+    int is_pair = outcome != NULL && PyTuple_Check(outcome) && PyTuple_GET_SIZE(outcome) == 2;
+
+    if (is_pair) {
+        Py_XSETREF(entry->result, Py_NewRef(PyTuple_GET_ITEM(outcome, 0)));
+        Py_XSETREF(entry->undo, Py_NewRef(PyTuple_GET_ITEM(outcome, 1)));
+    }
+    else if (outcome != NULL)
+        PyErr_SetString(PyExc_TypeError, "a state machine returns a tuple (result, undo)");
+    Py_XDECREF(outcome);
+    return is_pair ? 0 : -1;
+}
+
+static int
+execute(NormalCase *self, PyObject *replica, const Terms *terms, Entry *entry)
+{
+    PyObject *request = entry->request, *outcome;
+    PyObject *arguments[] = {NULL, PyTuple_GET_ITEM(FIELD(request, operations), 0), entry->executed_at, FIELD(request, entropy)};
+    Py_ssize_t size;
+
+    Py_XSETREF(self->executing, Py_NewRef(request));
+    outcome = PyObject_Vectorcall(terms->execute, arguments + 1, 3 | PY_VECTORCALL_ARGUMENTS_OFFSET, NULL);
+    Py_CLEAR(self->executing);
+    if (take_outcome(entry, outcome) < 0 || (size = PyObject_Size(entry->result)) < 0)
+        return -1;
+    if (size <= large)
+        return 0;
+    return take_outcome(entry, PyObject_VectorcallMethod(names.on_large, (PyObject *[]){replica, entry->result, entry->undo}, 3, NULL));
+}
+
+/* `log.chain` */
+static PyObject *
+chain(PyObject *previous, PyObject *encoded)
+{
+    PyObject *hash = PyObject_CallNoArgs(new_hash), *summary = NULL;
+
+    if (hash != NULL && forget(PyObject_CallMethodOneArg(hash, names.update, previous == NULL ? Py_None : previous)) == 0 &&
+        forget(PyObject_CallMethodOneArg(hash, names.update, encoded)) == 0)
+        summary = PyObject_CallMethodNoArgs(hash, names.digest);
+    Py_XDECREF(hash);
+    return summary;
+}
+
+static int
+append_and_answer(const Terms *terms, PyObject *source, const Entry *entry)
+{
+    PyObject *request = entry->request, *session = FIELD(request, session), *number = FIELD(request, number);
+    PyObject *summary = NULL, *position = NULL, *size = NULL, *results = NULL, *undos = NULL, *record = NULL, *reply = NULL;
+    int works = (summary = chain(last_of(terms->columns[HASHES]), entry->encoded)) != NULL &&
+                (position = PyLong_FromLongLong(entry->position)) != NULL && (size = PyLong_FromLongLong(entry->size)) != NULL &&
+                (results = PyTuple_Pack(1, entry->result)) != NULL &&
+                (undos = PyTuple_Pack(entry->undo != Py_None, entry->undo)) != NULL &&
+                (record = PyObject_Vectorcall(record_type, (PyObject *[]){number, position, results, FIELD(entry->record, opening)}, 4,
+                                              NULL)) != NULL;
+    PyObject *items[COLUMNS] = {request, summary, size, results, undos, entry->record};
+    PyObject *fields[6 + MOST_REST] = {terms->view, position, summary, session, number, results};
+    size_t count = 6;
+
+    for (int column = 0; works && column < COLUMNS; column++)
+        works = PyList_Append(terms->columns[column], items[column]) == 0;
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(terms->rest); i++)
+        fields[count++] = PyTuple_GET_ITEM(terms->rest, i);
+    works = works && PyObject_SetAttr(terms->log, names.last_hash, summary) == 0 && PyObject_SetAttr(terms->log, names.size, size) == 0 &&
+            PyObject_SetAttr(terms->log, names.last, position) == 0 &&
+            (!entry->is_late || PyDict_SetItem(terms->times, position, entry->executed_at) == 0) &&
+            PyObject_SetAttr(terms->state, names.time_ns, entry->executed_at) == 0 &&
+            set_number(terms->state, names.operations, entry->operations + 1) == 0 && PyDict_SetItem(terms->records, session, record) == 0 &&
+            (reply = PyObject_Vectorcall(terms->reply, fields, count, NULL)) != NULL &&
+            forget(PyObject_Vectorcall(terms->send, (PyObject *[]){source, reply}, 2, NULL)) == 0;
+    Py_XDECREF(reply);
+    Py_XDECREF(record);
+    Py_XDECREF(undos);
+    Py_XDECREF(results);
+    Py_XDECREF(size);
+    Py_XDECREF(position);
+    Py_XDECREF(summary);
+    return works ? 0 : -1;
+}
+
+/* `Admission.charge`, which is called only if it has more to do than to add. */
+static int
+charge(NormalCase *self, const Terms *terms, const Entry *entry)
+{
+    long long now_ns, executed_ns;
+
+    if (!read_clock(terms, &now_ns) || !read_attribute(terms->admission, names.executed_ns, &executed_ns)) {
+        if (!PyErr_Occurred())
+            PyErr_SetString(PyExc_TypeError, "times are integers of 64 bits");
+        return -1;
+    }
+    executed_ns += now_ns - entry->began_ns;
+    if (executed_ns <= terms->due_ns)
+        return set_number(terms->admission, names.executed_ns, executed_ns);
+    Py_CLEAR(self->tuple);
+    return forget(PyObject_CallMethod(terms->admission, "charge", "L", now_ns - entry->began_ns));
+}
+
+static int
+take_request(NormalCase *self, PyObject *replica, PyObject *source, PyObject *request)
+{
+    PyObject *tuple = Py_NewRef(self->tuple); /* Python may close the normal case meanwhile */
+    const Terms terms = self->terms;
+    Entry entry = {.request = request};
+    int status;
+
+    self->was_used = 1; /* the general way resets it */
+    if (!fits(&terms, source, &entry))
+        status = PyErr_Occurred() ? -1 : take_general_way(self, replica, source, request);
+    else if ((status = execute(self, replica, &terms, &entry)) < 0) {
+        if (PyErr_ExceptionMatches(interrupted)) {
+            PyErr_Clear();
+            Py_CLEAR(self->tuple);
+            status = forget(PyObject_CallMethod(replica, "on_interrupted", "Oi", request, 0));
+        }
+    }
+    else if ((status = append_and_answer(&terms, source, &entry)) == 0 && (status = charge(self, &terms, &entry)) == 0 &&
+             PyList_GET_SIZE(terms.made_events)) {
+        Py_CLEAR(self->tuple);
+        status = forget(PyObject_CallMethodNoArgs(replica, names.on_published));
+    }
+    Py_XDECREF(entry.record);
+    Py_XDECREF(entry.encoded);
+    Py_XDECREF(entry.executed_at);
+    Py_XDECREF(entry.result);
+    Py_XDECREF(entry.undo);
+    Py_DECREF(tuple);
+    return status;
+}
+
+static PyObject *
+NormalCase_on_message(NormalCase *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    PyObject *replica;
+    int status;
+
+    if (nargs != 2 || self->replica == NULL) {
+        PyErr_SetString(PyExc_TypeError, "on_message(source, message), after `replica` is set");
+        return NULL;
+    }
+    replica = Py_NewRef(self->replica);
+    status = (self->tuple != NULL && has_one_operation(args[1]) ? take_request : take_general_way)(self, replica, args[0], args[1]);
+    Py_DECREF(replica);
+    return status < 0 ? NULL : Py_NewRef(Py_None);
+}
+
+/* The type. The explorer pickles replicas. */
+
+static PyObject *
+NormalCase_reduce(NormalCase *self, PyObject *Py_UNUSED(ignored))
+{
+    return Py_BuildValue("O()(O{sOsNsOsO})", Py_TYPE(self), Py_None, "replica", self->replica == NULL ? Py_None : self->replica, "terms",
+                         get_terms(self, NULL), "follows_request", self->follows_request ? Py_True : Py_False, "was_used",
+                         self->was_used ? Py_True : Py_False);
+}
+
+static int
+NormalCase_traverse(NormalCase *self, visitproc visit, void *arg)
+{
+    Py_VISIT(self->replica);
+    Py_VISIT(self->executing);
+    Py_VISIT(self->tuple);
+    return 0;
+}
+
+static int
+NormalCase_clear(NormalCase *self)
+{
+    Py_CLEAR(self->replica);
+    Py_CLEAR(self->executing);
+    Py_CLEAR(self->tuple);
+    return 0;
+}
+
+static void
+NormalCase_dealloc(NormalCase *self)
+{
+    PyObject_GC_UnTrack(self);
+    NormalCase_clear(self);
+    Py_TYPE(self)->tp_free((PyObject *)self);
+}
+
+static PyTypeObject NormalCase_type = {
+    PyVarObject_HEAD_INIT(NULL, 0).tp_name = "stretto.replication._normal_case.NormalCase",
+    .tp_doc = "Takes all messages of `replica`; see stretto.replication.normal_case.",
+    .tp_basicsize = sizeof(NormalCase),
+    .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC,
+    .tp_new = PyType_GenericNew,
+    .tp_traverse = (traverseproc)NormalCase_traverse,
+    .tp_clear = (inquiry)NormalCase_clear,
+    .tp_dealloc = (destructor)NormalCase_dealloc,
+    .tp_methods = (PyMethodDef[]){{"on_message", (PyCFunction)(void (*)(void))NormalCase_on_message, METH_FASTCALL, NULL},
+                                  {"__reduce__", (PyCFunction)NormalCase_reduce, METH_NOARGS, NULL},
+                                  {0}},
+    .tp_members = (PyMemberDef[]){{"replica", T_OBJECT_EX, offsetof(NormalCase, replica), 0, NULL},
+                                  {"executing", T_OBJECT, offsetof(NormalCase, executing), READONLY, NULL},
+                                  {"follows_request", T_BOOL, offsetof(NormalCase, follows_request), 0, NULL},
+                                  {"was_used", T_BOOL, offsetof(NormalCase, was_used), 0, NULL},
+                                  {0}},
+    .tp_getset = (PyGetSetDef[]){{"terms", (getter)get_terms, (setter)set_terms, NULL, NULL}, {0}},
+};
+
+/* The module */
+
+static int
+import(const char *module_name, const char *name, PyObject **value)
+{
+    PyObject *module = PyImport_ImportModule(module_name);
+
+    *value = module == NULL ? NULL : PyObject_GetAttrString(module, name);
+    Py_XDECREF(module);
+    return *value != NULL;
+}
+
+static int
+import_number(const char *module_name, const char *name, long long *number)
+{
+    PyObject *value;
+    int works = import(module_name, name, &value) && (*number = PyLong_AsLongLong(value)) >= 0;
+
+    Py_XDECREF(value);
+    return works;
+}
+
+/* If another msgspec keeps fields in another way, the import fails, and Python takes over. */
+static int
+find_field(PyObject *type, const char *name, Py_ssize_t *offset)
+{
+    PyObject *field = PyObject_GetAttrString(type, name);
+    int is_slot = field != NULL && Py_IS_TYPE(field, &PyMemberDescr_Type) && ((PyMemberDescrObject *)field)->d_member->type == T_OBJECT_EX;
+
+    if (is_slot)
+        *offset = ((PyMemberDescrObject *)field)->d_member->offset;
+    else
+        PyErr_Format(PyExc_ImportError, "the field %s of %R is no slot", name, type);
+    Py_XDECREF(field);
+    return is_slot;
+}
+
+#define INTERN(name) (names.name = PyUnicode_InternFromString(#name)) != NULL &&
+#define OF_REQUEST(name) find_field(request_type, #name, &at.name) &&
+
+PyMODINIT_FUNC
+PyInit__normal_case(void)
+{
+    static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "stretto.replication._normal_case", .m_size = -1};
+    PyObject *module;
+
+    if (!(NAMES(INTERN) import("stretto.replication.messages", "Request", &request_type) &&
+          import("stretto.replication.rsm.sessions", "SessionRecord", &record_type) &&
+          import("stretto.replication.rsm.sessions", "Opening", &opening_type) && import("stretto.replication.rsm.log", "new_hash", &new_hash) &&
+          import("stretto.replication.rsm.log", "encode_entry", &encode_entry) && import("stretto.core.state_machine", "Interrupted", &interrupted) &&
+          import_number("stretto.core.results", "LARGE", &large) && import_number("stretto.core.roles", "FIRST_READER", &first_reader) &&
+          OF_REQUEST(client) OF_REQUEST(session) OF_REQUEST(number) OF_REQUEST(time_ns) OF_REQUEST(entropy) OF_REQUEST(operations)
+          find_field(record_type, "number", &at.last_number) && find_field(record_type, "opening", &at.opening) &&
+          find_field(opening_type, "client", &at.owner)))
+        return NULL;
+    if ((module = PyModule_Create(&definition)) != NULL && PyModule_AddType(module, &NormalCase_type) < 0)
+        Py_CLEAR(module);
+    return module;
+}

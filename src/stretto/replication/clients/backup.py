@@ -1,0 +1,129 @@
+"""The node of a backup: it fetches a cluster's state from the replicas, as a recovering replica does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from stretto.core.config import ClusterConfig
+from stretto.core.node import Address, Message, Port
+from stretto.replication.messages import CheckpointChunk, Entries, Fetch, FetchCheckpoint
+from stretto.replication.recovery.reorder_buffer import EarlyChunks
+from stretto.replication.rsm.checkpoint import Assembly, as_record
+
+_PATIENCE = 50
+"""The time after which another replica is asked, as a multiple of `retransmit_ms`."""
+
+_ROOM = 262_144
+
+
+class Copying:
+    """Fetches a checkpoint at the committed position `target` or later, so that a restore executes no call again.
+
+    - `begin()`: discard the records so far; `add(record)`: take the next record; `done()`: all records have come.
+    - `rescues`: `source` alone has the state. No other replica is asked, and `target` need not be committed. So a rescue copies
+      the checkpoint that the source has, and the entries after it.
+    - `life`: the life of the cluster whose state is wanted.
+    """
+
+    def __init__(
+        self,
+        port: Port,
+        config: ClusterConfig,
+        source: Address,
+        target: int,
+        begin: Callable[[], None],
+        add: Callable[[Message], None],
+        done: Callable[[], None],
+        rescues: bool = False,
+        *,
+        life: bytes,
+    ) -> None:
+        self._life = life
+        self._port = port
+        self._n = config.n
+        self._source = source
+        self._target = target
+        self._begin = begin
+        self._add = add
+        self._done = done
+        self._rescues = rescues
+        self._interval_ns = _PATIENCE * config.timeouts.ns("retransmit")
+        self._position = 0  # the records up to this position have arrived
+        self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
+        self._early = EarlyChunks()
+        self._assembly = Assembly()
+        self._ask()
+
+    def _ask(self) -> None:
+        first = Fetch(self._position + 1, self._target, True) if self._rescues else FetchCheckpoint(self._target, b"", b"", _ROOM)
+        self._port.send(self._source, self._next or first)
+        self._port.set_timer("ask", self._interval_ns)
+
+    def on_timer(self, name: str) -> None:
+        """Ask the next replica after a timeout. It continues our checkpoint if it has that, and otherwise sends a newer one."""
+        if not self._rescues:
+            self._source = (self._source + 1) % self._n
+        self._ask()
+
+    def on_message(self, source: Address, message: Any) -> None:
+        """Take the next entries, or the next piece of a checkpoint. A late answer must not begin a complete copy anew."""
+        if self._position >= self._target or getattr(message, "life", None) != self._life:
+            return
+        if type(message) is Entries and self._rescues and self._next is None and message.first == self._position + 1 and message.entries:
+            for request in message.entries:
+                self._add(request)
+            self._go_on_after(self._position + len(message.entries))
+        elif type(message) is CheckpointChunk:
+            for chunk in self._early.in_order(source, message, lambda: self._next):
+                if self._is_next(chunk):
+                    self._source = source  # stay with this sender: it has further chunks on the way
+                    self._take(chunk)
+
+    def _take(self, chunk: CheckpointChunk) -> None:
+        """Take the next chunk. If it ends a piece that no restore could read, fetch the checkpoint again."""
+        if not chunk.place:
+            self._begin()
+            self._assembly = Assembly()
+        self._add(as_record(chunk))
+        following = chunk.following
+        try:
+            self._assembly.add(chunk.data, following)
+        except msgspec.DecodeError:
+            following = b""  # the place of the first chunk
+        if following is None:
+            self._next = None
+            self._go_on_after(chunk.position)
+        else:
+            self._next = FetchCheckpoint(chunk.position, chunk.hash, following, _ROOM)
+            self._ask()
+
+    def _is_next(self, chunk: CheckpointChunk) -> bool:
+        """Whether this is the next piece, or the first piece of a newer checkpoint, which then replaces ours."""
+        if crc32(chunk.data) != chunk.checksum:
+            return False
+        if self._next is not None and (chunk.position, chunk.hash, chunk.place) == (self._next.position, self._next.hash, self._next.place):
+            return True
+        return not chunk.place and chunk.position > (self._position if self._next is None else self._next.position)
+
+    def _go_on_after(self, position: int) -> None:
+        self._position = position
+        if position < self._target:
+            self._ask()
+        else:
+            self._port.cancel_timer("ask")
+            self._done()
+
+    def snapshot(self) -> Any:
+        """See `stretto.core.node.Node`."""
+        return [self._source, self._position, self._next, self._early.snapshot()]
+
+    def check_invariants(self) -> None:
+        """See `stretto.core.node.Node`."""
+
+    def metrics(self) -> dict[str, Any]:
+        """This node has no metrics."""
+        return {}

@@ -1,0 +1,106 @@
+"""How many of a client's waiting calls travel together in one request."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection
+
+from stretto.core.config import ClusterConfig
+from stretto.core.framing import HEADER_BYTES
+from stretto.core.results import LARGE, MOST_TOGETHER
+from stretto.replication.clients.calls import Call
+from stretto.replication.clients.inflight import OPERATION_BYTES, SentRequest, size_of_calls
+from stretto.replication.messages import Results
+
+_REQUEST_BYTES = HEADER_BYTES + 64
+"""The overhead of a datagram with a request or an answer, in bytes: all but the operations and results."""
+
+INITIAL_CALLS = 64
+"""The most calls in a request until replies have shown how long they take."""
+
+_ROUND_TRIPS_PER_TIMEOUT = 10
+
+
+class Batch:
+    """The free space of a request that is being filled. Its first call may have any size. No call may have begun after `latest_ns`."""
+
+    def __init__(self, max_calls: int, max_bytes: int, latest_ns: int) -> None:
+        self.latest_ns = latest_ns
+        self._max_calls = max_calls
+        self._free_bytes = max_bytes
+        self._calls = 0
+
+    def admit(self, call: Call) -> bool:
+        """Reserve space for a call. Returns False if it has to wait for another request."""
+        return bool(self.fill_from(deque([call])))
+
+    def fill_from(self, calls: deque[Call]) -> list[Call]:
+        """Remove and return the first calls, as many as there is space for."""
+        taken: list[Call] = []
+        for _ in range(min(len(calls), self._max_calls - self._calls)):
+            call = calls[0]
+            free_bytes = self._free_bytes - len(call.operation) - OPERATION_BYTES
+            if call.begun_ns > self.latest_ns or (free_bytes < 0 and (taken or self._calls)):
+                break
+            self._free_bytes = free_bytes
+            taken.append(calls.popleft())
+        self._calls += len(taken)
+        return taken
+
+
+class Batching:
+    """Limits a request: its calls fit one datagram, their results probably do too, and it takes about a tenth of their timeout at most.
+
+    Time matters because a replica executes a request without interruption, while all other clients wait.
+    """
+
+    def __init__(self, config: ClusterConfig) -> None:
+        limits = config.limits
+        self._timeout_ns = config.timeouts.ns("request_timeout")
+        self._min_round_trip_ns = self._timeout_ns
+        self._calls_in_time = INITIAL_CALLS
+        self._max_operations = limits.operations_per_request
+        self._datagram_room = limits.max_datagram_bytes - _REQUEST_BYTES
+        self._result_room = min(self._datagram_room, MOST_TOGETHER)
+        self._result_bytes = 0  # the mean size of a result in the last answer; this estimate falls only slowly
+
+    def _max_calls(self) -> int:
+        return max(1, min(self._max_operations, self._calls_in_time, self._result_room // (self._result_bytes + OPERATION_BYTES)))
+
+    def fits(self, calls: Collection[Call]) -> bool:
+        """Whether one request can carry all these calls."""
+        return len(calls) <= self._max_calls() and size_of_calls(calls) <= self._datagram_room
+
+    def new_batch(self, latest_ns: int) -> Batch:
+        """An empty request, for calls that have begun by `latest_ns`."""
+        return Batch(self._max_calls(), self._datagram_room, latest_ns)
+
+    def note_round_trip(self, sent: SentRequest, now_ns: int) -> None:
+        """Size the next requests by the time that this one has taken. The limit at most doubles."""
+        count, took_ns = len(sent.calls), now_ns - sent.sent_ns
+        if took_ns < self._min_round_trip_ns:
+            self._min_round_trip_ns = took_ns
+        if count <= 1 and count < self._calls_in_time:
+            return  # it could not have been smaller, and does not show that the limit is too low
+        target_ns = min(self._timeout_ns, sent.calls[0].timeout_ns) // _ROUND_TRIPS_PER_TIMEOUT
+        target_ns = max(target_ns, 2 * self._min_round_trip_ns)  # smaller requests do not shorten a long link
+        if took_ns > target_ns:
+            self._calls_in_time = max(1, min(self._calls_in_time, count * target_ns // took_ns))
+        else:
+            self._calls_in_time = max(self._calls_in_time, 2 * count if 2 * took_ns <= target_ns else count + 1)
+
+    def note_timeout(self, sent: SentRequest) -> None:
+        """A request was given up, so the next ones get at most half as many calls."""
+        if len(sent.calls) > 1:
+            self._calls_in_time = min(self._calls_in_time, len(sent.calls) // 2)
+
+    def note_results(self, results: Results) -> None:
+        """Estimate the size of the next results from these."""
+        mean = len(results[0]) if len(results) == 1 else sum(map(len, results)) // len(results)
+        if mean != self._result_bytes:
+            self._result_bytes = max(mean, self._result_bytes * 7 // 8)
+
+    def note_fetched(self, size: int) -> None:
+        """A result of `size` bytes must be fetched. Unless it is large by itself, too many calls have travelled together."""
+        if size <= LARGE:
+            self._result_bytes = max(self._result_bytes, size)

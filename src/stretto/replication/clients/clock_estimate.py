@@ -1,0 +1,208 @@
+"""What a client learns by asking the replicas for the time; see `stretto.replication.clocks.cluster_time`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from stretto.core.leases import STEERING
+from stretto.core.membership import short_life
+from stretto.core.node import Address, Port
+from stretto.replication.clients.inflight import Progress
+from stretto.replication.clocks.clock_sync import INTERVAL_NS
+from stretto.replication.clocks.deadline_order import Bound
+from stretto.replication.clocks.samples import FRESH_NS, Reading, origin_of
+from stretto.replication.clocks.vm_pause import Pauses
+from stretto.replication.clocks.wall_clocks import ClockSamples
+from stretto.replication.messages import GetTime, TimeQuality, TimeReply
+
+_USABLE_NS = 2_000_000_000
+"""The age up to which a client stamps with an answer, in nanoseconds since it sent the question."""
+
+_BEHIND_NS = 150_000_000
+"""The most that a new offset may be too low, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
+
+_CUT_OFF_NS = 360_000_000
+"""The most that a follower's time may be too low because its leader was cut off, in nanoseconds: 3 s of drift and of opposite steering."""
+
+_LONGEST_PATIENCE_NS = 250_000_000
+"""The longest wait before a client that lacks the time, or repeats a request, asks again, in nanoseconds."""
+
+_VAIN_QUESTIONS = 5
+"""The number of questions after which a client accepts the answers of a minority: the other replicas may be deaf to clients."""
+
+_NEVER = 1 << 63
+
+
+class ClientClock:
+    """Asks the replicas for the time once a second. If the host has no wall clock, all nodes share one time, and it never asks.
+
+    - `offset_ns`: how far the cluster's time is ahead of the boot clock. Of the times that f+1 replicas have told, it is the highest
+      of the latest era's origin, since a replica whose machine was paused is behind.
+      `until_ns`: when these answers are too old, by the boot clock. They also end at a step that `pauses` shows;
+    - `wait_ns`: for how long a call waits for its stamp; 0 unless the answers were slow. Then the offset may be too low by their round
+      trip and by the steering that the replicas have missed. A lease that was stamped at once would end before its holder expects it;
+    - `samples`: the median of the wall clocks, for deadlines;
+    - `progress`: the highest committed position that a replica has reported;
+    - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the client would count wrong quorums.
+
+    Parameters: `bound`, the client's deadline bound, if any. It is told when the median or the members change.
+    `is_n_sure`: False if a replica has to confirm `n`, as in a later epoch, whose digest does not cover it.
+    """
+
+    def __init__(self, port: Port, n: int, bound: Bound | None, *, is_n_sure: bool = True) -> None:
+        self.n = n
+        self._bound = bound
+        self.samples = ClockSamples(1)
+        self.progress = Progress()
+        self.pauses = Pauses(port)
+        self.offset_ns = self.wait_ns = 0
+        self._port = port
+        self._has_clock = port.wall_ns is not None
+        self.told_n = n if is_n_sure or not self._has_clock else 0
+        self._n_by_life: dict[int, int] | None = None if self.told_n else {}  # None while `n` is sure; life 0 if replies name none
+        self.until_ns = -_NEVER if self._has_clock else _NEVER
+        self._readings: dict[Address, Reading] = {}
+        self._lives: set[int] = set()  # those that the readings are from
+        self._wall_only = 0  # the replicas that have told only their wall clock, as bits
+        self._asked_ns = -_NEVER
+        self._since_ns = -_NEVER  # answers to earlier questions may be from before a pause or a restore
+        self._vain_questions = 0
+        self._heard = self._heard_before = 0  # the replicas that answered the last two questions, as bits
+
+    @property
+    def is_known(self) -> bool:
+        """Whether requests can be stamped."""
+        return self._port.boot_ns < self.until_ns and not self.pauses.has_stepped()
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether calls can be stamped at once."""
+        return self.is_known and not self.wait_ns
+
+    def stamp(self) -> int | None:
+        """The cluster's time; None if the replicas must be asked first."""
+        now_ns = self._port.boot_ns
+        return now_ns + self.offset_ns if now_ns < self.until_ns and not self.pauses.has_stepped() else None
+
+    @property
+    def median_ns(self) -> int:
+        """The median of the replicas' wall clocks."""
+        return self._port.boot_ns + self.samples.offset_ns
+
+    @property
+    def answering(self) -> int:
+        """How many replicas have answered one of the last two questions."""
+        return (self._heard | self._heard_before).bit_count()
+
+    def awaits_majority(self) -> bool:
+        """Whether fewer than f+1 replicas have replied to the last request for the time."""
+        return self._heard.bit_count() <= self.n // 2 and self._asked_ns != -_NEVER
+
+    def is_n_right(self, life: int) -> bool:
+        """Whether the cluster is known to have `n` members in this life, which is given as in the names of sessions.
+
+        A restored cluster may reach the same epoch with more members, so no quorum counts before that.
+        """
+        told = self._n_by_life
+        return told is None or (told.get(life, told.get(0)) if life else self.told_n) == self.n
+
+    @property
+    def objection(self) -> str:
+        """The end of an error's text if the configuration has the wrong number of members; else empty."""
+        if self.told_n in (0, self.n):
+            return ""
+        return f". The cluster has {self.told_n} members, and this client calls {self.n}: connect again, with the members' file"
+
+    def ask(self, patience_ns: int, *, repeats: bool = False) -> None:
+        """Ask the replicas, if it is time. `patience_ns`: when to ask again as long as the time is not exact.
+
+        A client that `repeats` a request asks more often, and stamps nothing while no replica answers. All may have stopped, and the time
+        with them. They would then drop its next request for as long as they were down.
+        """
+        if self.pauses.notice():
+            self._forget()
+        now_ns, usual_ns = self._port.boot_ns, _LONGEST_PATIENCE_NS if repeats else INTERVAL_NS
+        interval_ns = usual_ns if self.is_exact else min(patience_ns, _LONGEST_PATIENCE_NS)
+        if self._has_clock and now_ns - self._asked_ns >= interval_ns:
+            if repeats and not self._heard and self.is_exact:
+                self.until_ns = -_NEVER
+            if self._vain_questions < _VAIN_QUESTIONS and 0 < len(self._usable(now_ns)) <= self.n // 2:
+                self._vain_questions += 1
+            self._asked_ns = now_ns
+            self._heard, self._heard_before = 0, self._heard
+            for replica in range(self.n):
+                self._port.send(replica, GetTime(now_ns))
+
+    def note_life(self, life: int) -> None:
+        """The cluster is in this life, as the names of sessions show it. The time of another life may be far from its time."""
+        if self._lives - {life}:
+            self._forget()
+
+    def _forget(self) -> None:
+        """Stamp nothing before new questions have been answered."""
+        self._readings.clear()
+        self._lives.clear()
+        self._since_ns, self._asked_ns, self.until_ns = self._port.boot_ns, -_NEVER, -_NEVER
+
+    def take(self, source: Address, message: TimeReply) -> None:
+        """Take a replica's answer."""
+        now_ns, bit = self._port.boot_ns, 1 << source
+        self._heard |= bit
+        self.told_n = message.replicas or self.told_n or self.n
+        if self._n_by_life is not None and (message.life or not message.replicas):
+            self._n_by_life[short_life(message.life) if message.life else 0] = self.told_n
+        if self.told_n != self.n:
+            return
+        before_ns = self.samples.offset_ns
+        self.samples.add(source, message.sent_ns, message.median_ns or message.cluster_ns or message.wall_ns, now_ns)
+        if self._bound is not None:
+            self._bound.set_time(now_ns + before_ns, now_ns + self.samples.offset_ns)
+        if message.life:
+            told = Progress(message.life, message.committed)
+            self.progress = max(told, self.progress) if told.life == self.progress.life else told
+        if message.quality is TimeQuality.STALE or message.sent_ns < self._since_ns or not self._has_clock:
+            return
+        if message.life:
+            self._lives.add(short_life(message.life))
+        reading = self._readings.setdefault(source, Reading())
+        if reading.take(message, now_ns):
+            reading.most_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
+            reading.most_ns += min(message.slack_ns, FRESH_NS)
+            self._wall_only = self._wall_only & ~bit if message.cluster_ns else self._wall_only | bit
+            usable = self._usable(now_ns)
+            if len(usable) <= self.n // 2 and self._vain_questions == _VAIN_QUESTIONS:  # the others may have another leader
+                reading.most_ns += _CUT_OFF_NS if message.quality is TimeQuality.FRESH else min(message.age_ns, FRESH_NS) // STEERING
+            self._choose(usable)
+
+    def _usable(self, now_ns: int) -> dict[Address, Reading]:
+        return {replica: reading for replica, reading in self._readings.items() if now_ns - reading.asked_ns < _USABLE_NS}
+
+    def _choose(self, usable: dict[Address, Reading]) -> None:
+        """Set the offset from these readings, if there are enough of them."""
+        needed = self.n // 2 + 1
+        if len(usable) >= needed:
+            self._vain_questions = 0
+        elif self._vain_questions == _VAIN_QUESTIONS:
+            needed = 1
+        if len(usable) >= needed:
+            readings = [reading for replica, reading in usable.items() if not self._wall_only >> replica & 1]
+            origin = origin_of(max((reading.era for reading in readings), default=()))
+            told = [reading for reading in readings if origin_of(reading.era) == origin]
+            self.offset_ns = max((reading.offset_ns for reading in told), default=self.samples.offset_ns)
+            most_ns = max(sorted(reading.most_ns for reading in told)[:needed], default=self.offset_ns)
+            self.wait_ns = max(0, most_ns - self.offset_ns - _BEHIND_NS)
+            self.until_ns = sorted(reading.asked_ns for reading in usable.values())[-needed] + _USABLE_NS
+
+    def follow(self, n: int, life: bytes) -> None:
+        """There are `n` replicas now, in this life."""
+        self.n = self.told_n = n
+        self._n_by_life = {short_life(life): n} if self._has_clock else None
+        if self._bound is not None:
+            self._bound.follow(n)
+
+    def snapshot(self) -> list[Any]:
+        """The fields as canonical plain data."""
+        readings = [[replica, *reading.snapshot()] for replica, reading in sorted(self._readings.items())]
+        asking = [self._asked_ns, self._vain_questions, self._heard, self._heard_before, self.told_n, self._n_by_life]
+        asking += [self._since_ns, *self.pauses.snapshot(), *sorted(self._lives)]
+        return [*self.samples.snapshot(), self.progress, self.offset_ns, self.wait_ns, self.until_ns, readings, self._wall_only, *asking]

@@ -1,0 +1,98 @@
+"""The requests of a client that are outstanding, each with its calls and what is known of its answers."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+
+from stretto.core.errors import StrettoError
+from stretto.replication.clients.calls import Call
+from stretto.replication.messages import Request
+from stretto.replication.rsm.sessions import is_of_life
+
+OPERATION_BYTES = 3
+"""The overhead of an operation or a result in a message, in bytes; more if it is larger than 255 bytes."""
+
+
+class Tally(Protocol):
+    """A protocol's record of the replies to one request. All are of one view: replies of different views never count together."""
+
+    @property
+    def view(self) -> int:
+        """The view of the replies."""
+
+    def snapshot(self) -> Any:
+        """The replies as canonical plain data."""
+
+
+class Progress(NamedTuple):
+    """In this `life` of the cluster, the log is committed up to `position`."""
+
+    life: bytes = b""
+    position: int = 0
+
+
+def ended(outcome: bytes | StrettoError) -> None:
+    """The `done` of a call that has ended before its request."""
+
+
+def open_calls(calls: Sequence[Call]) -> list[Call]:
+    """The calls that have not ended."""
+    return [call for call in calls if call.done is not ended]
+
+
+def size_of_calls(calls: Collection[Call]) -> int:
+    """The bytes that the operations of these calls take in a request."""
+    return sum([len(call.operation) for call in calls]) + OPERATION_BYTES * len(calls)
+
+
+class SentRequest(msgspec.Struct, eq=False):
+    """An outstanding request. It has the operations of `calls`, in their order; one that opens a session has none.
+
+    `began`, `repeated`, `next_transmission`: the ticks in which it was sent first and last, and will be sent again; `transmissions`: how
+    often it was sent; `tally`: the protocol's record of the replies, None before the first; `answered`: whether some replica has answered;
+    `other_life`: the replicas, as bits, that have said that the session is of another life of the cluster; `endless`: the operation in
+    which a replica was interrupted, since an operator skips the request; `after`: the committed position that was known before the first
+    transmission; `spans_lives`: whether the life that the client knows has changed since.
+    """
+
+    request: Request
+    calls: Sequence[Call]
+    began: int
+    next_transmission: int
+    transmissions: int = 1
+    repeated: int = 0
+    tally: Any = None
+    answered: bool = False
+    other_life: int = 0
+    endless: bytes | None = None
+    after: Progress = Progress()
+    spans_lives: bool = False
+    sent_ns: int = 0
+    """When it was first sent, by the clock; ticks may be late."""
+
+    def note_interrupted(self, operation: int) -> None:
+        """Note in which operation a replica was interrupted. Only the first report counts: that operation ran for long."""
+        if self.endless is None and 0 <= operation < len(self.calls):
+            self.endless = self.calls[operation].operation
+
+    def take_innocent(self) -> list[Call]:
+        """Remove and return the open calls that are known not to be the endless one."""
+        if self.endless is None:
+            return []
+        others = [call for call in open_calls(self.calls) if call.operation != self.endless]
+        self.calls = [call for call in self.calls if call.operation == self.endless]
+        return others
+
+    def was_not_executed(self, oldest_use: int) -> bool:
+        """Whether a refusal with this `oldest_use` shows that no copy was executed; see `stretto.replication.rsm.sessions`."""
+        return 0 < oldest_use <= self.after.position and is_of_life(self.request.session, self.after.life)
+
+    def snapshot(self, tick: int, now_ns: int) -> list[Any]:
+        """The fields as canonical plain data, with times relative to this tick."""
+        calls = [[call.done is ended, now_ns >= call.deadline_ns] for call in self.calls]
+        ticks = [tick - self.began, tick - self.repeated, self.next_transmission - tick]
+        heard = [self.answered, self.other_life, self.endless, self.spans_lives]
+        return [self.request, calls, self.after, *heard, self.transmissions, *ticks, self.tally and self.tally.snapshot()]

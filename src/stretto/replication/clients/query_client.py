@@ -1,0 +1,202 @@
+"""The calls of a client that are answered without a place in the log; see `stretto.replication.reads.queries`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from operator import countOf
+from typing import Any
+
+import msgspec
+
+from stretto.core.config import ClusterConfig
+from stretto.core.node import Address, OnAnswered, Port
+from stretto.replication.clients.calls import Call, without_cancelled
+from stretto.replication.clients.fanout import Fanout
+from stretto.replication.messages import Query, QueryReply
+from stretto.replication.reads.queries import REPLY_BYTES, RESULT_BYTES
+
+_SHORTEST_BREAK_NS = 1_000_000
+_MOST_DOUBLINGS = 10
+"""After a failure, all calls are operations for a millisecond; twice as long after each further one, up to a second."""
+
+IN_A_ROW = 1_000
+"""The number of queries after which one call is sent as an operation; otherwise a reading client's session would look unused."""
+
+
+class SentQuery(msgspec.Struct, eq=False):
+    """An outstanding query, with its calls in the order of its operations, and the answer of each replica that has answered."""
+
+    query: Query
+    calls: Sequence[Call]
+    late_ns: int
+    answers: dict[Address, QueryReply] = {}
+
+
+class QueryCalls:
+    """The queries of one client. Like operations, those that are called at the same time travel together.
+
+    Parameters:
+
+    - `completes(votes, has_leader)`: whether `votes` equal answers, with or without the leader's, complete a query;
+    - `place(calls)` sends calls as operations, because they need a place in the log;
+    - `note_life(life)` takes the life of the cluster that an answer shows, if the client knows none.
+
+    `on_answered`: for observers; see `stretto.core.node.Client`. `life`: as in `Query`; the client sets it.
+    """
+
+    def __init__(
+        self,
+        port: Port,
+        config: ClusterConfig,
+        fanout: Fanout,
+        completes: Callable[[int, bool], bool],
+        place: Callable[[Sequence[Call]], None],
+        note_life: Callable[[int], None],
+    ) -> None:
+        limits = config.limits
+        self.on_answered: OnAnswered | None = None
+        self.life = self.completed = 0
+        self.timers = {"queries": self._send, "late queries": self._give_up_late}
+        self._port = port
+        self._fanout = fanout
+        self._n = config.n
+        self._completes = completes
+        self._place = place
+        self._note_life = note_life
+        self._patience_ns = config.timeouts.ns("client_retransmit")
+        self._most_sent = limits.client_sessions
+        self._most_operations = limits.operations_per_request
+        self._room = limits.max_datagram_bytes - REPLY_BYTES
+        self._result_bytes = 0  # the mean size of a result in the last answer
+        self._waiting: list[Call] = []
+        self._sent: dict[int, SentQuery] = {}  # by number
+        self._number = port.boot_ns  # above the numbers of all former clients at this address, whose answers may still come
+        self._since_operation = 0
+        self._failures = 0  # since the last query that completed
+        self._resumes_ns = 0  # until then, all calls are operations
+
+    def follow(self, n: int) -> None:
+        """Switch to the `n` members of a new epoch. Outstanding queries become operations: the former members no longer answer."""
+        self._n = n
+        self._fail(list(self._sent.values()))
+
+    def drop(self) -> list[Call]:
+        """Forget all queries, and return their calls."""
+        calls = [*(call for sent in self._sent.values() for call in sent.calls), *self._waiting]
+        self._sent, self._waiting = {}, []
+        return calls
+
+    def take(self, call: Call, now_ns: int) -> bool:
+        """Take a call that only reads. False if it has to be an operation."""
+        self._since_operation += 1
+        if self._since_operation > IN_A_ROW:
+            self._since_operation = 0
+            return False
+        if now_ns < self._resumes_ns or call.deadline_ns < now_ns + 2 * self._patience_ns:
+            return False
+        if not self._waiting and len(self._sent) < self._most_sent:
+            self._port.set_timer("queries", 0)
+        self._waiting.append(call)
+        return True
+
+    def _send(self) -> None:
+        """Send the waiting calls, up to the limit on outstanding queries."""
+        while self._waiting and len(self._sent) < self._most_sent:
+            calls = without_cancelled(self._next())
+            if not calls:
+                continue
+            self._number += 1
+            query = Query(self._number, tuple([call.operation for call in calls]), self.life)
+            if not self._sent:
+                self._port.set_timer("late queries", self._patience_ns)
+            self._sent[query.number] = SentQuery(query, calls, self._port.now_ns + self._patience_ns)
+            self._fanout.send(query)
+
+    def _next(self) -> list[Call]:
+        """Take the first waiting calls: as many as fit one datagram, if their results are likely to fit one too."""
+        waiting, room = self._waiting, self._room
+        if len(waiting) == 1:
+            return [waiting.pop()]
+        count, most = 0, max(1, min(self._most_operations, room // (self._result_bytes + RESULT_BYTES)))
+        for call in waiting[:most]:
+            room -= len(call.operation) + RESULT_BYTES
+            if room < 0 and count:
+                break
+            count += 1
+        self._waiting = waiting[count:]
+        return waiting[:count]
+
+    def on_reply(self, source: Address, reply: QueryReply) -> bool:
+        """Count an answer. False if it comes too late, or makes no sense."""
+        sent = self._sent.get(reply.number)
+        if sent is None or source >= self._n or len(reply.results) != len(sent.calls):
+            return False
+        if self.life and reply.life not in (0, self.life):  # the query was sent before the client knew a life
+            return False
+        answers = sent.answers
+        answers[source] = reply
+        leader = reply.view % self._n
+        votes = countOf(answers.values(), reply)
+        if self._completes(votes, answers.get(leader) == reply):
+            self._finish(sent, reply)
+        elif votes < len(answers) and not self._can_complete(answers):
+            self._fail([sent])
+        return True
+
+    def _can_complete(self, answers: dict[Address, QueryReply]) -> bool:
+        """Whether the replicas that have not answered yet can make one of these answers complete."""
+        missing, all_answers = self._n - len(answers), list(answers.values())
+        return any(
+            self._completes(all_answers.count(answer) + missing, answers.get(answer.view % self._n, answer) == answer)
+            for answer in all_answers
+        )
+
+    def _finish(self, sent: SentQuery, reply: QueryReply) -> None:
+        """End a query on which a quorum agrees. Some of its operations may still need a place in the log."""
+        del self._sent[reply.number]
+        self._failures = 0
+        if reply.life and not self.life:
+            self._note_life(reply.life)
+        results = reply.results
+        answered = [(call, result) for call, result in zip(sent.calls, results, strict=True) if result is not None]
+        if self.on_answered is not None:
+            self.on_answered(reply.position, reply.hash, [call.done for call, _ in answered])
+        self.completed += len(answered)
+        self._result_bytes = sum(len(result) for _, result in answered) // len(results)
+        if len(answered) < len(results):
+            self._place([call for call, result in zip(sent.calls, results, strict=True) if result is None])
+        for call, result in answered:
+            call.done(result)
+        if self._waiting:
+            self._port.set_timer("queries", 0)
+
+    def _fail(self, failed: Sequence[SentQuery]) -> None:
+        """Send failed queries as operations, and all other calls too for a while."""
+        self._resumes_ns = self._port.now_ns + (_SHORTEST_BREAK_NS << min(self._failures, _MOST_DOUBLINGS))
+        self._failures += 1
+        for sent in failed:
+            del self._sent[sent.query.number]
+            self._place(sent.calls)
+        waiting, self._waiting = self._waiting, []
+        self._place(waiting)
+
+    def _give_up_late(self) -> None:
+        """Give up the queries that no quorum has answered in time."""
+        now_ns = self._port.now_ns
+        if late := [sent for sent in self._sent.values() if now_ns >= sent.late_ns]:
+            self._fanout.check_multicast()
+            self._fail(late)
+        if self._sent:
+            self._port.set_timer("late queries", min(sent.late_ns for sent in self._sent.values()) - now_ns)
+
+    @property
+    def outstanding(self) -> int:
+        """How many calls have not ended here."""
+        return len(self._waiting) + sum(len(sent.calls) for sent in self._sent.values())
+
+    def snapshot(self) -> Any:
+        """The fields as canonical plain data."""
+        now_ns = self._port.now_ns
+        sent = [[sent.query, now_ns >= sent.late_ns, sorted(sent.answers.items())] for _, sent in sorted(self._sent.items())]
+        counts = self._since_operation, self.life
+        return [[call.operation for call in self._waiting], sent, self._failures, now_ns >= self._resumes_ns, *counts]

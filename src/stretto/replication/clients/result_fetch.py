@@ -1,0 +1,156 @@
+"""Fetching large results: the part of a client that asks one replica after another; see `stretto.replication.reads.large_results`."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from stretto.core.errors import RequestTimeout, StrettoError
+from stretto.core.node import Address, Port
+from stretto.core.results import has_changed, size_of, stands_for
+from stretto.replication.clients.calls import Call
+from stretto.replication.messages import GetResult, ResultReply
+from stretto.replication.rto import BYTES_A_TICK, Patience
+
+_WINDOW_BYTES = 4_194_304
+"""The bytes of results that a client asks for at a time. A larger result is fetched alone."""
+
+_LOST_NS = 5_000_000_000
+"""The longest wait for a result that most replicas lack, in nanoseconds. They have dropped it, unless they are behind."""
+
+
+class Fetch:
+    """A large result that is being fetched, for one or more calls.
+
+    `source`: the replica that was asked last; `attempts`: how many were asked; `missing`: how many have said that they do not have it;
+    `lacking`: which have said so, as bits; `next_tick`: when the next one is asked.
+    """
+
+    __slots__ = ("attempts", "calls", "lacking", "missing", "next_tick", "reference", "size", "source")
+
+    def __init__(self, reference: bytes, call: Call) -> None:
+        self.reference = reference
+        self.size = size_of(reference)
+        self.calls = [call]
+        self.source: Address = -1
+        self.attempts = self.missing = self.lacking = self.next_tick = 0
+
+
+class ResultFetcher:
+    """Fetches large results: a few at a time, and first from the replica that gave the last one.
+
+    `fetches`: by reference, in the order in which they began. `waiting`: those of them that no replica was asked for yet.
+    `_repeated`: how many repeated reads are under way. As many go first: at the end of the queue, their results would be dropped again.
+
+    Parameters: `patience`, the client's; `again(call)` repeats a call that changed nothing and whose result no replica has any more;
+    `fail(call, error)` ends a call.
+    """
+
+    def __init__(
+        self, port: Port, n: int, patience: Patience, again: Callable[[Call], None], fail: Callable[[Call, StrettoError], None]
+    ) -> None:
+        self.fetches: dict[bytes, Fetch] = {}
+        self.waiting: deque[Fetch] = deque()
+        self._port = port
+        self._n = n
+        self._patience = patience
+        self._again = again
+        self._fail = fail
+        self._giver = port.address % n
+        self._asked_bytes = 0
+        self._tick = self._repeated = 0
+
+    def follow(self, n: int) -> None:
+        """Repeat the outstanding questions to the `n` members of a new epoch."""
+        self._n = n
+        self._giver %= n
+        for fetch in self.fetches.values():
+            fetch.missing = fetch.lacking = 0
+            if fetch.attempts:
+                self._ask(fetch, self._giver)
+
+    def drop(self) -> list[Call]:
+        """Forget all fetches, and return their calls."""
+        calls = [call for fetch in self.fetches.values() for call in fetch.calls]
+        self.fetches, self.waiting, self._asked_bytes = {}, deque(), 0
+        return calls
+
+    def fetch(self, reference: bytes, call: Call) -> None:
+        """Fetch the result that this reference stands for, and end the call with it."""
+        fetch = self.fetches.get(reference)
+        if fetch is None:
+            self.fetches[reference] = fetch = Fetch(reference, call)
+            if self._repeated and not has_changed(reference):
+                self._repeated -= 1
+                self.waiting.appendleft(fetch)
+            else:
+                self.waiting.append(fetch)
+            self._ask_for_next()
+        else:
+            fetch.calls.append(call)
+
+    def _ask_for_next(self) -> None:
+        while self.waiting and (not self._asked_bytes or self._asked_bytes + self.waiting[0].size <= _WINDOW_BYTES):
+            fetch = self.waiting.popleft()
+            self._asked_bytes += fetch.size
+            self._ask(fetch, self._giver)
+
+    def _ask(self, fetch: Fetch, source: Address) -> None:
+        fetch.source = source
+        fetch.attempts += 1
+        fetch.next_tick = self._tick + self._patience.after(fetch.attempts, self._port.random) + fetch.size // BYTES_A_TICK
+        self._port.send(source, GetResult(fetch.reference))
+
+    def on_reply(self, source: Address, message: ResultReply) -> None:
+        """Take a result. If the replica does not have it, ask the next one."""
+        fetch = self.fetches.get(message.reference)
+        if fetch is None:
+            return
+        if message.result is not None and stands_for(message.reference, message.result):
+            self._giver = source
+            self._end(fetch)
+            for call in fetch.calls:
+                call.done(message.result)
+        elif source == fetch.source:
+            fetch.missing += 1
+            fetch.lacking |= 1 << source
+            if fetch.missing < self._n:
+                self._ask(fetch, (source + 1) % self._n)
+            elif not has_changed(fetch.reference):
+                self._end(fetch)
+                self._repeated += 1
+                for call in fetch.calls:
+                    self._again(call)
+            elif fetch.lacking.bit_count() > self._n // 2:
+                for call in fetch.calls:
+                    call.deadline_ns = min(call.deadline_ns, self._port.now_ns + _LOST_NS)
+
+    def _end(self, fetch: Fetch) -> None:
+        del self.fetches[fetch.reference]
+        if fetch.attempts:
+            self._asked_bytes -= fetch.size
+        else:
+            self.waiting.remove(fetch)
+        self._ask_for_next()
+
+    def on_tick(self) -> None:
+        """Ask another replica for overdue results, and end calls whose deadline has passed."""
+        self._tick += 1
+        now_ns = self._port.now_ns
+        for fetch in list(self.fetches.values()):
+            late = [call for call in fetch.calls if now_ns >= call.deadline_ns]
+            if late:
+                fetch.calls = [call for call in fetch.calls if now_ns < call.deadline_ns]
+            if not fetch.calls:
+                self._end(fetch)
+            elif fetch.attempts and self._tick >= fetch.next_tick:
+                self._ask(fetch, (fetch.source + 1) % self._n)
+            for call in late:
+                self._fail(call, RequestTimeout("the operation has happened; its result could not be fetched in time"))
+
+    def snapshot(self) -> Any:
+        """The fetches as plain data."""
+        fetches = self.fetches.values()
+        states = [[fetch.source, fetch.attempts, fetch.missing, fetch.lacking, fetch.next_tick - self._tick] for fetch in fetches]
+        return [self._giver, self._repeated, list(self.fetches), [len(fetch.calls) for fetch in fetches], states]

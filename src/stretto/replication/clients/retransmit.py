@@ -1,0 +1,104 @@
+"""When a client sends a request again.
+
+Retransmissions are counted in ticks of one timer, which runs while there are calls. The wait before a retransmission follows the round
+trips that the client sees. Under more load than the cluster carries they take long, and copies would only make them longer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from stretto.core.config import Timeouts
+from stretto.core.node import Port
+from stretto.replication.clients.calls import Call
+from stretto.replication.clients.inflight import SentRequest
+from stretto.replication.messages import Request
+from stretto.replication.rto import BYTES_A_TICK, Patience
+
+_TICKS_PER_RETRANSMIT = 4
+_MOST_PATIENCE = 128
+"""The longest time between two transmissions of a request, in retransmission intervals. It is also at most half a call's timeout: otherwise
+this call, and every later one, could end without a retransmission."""
+
+
+class Pacing:
+    """The timer "tick" of a client, and its retransmission timeout.
+
+    `tick`: the number of ticks so far; `is_ticking`: whether the timer is set; `patience`: the timeout, in ticks.
+    """
+
+    def __init__(self, port: Port, timeouts: Timeouts) -> None:
+        self.tick = 0
+        self.is_ticking = False
+        self._port = port
+        self._tick_ns = max(1, timeouts.ns("client_retransmit") // _TICKS_PER_RETRANSMIT)
+        longest = min(_MOST_PATIENCE * _TICKS_PER_RETRANSMIT, timeouts.ns("request_timeout") // self._tick_ns // 2)
+        self.patience = Patience(_TICKS_PER_RETRANSMIT, max(longest, _TICKS_PER_RETRANSMIT))
+        self._round_trip: int | None = None  # of one request that has ended since the last tick, in ticks
+        self._may_double = 0  # the first tick in which the patience may double again
+        self._departures = port.departures
+        self._last_departure = 0  # the last tick before which a message left the machine
+
+    @property
+    def timeout_ns(self) -> int:
+        """How long to wait for an answer now."""
+        return self.patience.timeout * self._tick_ns
+
+    def tick_on(self) -> None:
+        """Set the timer, unless it is set."""
+        if not self.is_ticking:
+            self.is_ticking = True
+            self._port.set_timer("tick", self._tick_ns)
+
+    def on_tick(self) -> None:
+        """The timer has fired."""
+        self.tick += 1
+        self.is_ticking = False
+        departures = self._port.departures
+        if departures is None or departures != self._departures:
+            self._departures, self._last_departure = departures, self.tick
+        if self._round_trip is not None:
+            self.patience.learn(self._round_trip)
+            self._round_trip = None
+            self._may_double = self.tick + self.patience.timeout
+
+    def begin(self, request: Request, calls: Sequence[Call]) -> SentRequest:
+        """The record of a request that leaves now."""
+        if not self.is_ticking:
+            self._departures = self._port.departures  # earlier departures do not count for this request
+            self.tick_on()
+        tick = self.tick
+        return SentRequest(request, calls, tick, tick + self.patience.timeout)
+
+    def on_answer(self, sent: SentRequest) -> None:
+        """Learn from the time that a request has taken."""
+        if sent.transmissions > 1:
+            if self.tick - sent.repeated > self.patience.timeout // 4:
+                self._double_patience()  # probably an earlier copy was answered: after a loss, the answer comes at once
+        elif self._round_trip is None:
+            self._round_trip = self.tick - sent.began
+
+    def repeats(self, sent: SentRequest) -> bool:
+        """Whether to send a request again in this tick; if so, the transmission is counted. A large request gets more time to arrive."""
+        if self.tick < sent.next_transmission + sum(map(len, sent.request.operations)) // BYTES_A_TICK:
+            return False
+        if sent.transmissions > 1:
+            self._double_patience()
+        sent.transmissions += 1
+        sent.next_transmission = self.tick + self.patience.after(sent.transmissions, self._port.random)
+        return True
+
+    def _double_patience(self) -> None:
+        """Double the timeout, since answers take longer. Requests that were sent together double it only once."""
+        if self.tick >= self._may_double:
+            self.patience.double()
+            self._may_double = self.tick + self.patience.timeout
+
+    def may_have_left(self, sent: SentRequest) -> bool:
+        """Whether anything has left the machine since the request was first sent. In the first tick, the host may still hold it."""
+        return self._last_departure > sent.began or self.tick <= sent.began + 1
+
+    def snapshot(self) -> list[Any]:
+        """The fields as canonical plain data."""
+        return [self.patience.snapshot(), self._round_trip, self._may_double - self.tick]

@@ -1,0 +1,197 @@
+"""The node of a subscription: it asks one replica for events, and another one if that is silent; see `stretto.replication.reads.events`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ClusterReset, ClusterUnavailable, EventsMissed, StrettoError
+from stretto.core.membership import Membership
+from stretto.core.node import Address, Port
+from stretto.replication.messages import MadeEvents, NewEpoch, Published, Subscribe
+
+_INTERVALS = 10
+"""The time after which a subscriber asks again, as a multiple of `client_retransmit_ms`. If no answer came, it asks another replica."""
+
+
+class Subscriber:
+    """Asks for the events after position `after` (None: those that are committed from now on), of these topics, or of all.
+
+    - `on_events(events)`: takes events, each position once and in order. Returns whether to go on; if not, call `go_on` later.
+    - `on_begun()`: called once: every event that is committed from now on will be delivered.
+    - `on_end(error)`: there will be no more events. EventsMissed: no replica that answers keeps the next ones any more; ClusterReset: the
+      cluster was started anew; ClusterUnavailable: no replica has answered for `request_timeout_ms`.
+
+    `life`: the life of the cluster that `after` belongs to; empty if that is not known. Then the position may be of a former life, so
+    the subscriber first asks where the log ends, and ends with EventsMissed if no replica has come so far.
+
+    `source`: the replica to ask first; None for any. The owner may remove `topics` at any time, but add none.
+    """
+
+    def __init__(
+        self,
+        port: Port,
+        config: ClusterConfig,
+        topics: Sequence[str],
+        after: int | None,
+        life: bytes,
+        on_begun: Callable[[], None],
+        on_events: Callable[[Sequence[tuple[int, MadeEvents]]], bool],
+        on_end: Callable[[StrettoError], None],
+        source: Address | None = None,
+    ) -> None:
+        self._port = port
+        self._n = config.n
+        self.topics = tuple(topics)
+        self.after = after
+        self._doubts = bool(after) and not life
+        self._on_begun: Callable[[], None] | None = on_begun
+        self._on_events = on_events
+        self._on_end = on_end
+        self.life = life
+        self._timeout_ns = config.timeouts.ns("request_timeout")
+        self._heard_ns = port.now_ns
+        self._interval_ns = _INTERVALS * config.timeouts.ns("client_retransmit")
+        self.source = port.random.randrange(config.n) if source is None else source
+        self._number = port.boot_ns  # above the numbers of all former subscribers at this address, whose answers may still come
+        self._answered = True
+        self._missing: set[Address] = set()
+        self._asked_after = 0  # the position in the last question
+        self._committed = 0  # a position that some replica has committed; one that answers with a lower one lags
+        self._waits = False
+        self._ask()
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether the last request got the reply that there are no more events yet."""
+        return self._answered and not self._waits
+
+    def _ask(self, also_another: bool = False) -> None:
+        self._number += 1
+        self._answered = False
+        question = Subscribe(self._number, None if self._doubts else self.after, self.topics)
+        self._asked_after = question.after or 0
+        if also_another:
+            self._port.send((self.source + 1 + self._number % (self._n - 1)) % self._n, question)
+        self._port.send(self.source, question)
+        self._port.set_timer("ask", self._interval_ns)
+
+    def follow(self, membership: Membership) -> None:
+        """See `stretto.core.node.Follower`."""
+        self._n = len(membership.replicas)
+        self.source %= self._n
+        self._missing.clear()
+        if not self._waits:
+            self._ask()
+
+    def go_on(self) -> None:
+        """Ask for the next events, after `on_events` has returned False."""
+        if self._waits:
+            self._waits = False
+            self._heard_ns = self._port.now_ns
+            self._ask()
+
+    def on_timer(self, name: str) -> None:
+        """Ask again; another replica, if this one has not answered.
+
+        A replica that is cut off from the others answers for a while, but has no news. So each of the others is asked in turn as well.
+        """
+        if self._waits:
+            return
+        self._heard_ns = min(self._port.now_ns, self._heard_ns + self._port.late_ns)  # this process was paused, and could not receive
+        silent_ns = self._port.now_ns - self._heard_ns
+        if self._missing and silent_ns >= max(self._timeout_ns // 2, self._n * self._interval_ns):  # the others may be down for good
+            self._end_as_missed()
+            return
+        if silent_ns >= self._timeout_ns:
+            self._end(ClusterUnavailable("no replica that is up to date has answered; subscribe again after the last event"))
+            return
+        if not self._answered:
+            self.source = (self.source + 1) % self._n
+        self._ask(also_another=self._answered and self._n > 1)
+
+    def on_message(self, source: Address, message: Any) -> None:
+        """Take events, and ask for the next ones. While there are none, switch to the leader, which learns of commits first."""
+        if type(message) is NewEpoch and source < self._n and self.life in (b"", message.membership.life):
+            return self._port.succeed(message.membership)
+        if type(message) is not Published or message.number != self._number or self._waits:
+            return None
+        if message.events and message.life == self.life and source < self._n:
+            self.source = source
+        if message.last is None and message.life == self.life:  # its history begins after the position that was asked for
+            self._committed = self._asked_after + 1
+        if source != self.source:
+            return None
+        self._answered = True
+        if message.life != (self.life or message.life):
+            return self._end(ClusterReset("the cluster was started anew since the last event; subscribe anew"))
+        self.life = message.life
+        if message.last is None:
+            return self._ask_another(source)
+        if message.last < ((self.after or 0) if self._doubts else self._committed):  # it may only lag, so the timer asks the others
+            self._answered = False
+            return self._missing.add(source)
+        self._heard_ns = self._port.now_ns
+        self._missing.clear()
+        if self._doubts:
+            self._doubts = False
+            return self._ask()
+        if self._on_begun is not None:
+            self._on_begun()
+            self._on_begun = None
+        if message.events:
+            return self._deliver(message)
+        asked_after, self.after = self.after, message.last
+        if source != message.leader < self._n:
+            self.source = message.leader
+        elif asked_after is not None:  # else ask anew: the answer to a late copy of this question would skip events
+            return None
+        return self._ask()
+
+    def _deliver(self, message: Published) -> None:
+        """Pass the events on, and ask for more. In a program's own event loop, a signal handler may raise at any step."""
+        try:
+            self.after = message.last
+            self._waits = not self._on_events(message.events)
+            if not self._waits:
+                self._ask()
+        except BaseException as error:
+            self._end(EventsMissed(f"the subscription was interrupted ({error!r}); subscribe again after the last event"))
+            raise
+
+    def _ask_another(self, source: Address) -> None:
+        """Ask another replica, since this one no longer has the events."""
+        self._missing.add(source)
+        if len(self._missing) == self._n:
+            self._end_as_missed()
+        else:
+            self.source = next(replica for replica in range(self._n) if replica not in self._missing)
+            self._ask()
+
+    def _end_as_missed(self) -> None:
+        what = f"the events after position {self.after} are not kept any more"
+        if self._doubts:
+            what = f"the log has no position {self.after}, which may be from before the cluster was started anew"
+        self._end(EventsMissed(f"{what}; subscribe from now on, and then read the state"))
+
+    def stop(self) -> None:
+        """Send no more requests, and ignore replies."""
+        self._waits = True
+        self._port.cancel_timer("ask")
+
+    def _end(self, error: StrettoError) -> None:
+        self.stop()
+        self._on_end(error)
+
+    def snapshot(self) -> Any:
+        """See `stretto.core.node.Node`."""
+        flags = self._doubts, self._on_begun is None, self._answered, self._waits
+        return [self.life, self.source, self.after, self._asked_after, self._committed, sorted(self._missing), *flags]
+
+    def check_invariants(self) -> None:
+        """See `stretto.core.node.Node`."""
+
+    def metrics(self) -> dict[str, Any]:
+        """This node has no metrics."""
+        return {}

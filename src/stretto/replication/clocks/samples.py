@@ -1,0 +1,64 @@
+"""What one answer of a replica proves about the cluster's time; see `stretto.replication.clocks.cluster_time`."""
+
+from __future__ import annotations
+
+from typing import Any, TypeAlias
+
+from stretto.replication.messages import TimeReply
+
+FRESH_NS = 3_000_000_000
+"""The age up to which a replica gives its time to clients, in nanoseconds since the leader, or at the leader a majority, confirmed it."""
+
+_PROMPT_NS = 50_000_000
+"""The longest round trip whose answer is taken without a second question, in nanoseconds."""
+
+_NEVER = 1 << 63
+
+Era: TypeAlias = tuple[int, ...]
+"""When a leader took the time over: its epoch, view and write counter; then the origin, a number that names its time.
+
+The counter tells the starts of a replica without peers apart, which stays in its view.
+"""
+
+
+def origin_of(era: Era) -> Era:
+    """What all eras have in common in which one time went on."""
+    return era[3:]
+
+
+class Reading:
+    """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
+
+    The offset is the lower bound by the last answer, and `most_ns` the upper one. Earlier answers prove nothing: the time may have fallen.
+    """
+
+    def __init__(self) -> None:
+        self.offset_ns = self.most_ns = 0
+        self.era: Era = ()
+        self.asked_ns = -_NEVER
+        self._slow_since_ns = -_NEVER  # when the last answer came that was slower than expected
+        self._slow_ns = 0  # the round trip of that answer; 0 after a prompt one
+
+    def take(self, answer: TimeReply, now_ns: int) -> bool:
+        """Take an answer's time, or its wall clock if it has none. Returns whether it counts.
+
+        A slow answer may have waited while this process stood still. It counts only if its question soon followed another answer that was
+        about as slow.
+        """
+        sent_ns, told_ns = answer.sent_ns, answer.cluster_ns or answer.wall_ns
+        if not self.asked_ns <= sent_ns <= now_ns:
+            return False
+        round_trip_ns = now_ns - sent_ns
+        if round_trip_ns <= _PROMPT_NS:
+            self._slow_ns = 0
+        elif sent_ns < self._slow_since_ns:
+            return False
+        elif round_trip_ns > self._slow_ns + _PROMPT_NS or sent_ns - max(self._slow_since_ns, self.asked_ns) > FRESH_NS:
+            self._slow_since_ns, self._slow_ns = now_ns, round_trip_ns
+            return False
+        self.offset_ns, self.most_ns, self.asked_ns, self.era = told_ns - now_ns, told_ns - sent_ns, sent_ns, answer.era
+        return True
+
+    def snapshot(self) -> list[Any]:
+        """The fields as plain data."""
+        return [self.offset_ns, self.most_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns]

@@ -1,0 +1,200 @@
+"""The normal case in one function, for replicas that execute and answer each request as it arrives.
+
+A request passes the gate, `accept`, `place` and `ReplicatedState.append`, which check a dozen conditions that hardly ever change. So after
+a request, the replica caches them as `Terms`, and the next requests take a short way:
+
+    request ---> fits the terms? --yes--> execute, append, answer
+                      | no
+                      +--> close the normal case, take the general way, and open it again after two requests in a row,
+                           or after one if the request before it took the short way
+
+**The normal case is open only between two requests.** Every other message, timer and command closes it first. So what held for one request
+holds for the next, and no other code has to know of it. Both ways change the replica alike and send the same answer.
+
+A request takes the general way if it has several operations, which share its cost, or if the replica has a disk, which costs far more.
+
+The short way is `_normal_case.c`. In Python it would save nothing, so the general way is both its reference in the tests and its fallback.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable
+from types import FrameType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from stretto.core.membership import Place
+from stretto.core.node import Address, Message
+from stretto.core.protocol import Start
+from stretto.core.state_machine import InterruptibleMachine, Undo
+from stretto.replication.admission import Admission
+from stretto.replication.group import Status
+from stretto.replication.messages import Request
+from stretto.replication.peer import PeerReplica
+from stretto.replication.rsm.execution import Large, shorten
+from stretto.replication.rsm.log import Log
+from stretto.replication.rsm.sessions import SessionRecord
+from stretto.replication.rsm.state import NEVER, ReplicatedState
+
+
+class Answering(NamedTuple):
+    """How a protocol answers in the normal case: with `reply(view, position, hash, session, number, results, *rest)`.
+
+    `until`: the first position at which the protocol has more to do.
+    """
+
+    reply: type[Message]
+    rest: tuple[Any, ...]
+    until: int
+
+
+class Terms(NamedTuple):
+    """The conditions that hold while the normal case is open. `_normal_case.c` reads the fields in this order.
+
+    A request fits if its entry leaves the log below `until` and `until_bytes`, it is stamped `limit_ns` at the latest, and its client has
+    an address from `clients_from` on. `columns`: the lists that get an item for each entry, those of the log first. The normal case
+    closes when the execution time of `admission` exceeds `due_ns`.
+    """
+
+    until: int
+    until_bytes: int
+    limit_ns: int
+    clients_from: Address
+    state: ReplicatedState
+    log: Log
+    records: dict[int, SessionRecord]
+    times: dict[int, int]
+    columns: tuple[list[Any], ...]
+    made_events: list[tuple[str, bytes]]
+    execute: Callable[[bytes, int, int], tuple[bytes, Undo]]
+    send: Callable[[Address, Message], None]
+    reply: Callable[..., Message]
+    view: int
+    rest: tuple[Any, ...]
+    read_clock: Callable[[], int]
+    admission: Admission
+    due_ns: int
+
+
+class NeverOpen:
+    """Stands in for `_normal_case.NormalCase` where that is not compiled: every message takes the general way."""
+
+    replica: SpeculatingReplica
+    terms: Terms | None = None  # None while the normal case is closed
+    executing: Request | None = None  # the request whose operation runs in the normal case now; the log does not have it yet
+
+    @property
+    def on_message(self) -> Callable[[Address, Any], None]:
+        """The function that takes all messages of `replica`."""
+        return self.replica.gate.on_message
+
+
+if TYPE_CHECKING:
+    NormalCase = NeverOpen
+else:
+    try:
+        from stretto.replication._normal_case import NormalCase
+    except ImportError:
+        NormalCase = NeverOpen
+
+
+class SpeculatingReplica(PeerReplica):
+    """A replica with a normal case. Every call of its host except `on_message` must close the normal case first."""
+
+    @abstractmethod
+    def answering_at_once(self) -> Answering | None:
+        """How `place` answers the next requests, if it only appends and answers them; else None."""
+
+    def begin(self, start: Start) -> None:
+        """See `Replica`."""
+        self.normal_case = NormalCase()
+        self.normal_case.replica = self
+        super().begin(start)
+        self.on_message = self.normal_case.on_message
+
+    def terms(self) -> Terms | None:
+        """The terms of the normal case now; None if the next request needs the general way."""
+        group, state, admission = self.group, self.state, self.admission
+        if self.port.durable or group.status is not Status.NORMAL or self.gate.accept != self.accept or state.is_sealed:
+            return None
+        answering = self.answering_at_once()
+        if answering is None or not admission.is_open():
+            return None
+        log, effects, checkpoints = state.log, state.effects, state.checkpoints
+        until = min(answering.until, log.last + checkpoints.due_operations - state.operations, NEVER)
+        return Terms(
+            min(until, state.committed + admission.max_uncommitted),
+            min(checkpoints.due_bytes, log.size_at(state.committed) + admission.max_uncommitted_bytes, NEVER),
+            min(self.stamps.limit_ns, NEVER),
+            group.n + len(self.config.sequencers),
+            state,
+            log,
+            state.sessions.records,
+            effects.times,
+            (*log.columns, effects.results, effects.machine_undos, effects.session_undos),
+            state.made_events,
+            state.machine.execute,
+            self.port.send,
+            answering.reply,
+            group.view,
+            answering.rest,
+            admission.read_clock,
+            admission,
+            admission.due_ns,
+        )
+
+    def renew_terms(self) -> None:
+        """Recompute the terms, if the normal case is open. For tests that change the replica from outside."""
+        if self.normal_case.terms is not None:
+            self.normal_case.terms = self.terms()
+
+    # What an operation of the normal case may cause
+
+    def on_large(self, result: bytes, undo: Undo) -> tuple[bytes, Undo]:
+        """Shorten a large result. Returns the result that the log keeps, and the operation's undo data."""
+        state = self.state
+        large: Large = []
+        result, undo = shorten(state.machine, state.configuration.max_result_bytes, large, result, undo)
+        if large and state.on_large_result is not None:
+            state.on_large_result(*large[0])
+        return result, undo
+
+    def on_published(self) -> None:
+        """Keep the events that the last entry has published, and act on the news."""
+        self.state.take_events()
+        self.advance()
+
+    # Other calls of the host
+
+    def on_timer(self, name: str) -> None:
+        """See `Replica`."""
+        self.normal_case.terms = None
+        super().on_timer(name)
+
+    def skip(self, session: int, number: int) -> None:
+        """See `Replica`."""
+        self.normal_case.terms = None
+        super().skip(session, number)
+
+    def change_members(self, epoch: int, wanted: tuple[Place, ...]) -> str:
+        """See `PeerReplica`."""
+        self.normal_case.terms = None
+        return super().change_members(epoch, wanted)
+
+    @property
+    def executing(self) -> Request | None:
+        """The request whose operation runs in the normal case now. Any thread may ask."""
+        return self.normal_case.executing
+
+    def interrupt(self, frame: FrameType, session: int, number: int) -> None:
+        """See `Replica`. In the normal case, a request is executed before it is appended."""
+        if self.executing is None:
+            super().interrupt(frame, session, number)
+        elif isinstance(self.state.machine, InterruptibleMachine):
+            self.skipping.interrupted = session, number
+            self.state.machine.interrupt(frame)
+
+    def check_invariants(self) -> None:
+        """See `Replica`."""
+        super().check_invariants()
+        assert self.normal_case.terms in (None, self.terms()), "the replica has changed, and its normal case was not closed"

@@ -1,0 +1,4 @@
+"""Replies that need no log entry: queries, events and large results.
+
+Nothing here changes the replicated state.
+"""

@@ -1,0 +1,285 @@
+"""Events: what operations have published, sent to subscribers once it is committed.
+
+    subscriber ---Subscribe(after, topics)---> one replica      again from time to time, and for the next events
+    subscriber <---Published(last, events)---                   at once, and when more is committed
+
+Committed entries never change, so one replica is enough. Each replica keeps the events of the entries that it has executed lately, outside
+the replicated state. A subscriber that asks for older ones is told so, and asks another replica.
+
+Subscribers and history are indexed by topic, so an event costs nothing for subscribers of other topics.
+
+A replica that is cut off cannot know whether there is news. After `request_timeout_ms` it stops saying that there is none.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import itemgetter
+from typing import Any, TypeAlias
+
+from msgspec.structs import replace
+
+from stretto.core.node import Address, Message
+from stretto.replication.messages import MadeEvents, Published, Subscribe, Waiting
+from stretto.replication.part import Part, Shared
+from stretto.replication.reads.wait_queues import WaitQueues
+from stretto.replication.records import EventHistory, Outcome
+from stretto.replication.rsm.commit_batch import News
+
+_KEPT_BYTES = 16_777_216
+"""The bytes of events that a replica keeps."""
+
+_EVENT_BYTES = 200
+"""The bytes that an event takes besides its value."""
+
+_MESSAGE_BYTES = 65_536
+"""The bytes of events after which an answer takes no more. The events of one position are never split."""
+
+_MOST_SUBSCRIBERS = 1_024
+
+_EXPIRY = 100
+"""The interval at which silent subscribers are dropped, as a multiple of `client_retransmit_ms`. A live one asks ten times as often."""
+
+Stream: TypeAlias = tuple[Address, int]
+"""Identifies a subscriber: its client, and `Subscribe.stream`."""
+
+
+class Subscribers:
+    """The subscribers that wait for events, each with its request. Dropping a live one only delays its events until it asks again."""
+
+    def __init__(self) -> None:
+        self._requests: dict[Stream, Subscribe] = {}  # oldest first
+        self._by_topic: dict[str | None, set[Stream]] = {}  # under None, the subscribers of all topics
+        self._silent: set[Stream] = set()  # since the last `expire`
+
+    def __iter__(self) -> Iterator[Address]:
+        """The clients, each once."""
+        return iter(dict.fromkeys(client for client, _ in self._requests))
+
+    def items(self) -> list[tuple[Stream, Subscribe]]:
+        """The subscribers with their requests, oldest first."""
+        return list(self._requests.items())
+
+    def __len__(self) -> int:
+        return len(self._requests)
+
+    def __getitem__(self, subscriber: Stream) -> Subscribe:
+        return self._requests[subscriber]
+
+    def add(self, subscriber: Stream, request: Subscribe) -> None:
+        """Add a subscriber that is not waiting yet. If there are too many, drop the oldest."""
+        if len(self._requests) >= _MOST_SUBSCRIBERS:
+            self.discard(next(iter(self._requests)))
+        self._requests[subscriber] = request
+        for topic in request.topics or (None,):
+            self._by_topic.setdefault(topic, set()).add(subscriber)
+
+    def discard(self, subscriber: Stream) -> None:
+        """Remove a subscriber, if it is waiting."""
+        request = self._requests.pop(subscriber, None)
+        if request is None:
+            return
+        self._silent.discard(subscriber)
+        for topic in set(request.topics) or (None,):
+            self._by_topic[topic].remove(subscriber)
+            if not self._by_topic[topic]:
+                del self._by_topic[topic]
+
+    def of_topics(self, topics: Iterable[str]) -> list[Stream]:
+        """The subscribers of any of these topics."""
+        return sorted({subscriber for topic in (None, *topics) for subscriber in self._by_topic.get(topic, ())})
+
+    def want_any(self, events: MadeEvents) -> bool:
+        """Whether a subscriber waits for one of these events."""
+        return None in self._by_topic or any(topic in self._by_topic for _, topic, _ in events)
+
+    def expire(self) -> None:
+        """Drop the subscribers that have not asked since the last call."""
+        for subscriber in list(self._silent):
+            self.discard(subscriber)
+        self._silent = set(self._requests)
+
+    def snapshot(self) -> Any:
+        """The fields as canonical plain data."""
+        return [self.items(), sorted(self._silent)]
+
+
+class Events(Part):
+    """The part of a replica that keeps events and sends them to subscribers.
+
+    - `start`: all events after this position are known. `history`: the committed events, by position.
+    - `subscribers`: the waiting clients, each with its subscription.
+
+    Parameters: `hasten` asks the leader's protocol to commit the log soon. It is called after a short interval if a subscriber waits for
+    uncommitted events. `cut_off_ns` returns for how long this node has been out of touch with the cluster.
+    """
+
+    def __init__(self, shared: Shared, hasten: Callable[[], None], cut_off_ns: Callable[[], int]) -> None:
+        super().__init__(shared)
+        self.start = self.state.committed  # a new member brings the state that it had as an observer, but no events
+        self.history: list[tuple[int, MadeEvents]] = []
+        self.subscribers = Subscribers()
+        self._wait_queues = WaitQueues(self.port, shared.config, self.group)
+        self._latest: dict[str, int] = {}  # by topic, the position of its last event in the history
+        self._unwanted: tuple[int, MadeEvents] | None = None  # no subscriber waits for the uncommitted events up to these
+        self._bytes = 0
+        self._hasten = hasten
+        self._hastens = False
+        self._cut_off_ns = cut_off_ns
+        self._timeout_ns = shared.config.timeouts.ns("request_timeout")
+        self._interval_ns = shared.config.timeouts.ns("conflict_interval")
+        self._expiry_ns = _EXPIRY * shared.config.timeouts.ns("client_retransmit")
+        self.handlers = {Subscribe: self.on_subscribe, Waiting: self.on_waiting}
+        self.timers = {"events": self.on_timer, "subscribers": self._expire_subscribers}
+        self.state.keeps_events = True
+
+    def take_over(self, former: Events) -> None:
+        """See `Part`. Subscribers go on where they were."""
+        self.start, self.history, self._latest, self._bytes = former.start, former.history, former._latest, former._bytes
+
+    def replay(self, record: Message) -> None:
+        """Restore the events that were stored at an orderly stop."""
+        if isinstance(record, Outcome) and record.history is not None:
+            self.forget(record.history.start, record.history.events)
+
+    def stored_history(self) -> EventHistory:
+        """The kept events, for a final checkpoint."""
+        return EventHistory(self.start, tuple(self.history))
+
+    def tell(self, news: News) -> None:
+        """Keep and send newly committed events, and hasten the commit of those that a subscriber waits for."""
+        if news.installed:
+            self.forget(news.installed, news.events)
+        elif news.events:
+            self.take(news.events)
+        self._hasten_if_wanted()
+
+    def _hasten_if_wanted(self) -> None:
+        uncommitted = self.state.events
+        if self._hastens or not uncommitted or not self.subscribers:
+            return
+        for made in reversed(uncommitted):
+            if made is self._unwanted:
+                break
+            if self.subscribers.want_any(made[1]):
+                self._hastens = True
+                self.port.set_timer("events", self._interval_ns)
+                return
+        self._unwanted = uncommitted[-1]
+
+    def _expire_subscribers(self) -> None:
+        self.subscribers.expire()
+        if self.subscribers:
+            self.port.set_timer("subscribers", self._expiry_ns)
+
+    def on_timer(self) -> None:
+        """Ask for a commit, since subscribers wait for uncommitted events."""
+        self._hastens = False
+        self._hasten()
+
+    def take(self, events: Sequence[tuple[int, MadeEvents]]) -> None:
+        """Keep newly committed events, and send them to the waiting subscribers."""
+        self.history += events
+        self._bytes += sum(map(_size, events))
+        latest = {topic: position for position, made in events for _, topic, _ in made}
+        self._latest |= latest
+        for subscriber in self.subscribers.of_topics(latest) if self.subscribers else ():
+            if self._tell(subscriber, self.subscribers[subscriber]):
+                self.subscribers.discard(subscriber)
+        if self._bytes > _KEPT_BYTES:
+            self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        """Drop the oldest events down to three quarters of the limit, so that dropping is rare."""
+        dropped = 0
+        while self._bytes > _KEPT_BYTES * 3 // 4:
+            self._bytes -= _size(self.history[dropped])
+            dropped += 1
+        self.start = self.history[dropped - 1][0]
+        del self.history[:dropped]
+        self._latest = {topic: position for topic, position in self._latest.items() if position > self.start}
+
+    def forget(self, position: int, later: Sequence[tuple[int, MadeEvents]] = ()) -> None:
+        """The state up to `position` came as a checkpoint, which has no events. A subscriber that needs them has to ask another replica.
+
+        `later`: the events that were committed since. They come first, since an answer covers all that is committed.
+        """
+        waiting = self.subscribers.items()
+        for subscriber, _ in waiting:
+            self.subscribers.discard(subscriber)
+        self.start = position
+        self.history = []
+        self._latest = {}
+        self._bytes = 0
+        self.take(later)
+        for (client, _), wanted in waiting:
+            self.on_subscribe(client, wanted)
+
+    def on_subscribe(self, source: Address, message: Subscribe) -> None:
+        """Send the events after a position. If there are none yet, say so, and send them when they are committed."""
+        if self.group.successor is not None:
+            return self.group.redirect(source)
+        subscriber = source, message.stream
+        self.subscribers.discard(subscriber)
+        after = self.state.committed if message.after is None else message.after
+        if after < self.start:
+            return self._reply(subscriber, message, None)
+        if not self._tell(subscriber, replace(message, after=after)):
+            last = max(after, self.state.committed)  # the subscriber has missed nothing up to here
+            self._add_subscriber(subscriber, replace(message, after=last))
+            if self._cut_off_ns() < self._timeout_ns:
+                self._reply(subscriber, message, last)
+        return None
+
+    def on_waiting(self, source: Address, message: Waiting) -> None:
+        """Serve the wait queues, unless the client should look for another replica."""
+        if self.group.successor is not None:
+            self.group.redirect(source)
+        elif self._cut_off_ns() < self._timeout_ns:
+            self._wait_queues.on_waiting(source, message)
+
+    def _reply(self, subscriber: Stream, request: Subscribe, last: int | None, events: Sequence[tuple[int, MadeEvents]] = ()) -> None:
+        client, stream = subscriber
+        self.port.send(client, Published(request.number, self.group.life, self.group.leader, last, tuple(events), stream))
+
+    def _add_subscriber(self, subscriber: Stream, wanted: Subscribe) -> None:
+        if not self.subscribers:
+            self.port.set_timer("subscribers", self._expiry_ns)
+        self.subscribers.add(subscriber, wanted)
+        self._unwanted = None
+        self._hasten_if_wanted()
+
+    def _tell(self, subscriber: Stream, wanted: Subscribe) -> bool:
+        """Send a subscriber the events that it wants. Returns whether there are any; then it has to ask for the next."""
+        assert wanted.after is not None
+        if wanted.topics and all(self._latest.get(topic, 0) <= wanted.after for topic in wanted.topics):
+            return False
+        topics = set(wanted.topics)
+        found: list[tuple[int, MadeEvents]] = []
+        size, last = 0, self.state.committed
+        for place in range(bisect_right(self.history, wanted.after, key=itemgetter(0)), len(self.history)):
+            position, events = self.history[place]
+            chosen = tuple(event for event in events if not topics or event[1] in topics)
+            if chosen:
+                found.append((position, chosen))
+                size += _size(found[-1])
+                if size >= _MESSAGE_BYTES:
+                    last = position
+                    break
+        if not found:
+            return False
+        self._reply(subscriber, wanted, last, found)
+        return True
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`."""
+        return {"event_bytes": self._bytes, "subscribers": len(self.subscribers)}
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return [self.start, self.history, self.subscribers.snapshot(), self._hastens, self._wait_queues.snapshot()]
+
+
+def _size(made: tuple[int, MadeEvents]) -> int:
+    return sum(_EVENT_BYTES + len(topic) + len(value) for _, topic, value in made[1])

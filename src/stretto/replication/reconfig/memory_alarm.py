@@ -1,0 +1,92 @@
+"""The memory alarm: while any replica is near its memory limit, all replicas refuse the operations that grow the state.
+
+    host ---MEMORY_LOW---> its replica ---MemoryLow---> all others          repeated while memory is low
+    the leader: the next view, whose log ends with a configuration that raises or clears the alarm
+
+A configuration is executed only when it is committed, and is part of every checkpoint. So all replicas refuse the same operations, and no
+rollback crosses a change of the alarm.
+
+The alarm names no member. It is cleared when the reports cease, whether their sender has free memory again, has exited or was removed.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from stretto.core.node import MEMORY_LOW, TRIM_LOG, Address
+from stretto.core.state_machine import AlarmMachine
+from stretto.replication.group import Status
+from stretto.replication.messages import MemoryLow
+from stretto.replication.part import Part, Shared
+from stretto.replication.reads.large_results import LargeResults
+
+TICK_NS = 1_000_000_000
+"""The interval of the timer that runs during an alarm, in nanoseconds."""
+
+QUIET_TICKS = 3
+"""The ticks without a report after which the alarm is cleared. Unlike time, ticks do not accumulate while the leader is paused."""
+
+
+class MemoryAlarm(Part):
+    """The part of a replica that raises and clears the alarm. It does nothing for a state machine that cannot refuse growth."""
+
+    def __init__(self, shared: Shared, results: LargeResults) -> None:
+        super().__init__(shared)
+        self._results = results
+        self._is_supported = isinstance(self.state.machine, AlarmMachine)
+        self._ticks_left: int | None = None  # until the alarm may be cleared; None while the timer is not set
+        self.handlers = {MemoryLow: self.on_memory_low}
+        self.timers = {MEMORY_LOW: self._report, TRIM_LOG: self._trim_log, "memory": self._tick}
+
+    def begin_view(self) -> None:
+        """See `Part`. After a restart or a change of members, the alarm stays until the replicas have had time to report."""
+        if self.state.configuration.memory_alarm and self._ticks_left is None:
+            self._restart_countdown()
+
+    def _trim_log(self) -> None:
+        if self.group.status is Status.NORMAL:
+            self.state.trim_log()
+            self._results.trim()
+
+    def _report(self) -> None:
+        if self.group.in_service:
+            message = MemoryLow(self.group.incarnations)
+            self.group.send_to_peers(message)
+            self.on_memory_low(self.group.index, message)
+
+    def on_memory_low(self, source: Address, message: MemoryLow) -> None:
+        """Raise the alarm, or prolong it."""
+        if self._is_supported:
+            self._restart_countdown()
+            self._propose(is_raised=True)
+
+    def _restart_countdown(self) -> None:
+        self._ticks_left = QUIET_TICKS
+        self.port.set_timer("memory", TICK_NS)
+
+    def _tick(self) -> None:
+        if self._ticks_left is None or not self.state.configuration.memory_alarm:
+            self._ticks_left = None
+            return
+        self.port.set_timer("memory", TICK_NS)
+        self._ticks_left = max(0, self._ticks_left - 1)
+        if not self._ticks_left:
+            self._propose(is_raised=False)
+
+    def _propose(self, *, is_raised: bool) -> None:
+        """As the leader, change the alarm. If that fails, the next report or tick tries again."""
+        group, state = self.group, self.state
+        may_configure = group.is_leader and group.status is Status.NORMAL and not state.is_sealed and group.successor is None
+        if may_configure and is_raised != state.configuration.memory_alarm:
+            self.port.report("raises the memory alarm" if is_raised else "clears the memory alarm")
+            self.shared.want_view("configuration", configuration=replace(state.configuration, memory_alarm=is_raised))
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`."""
+        return {"memory_alarm": int(self.state.configuration.memory_alarm)}
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return self._ticks_left

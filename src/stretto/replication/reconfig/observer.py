@@ -1,0 +1,464 @@
+"""Observers: processes that have the committed state of a cluster without being members. They may become members later.
+
+    observer ---Join(place, position)---> all                                        from time to time
+    observer ---Follow, as in `stretto.replication.reconfig.observer_feed`---> one replica
+    observer ---a call that changes nothing, its *mark*---> the cluster              to find out how old its state is
+    program  ---LateQuery(max_age), Subscribe, Fetch---> observer ---> program
+
+An observer has no vote by construction: this module makes no message that counts in a quorum. It answers no ordinary call either: programs
+see it as the only member of another cluster (`ClusterConfig.observed_at`), which takes no calls.
+
+No replica can tell an observer how old its state is, since that replica may be cut off itself. But a call that begins after another has
+completed comes later in the log. So once the observer's log has the mark, it has every call that had completed before the mark was made.
+The boot clock measures the time since then, so neither wrong clocks nor a machine's sleep matter.
+
+An observer that becomes a member keeps its state. If its port has a disk, it persists that state as a replica does, so a Join names only a
+position that is durable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import StrettoError
+from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation
+from stretto.core.membership import Membership, Place
+from stretto.core.node import COMPACT_NOW, Address, Client, Message, Port
+from stretto.core.protocol import ObserverDefinition
+from stretto.core.results import too_large
+from stretto.core.roles import Role, role_of
+from stretto.core.state_machine import QueryableMachine, StateMachine
+from stretto.replication.clocks.vm_pause import Pauses
+from stretto.replication.group import Group
+from stretto.replication.messages import (
+    OBSERVER_MESSAGES,
+    CheckpointChunk,
+    Entries,
+    Fetch,
+    FetchCheckpoint,
+    Follow,
+    Join,
+    JoinReply,
+    LateQuery,
+    LateReply,
+    NewEpoch,
+    Origin,
+    Request,
+    StoredChunk,
+    Subscribe,
+)
+from stretto.replication.part import Handler, Shared, ignore_event
+from stretto.replication.pending import PendingRequests
+from stretto.replication.reads.events import Events
+from stretto.replication.reconfig.members import JOIN_INTERVAL_NS
+from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.checkpoint_reader import CheckpointReader
+from stretto.replication.recovery.reclaim import Reclaimer
+from stretto.replication.recovery.reorder_buffer import EarlyChunks
+from stretto.replication.recovery.state_transfer import StateTransfer
+from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.state import ReplicatedState
+
+_PATIENCE = 5
+"""The longest wait for a piece of a checkpoint, as a multiple of JOIN_INTERVAL_NS. Then the observer asks another replica."""
+
+_CHUNK_BYTES = 262_144
+
+_MARK_INTERVAL_NS = 1_000_000_000
+"""The longest time between two marks, in nanoseconds. Reads that may be older than that need not wait."""
+
+_MOST_WAITING = 16_384
+
+_STARTED_ANEW = "the cluster was started anew, or has lost what this observer has; start it again"
+
+
+class _Mark(NamedTuple):
+    """A mark: when its call was made, and the session and number of its request, once that is sent."""
+
+    made_ns: int
+    session: int = 0
+    number: int = 0
+
+
+class Observer:
+    """Follows a cluster, and tells its members that the process at `place` could join. Once the process is a member,
+    `on_joined(membership, incarnation)` is called, once, with the incarnation in which it takes part.
+
+    - `state`: the state at some committed position. `fresh_ns`: the state has every call that had completed at this time; None before the
+      first mark. `pauses` has the clock for that time. `reads`: the node that answers programs.
+
+    Parameters: `own_port`, of the node at `place`; `client`, which makes no other calls; `name`, a random number for the incarnation.
+    An observer has promised nothing, so a restart may keep it. It then still counts as the new member that a change has named meanwhile.
+    """
+
+    def __init__(
+        self,
+        port: Port,
+        own_port: Port,
+        config: ClusterConfig,
+        place: Place,
+        machine: StateMachine,
+        client: Client,
+        on_joined: Callable[[Membership, int], None],
+        name: int | None = None,
+    ) -> None:
+        self.state = ReplicatedState.at_first(machine, config.limits)
+        self.state.checkpoints.clock = lambda: port.now_ns
+        self.fresh_ns: int | None = None
+        self.pauses = Pauses(port)
+        self._life = b""
+        self._incarnation = new_incarnation(FIRST, b"", port.random.getrandbits(RANDOM_BITS) if name is None else name % 2**RANDOM_BITS)
+        self._port = port
+        self._n = config.n
+        self._place = place
+        self._is_in_memory = config.durability == "memory"
+        self._on_joined: Callable[[Membership, int], None] | None = on_joined
+        self._tickets: dict[Address, bytes] = {}  # by replica, for the next Join
+        self._source = port.random.randrange(config.n)
+        self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
+        self._early = EarlyChunks()
+        self._fetched_ns = self.pauses.now_ns()  # when entries or a piece last came
+        self._silent = 0  # how many intervals the source has not answered
+        self._client = client
+        client.on_sent = self._on_mark_sent
+        self._mark: _Mark | None = None
+        self._mark_lasts_ns = 2 * config.timeouts.ns("request_timeout")
+        self.reads = Reads(own_port, config.observed_at(place), self)
+        shared = Shared(port, config, Group(port, config, 0), self.state, PendingRequests(0, ignore_event))
+        self._reader = CheckpointReader(shared, ignore_event, self._compact)
+        reclaimer = Reclaimer(shared, self._reader, ignore_event, lambda: self._on_joined is not None)
+        reclaimer.start()
+        self._timers = self._reader.timers | reclaimer.timers | {COMPACT_NOW: self._reader.compact_now}
+        if port.durable:
+            self.state.persist = port.persist
+        self._say_join()
+        self._ask()
+
+    # Following
+
+    def _ask(self) -> None:
+        log = self.state.log
+        self._silent = 0
+        self._port.send(self._source, self._next or Follow(self._life, log.last, log.last_hash))
+
+    def on_timer(self, name: str) -> None:
+        """Give a timer to its part."""
+        self._timers.get(name, self._on_interval)()
+
+    def _on_interval(self) -> None:
+        """Ask another replica if this one is silent: it may be down, or behind, or there is nothing new."""
+        self._say_join()
+        self._silent += 1
+        if self._silent > (_PATIENCE if self._next is not None else 1):
+            self._source = (self._source + 1) % self._n
+            if self._next is not None:  # a cluster that was started anew sends no piece; a Follow without a life makes it tell its own
+                self._port.send(self._source, Follow(b"", self.state.log.last, self.state.log.last_hash))
+            self._ask()
+        now_ns = self.pauses.now_ns()
+        if self._mark is not None and now_ns - self._mark.made_ns > self._mark_lasts_ns:
+            self._mark = None  # its session was dropped
+        if self._life and (self.fresh_ns is None or now_ns - self.fresh_ns >= _MARK_INTERVAL_NS):
+            self.refresh()
+
+    def _say_join(self) -> None:
+        if self._on_joined is not None:
+            state = self.state
+            fetched_bytes = state.checkpoints.size if state.arrival is None else state.arrival.size
+            told = self._place, self._incarnation, state.committed, fetched_bytes, self._is_in_memory
+            for replica in range(self._n):
+                self._port.send(replica, Join(*told, self._tickets.get(replica, b"")))
+            self._port.set_timer("join", JOIN_INTERVAL_NS)
+
+    def on_message(self, source: Address, message: Any) -> None:
+        """Take committed entries and checkpoints, until this process is a member and its replica owns the state."""
+        if source >= self._n or self._on_joined is None:
+            return
+        if isinstance(message, Entries | CheckpointChunk) and message.life != self._life:
+            return
+        if type(message) is Entries and self._next is None and message.first == self.state.log.last + 1:
+            self._append(message.entries)
+            self._go_on(source)
+        elif type(message) is CheckpointChunk:
+            for chunk in self._early.in_order(source, message, lambda: self._next):
+                if self._is_next(chunk):
+                    self._take(source, chunk)
+        elif type(message) is JoinReply and message.incarnation == self._incarnation:
+            self._tickets[source] = message.ticket
+        elif type(message) is Origin and message.position == self.state.log.last and message.hash == self.state.log.last_hash:
+            self._begin(message.life)
+        elif type(message) is NewEpoch and self._life in (b"", message.membership.life):
+            self._port.succeed(message.membership)
+        if self.state.has_news:
+            self._tell(self.state.take_news())
+        self._look_for_mark()
+
+    def _stop(self, reason: str) -> None:
+        """End the process. Programs ask at another port, which stays open until then: they get no more answers."""
+        self.reads.end()
+        self._port.stop(reason)
+
+    def _tell(self, news: News) -> None:
+        """Act on the news of the latest commits."""
+        if news.newer_version:  # the entries after the upgrade were executed without it
+            return self._stop(f"version {news.newer_version} of the service is active; update the code here")
+        if self.state.membership is not None and (news.configured or news.installed):
+            self._port.succeed(self.state.membership)
+        self.reads.tell(news)
+        if news.checkpoint and self._port.durable:
+            self._reader.begin()
+        return None
+
+    def _compact(self, pieces: Sequence[StoredChunk]) -> None:
+        """Replace the persisted records by this checkpoint and the records after it."""
+        self._port.compact([*pieces, *self.state.records_after(pieces[-1].position)])
+
+    def _append(self, entries: Sequence[Request]) -> None:
+        """Execute and commit fetched entries in batches, to limit the undo data."""
+        state = self.state
+        while entries:
+            part, entries = entries[: (most := state.affordable(len(entries)))], entries[most:]
+            state.append_all(part)
+            state.commit_up_to(state.log.last, in_view=False)
+
+    def _begin(self, life: bytes) -> None:
+        """Adopt the cluster's life. Stop if we have entries already: they are not in the cluster's log."""
+        if self._next is not None and life == self._life:
+            return
+        if self.state.log.last:
+            self._stop(_STARTED_ANEW)
+        elif life != self._life:
+            self._life = life
+            self._next = self._mark = self.state.arrival = None
+            self.state.begin_life(life)
+            self.reads.begin(life)
+            self._ask()
+
+    def _is_next(self, chunk: CheckpointChunk) -> bool:
+        """Whether this is the next piece, or the first piece of another checkpoint, which then replaces ours."""
+        if not self._life or crc32(chunk.data) != chunk.checksum:
+            return False
+        wanted = self._next
+        if wanted is not None and (chunk.position, chunk.hash, chunk.place) == (wanted.position, wanted.hash, wanted.place):
+            return True
+        return not chunk.place and chunk.position > self.state.committed
+
+    def _take(self, source: Address, chunk: CheckpointChunk) -> None:
+        try:
+            self.state.receive(chunk)
+            if chunk.following is None:
+                self.state.install(chunk)
+        except msgspec.DecodeError as error:
+            return self._stop(f"the state of replica {source} is not one of this service ({error}): run the same code as the members")
+        going_on = chunk.following is not None
+        self._next = FetchCheckpoint(chunk.position, chunk.hash, chunk.following or b"", _CHUNK_BYTES) if going_on else None
+        return self._go_on(source)
+
+    def _go_on(self, source: Address) -> None:
+        self._source, self._fetched_ns = source, self.pauses.now_ns()
+        self._ask()
+
+    def cut_off_ns(self) -> int:
+        """For how long news from the members is overdue. Even an idle cluster commits this observer's marks."""
+        return max(0, self.pauses.now_ns() - self._fetched_ns - 2 * _MARK_INTERVAL_NS)
+
+    def follow(self, membership: Membership) -> None:
+        """See `stretto.core.node.Follower`. This process is a member now, or others have become members."""
+        self._n = len(membership.replicas)
+        self._source %= self._n
+        if self._place in membership.replicas and self._on_joined is not None:
+            joined, self._on_joined = self._on_joined, None
+            if self._port.durable and self.state.log.last and membership.life != self._life:
+                self._stop(_STARTED_ANEW)  # records name no life, so they would pass for the member's; the next start discards them
+                return
+            joined(membership, self._incarnation)
+        self._say_join()
+        self._ask()
+
+    # Marks
+
+    def refresh(self) -> None:
+        """Make a mark to find out how old the state is, unless one is outstanding."""
+        if self._mark is None:
+            self._mark = _Mark(self.pauses.now_ns())
+            self._client.call(b"", self._on_mark_ended)  # changes nothing; see `StateMachine.execute`
+
+    def _on_mark_sent(self, request: Any, dones: Sequence[object]) -> None:
+        if self._mark is not None:
+            self._mark = _Mark(self._mark.made_ns, request.session, request.number)
+
+    def _on_mark_ended(self, outcome: bytes | StrettoError) -> None:
+        """If the call has failed, the next timer begins another."""
+        if isinstance(outcome, StrettoError):
+            self._mark = None
+
+    def _look_for_mark(self) -> None:
+        mark = self._mark
+        record = None if mark is None else self.state.sessions.records.get(mark.session)
+        if mark is not None and record is not None and record.number >= mark.number:
+            self.fresh_ns, self._mark = mark.made_ns, None
+            self.reads.answer()
+
+    # Watching
+
+    def snapshot(self) -> Any:
+        """See `stretto.core.node.Node`."""
+        return [
+            self._place,
+            self._incarnation,
+            self._on_joined is None,
+            self._source,
+            sorted(self._tickets.items()),
+            self.state.snapshot(),
+            self._next,
+            self._early.snapshot(),
+            self._mark is None,
+            self._reader.snapshot(),
+        ]
+
+    def check_invariants(self) -> None:
+        """See `stretto.core.node.Node`."""
+        self.state.check_invariants()
+        assert self.state.committed == self.state.log.last
+
+    def metrics(self) -> dict[str, Any]:
+        """See `stretto.core.node.Node`."""
+        return {"status": "observer", "in_service": self.fresh_ns is not None}
+
+
+class Reads:
+    """The node that answers programs at an observer's place: late reads, events, and the state as a whole.
+
+    `waiting`: by sender and number, each waiting query and the time up to which the state must be fresh for it.
+    """
+
+    def __init__(self, port: Port, config: ClusterConfig, observer: Observer) -> None:
+        self.waiting: dict[tuple[Address, int], tuple[LateQuery, int]] = {}
+        self._port = port
+        self._observer = observer
+        self._state = state = observer.state
+        self._answered = 0
+        machine = state.machine
+        self._query = machine.query if isinstance(machine, QueryableMachine) else lambda operation: None
+        self._group = Group(port, config, 0)
+        shared = Shared(port, config, self._group, state, PendingRequests(0, ignore_event))
+        self._events = Events(shared, ignore_event, observer.cut_off_ns)
+        self._transfer = StateTransfer(shared, Forgetting(shared), ignore_event)
+        self._timers = self._events.timers | self._transfer.timers
+        self._handlers: dict[type[Message], Handler] = {LateQuery: self.on_late_query, Subscribe: self.on_subscribe}
+        self._admins: dict[type[Message], Handler] = {Fetch: self._transfer.on_fetch, FetchCheckpoint: self._transfer.on_fetch_checkpoint}
+
+    def begin(self, life: bytes) -> None:
+        """The life of the cluster is known."""
+        self._group.begin_life(life)
+
+    def end(self) -> None:
+        """The state is not the cluster's any more: answer nobody."""
+        self._group.begin_life(b"")
+        self.waiting.clear()
+
+    def on_message(self, source: Address, message: Any) -> None:
+        """Answer, if it is a question for an observer."""
+        handler = self._handlers.get(type(message)) or (self._admins.get(type(message)) if role_of(source) is Role.ADMIN else None)
+        if handler is None or not self._group.life:
+            self._group.ignore("nothing for an observer")
+        else:
+            handler(source, message)
+
+    def tell(self, news: News) -> None:
+        """Send events to the subscribers. After a checkpoint, stop keeping entries for fetchers that have gone silent."""
+        self._events.tell(news)
+        if news.checkpoint:
+            self._transfer.on_checkpoint()
+
+    def on_timer(self, name: str) -> None:
+        """Give a timer to its part."""
+        self._timers[name]()
+
+    def on_subscribe(self, source: Address, message: Subscribe) -> None:
+        """Send events. A subscription from now on begins only when the state has caught up: the sender asks again."""
+        if message.after is None and self._observer.fresh_ns is None:
+            self._group.ignore("subscription before the state is fetched")
+        else:
+            self._events.on_subscribe(source, message)
+
+    def on_late_query(self, source: Address, message: LateQuery) -> None:
+        """Answer as soon as the state is fresh enough."""
+        if len(self.waiting) >= _MOST_WAITING:
+            return self._group.ignore("late query beyond what may wait")  # the sender retransmits
+        key = source, message.number
+        self.waiting.setdefault(key, (message, self._observer.pauses.now_ns() - message.max_age_ns))
+        if not self._answers(key):
+            self._observer.refresh()
+        return None
+
+    def answer(self) -> None:
+        """The state is newer: answer the waiting queries that it satisfies."""
+        for key in list(self.waiting):
+            self._answers(key)
+        if self.waiting:
+            self._observer.refresh()
+
+    def _answers(self, key: tuple[Address, int]) -> bool:
+        """Answer a waiting query if the state is fresh enough. Returns whether it was answered."""
+        question, needed_ns = self.waiting[key]
+        fresh_ns = self._observer.fresh_ns
+        if fresh_ns is None or fresh_ns < needed_ns or self._observer.pauses.any_since(fresh_ns):
+            return False
+        del self.waiting[key]
+        self._answered += 1
+        result = self._result(question.operation)
+        age_ns = self._observer.pauses.now_ns() - fresh_ns
+        self._port.send(key[0], LateReply(question.number, self._state.committed, age_ns, result, self._group.life))
+        return True
+
+    def _result(self, operation: bytes) -> bytes | None:
+        """The result as a member would give it: too large a one is a failure. None if the operation is no query."""
+        result, limit = self._query(operation), self._state.configuration.max_result_bytes
+        return result if result is None or len(result) <= limit else too_large(len(result), limit)
+
+    # Watching
+
+    def snapshot(self) -> Any:
+        """See `stretto.core.node.Node`."""
+        return [[*map(str, self.waiting)], self._events.snapshot(), self._transfer.snapshot()]
+
+    def check_invariants(self) -> None:
+        """See `stretto.core.node.Node`."""
+
+    def metrics(self) -> dict[str, Any]:
+        """See `stretto.core.node.Node`.
+
+        - `age_s`: the state's greatest possible age, in seconds: it has every call that had completed before then.
+        - `fetched_bytes`: how much has come of the checkpoint that is being fetched; None if none is.
+        """
+        state, fresh_ns = self._state, self._observer.fresh_ns
+        return {
+            **self._observer.metrics(),
+            "age_s": None if fresh_ns is None else (self._observer.pauses.now_ns() - fresh_ns) / 1e9,
+            "life": self._group.life.hex(),
+            "last_position": state.log.last,
+            "committed": state.committed,
+            "operations": state.operations,
+            "log_start": state.log.start,
+            "fetched_bytes": None if state.arrival is None else state.arrival.size,
+            "sessions": len(state.sessions.records),
+            "rolled_back_operations": 0,
+            "version": state.configuration.version,
+            "queries": self._answered,
+            "ignored_messages": dict(self._group.ignored),
+            **self._events.metrics(),
+        }
+
+
+def _observe(*parts: Any) -> tuple[Observer, Reads]:
+    observer = Observer(*parts)
+    return observer, observer.reads
+
+
+OBSERVER = ObserverDefinition(OBSERVER_MESSAGES, _observe)
+"""The observers of every protocol whose members can change."""

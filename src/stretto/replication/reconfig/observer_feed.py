@@ -1,0 +1,65 @@
+"""Following: observers get the log's entries as soon as they are committed.
+
+    observer ---Follow(position, hash)---> one replica        again when it has answered, or if it has not
+    observer <---Entries, or a checkpoint---                  at once, or when more is committed
+    observer <---Origin(life)---                              its log is not a part of ours
+
+No replica waits for an observer, and no quorum counts one. Committed entries are the same in every view, so any replica will do. Each
+Follow has the hash of the observer's log, so the observer finds out if the cluster was started anew, or if it got wrong entries.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from stretto.core.node import Address
+from stretto.replication.messages import Fetch, Follow, Origin
+from stretto.replication.part import Part, Shared
+from stretto.replication.recovery.state_transfer import StateTransfer
+
+_MOST_FOLLOWERS = 256
+
+
+class Following(Part):
+    """The part of a replica that sends committed entries to observers. `followers`: the last Follow of each waiting observer."""
+
+    def __init__(self, shared: Shared, transfer: StateTransfer) -> None:
+        super().__init__(shared)
+        self.transfer = transfer
+        self.followers: dict[Address, Follow] = {}
+        self.handlers = {Follow: self.on_follow}
+        self.timers = {"follow": self.on_timer}
+
+    def on_follow(self, source: Address, message: Follow) -> None:
+        """Send what is committed after the observer's log, now or later."""
+        log, committed, position = self.state.log, self.state.committed, message.position
+        self.followers.pop(source, None)
+        if self.group.successor is not None:
+            self.group.redirect(source)
+        elif message.life != self.group.life or (log.start <= position <= committed and log.hash_at(position) != message.hash):
+            self.port.send(source, Origin(position, self.group.life, message.hash))
+        elif position < committed:
+            self.transfer.on_fetch(source, Fetch(position + 1, committed))
+        else:
+            if len(self.followers) >= _MOST_FOLLOWERS:
+                del self.followers[next(iter(self.followers))]  # the oldest observer; it will ask again
+            self.followers[source] = message
+            self.state.watch()
+
+    def tell(self) -> None:
+        """Answer the observers at the end of the burst, so that one message carries all its commits."""
+        if self.followers:
+            self.port.set_timer("follow", 0)
+
+    def on_timer(self) -> None:
+        """Answer all waiting observers."""
+        for source, message in list(self.followers.items()):
+            self.on_follow(source, message)
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`."""
+        return {"followers": len(self.followers)}
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return list(self.followers.items())

@@ -1,0 +1,97 @@
+"""Skipping: an operator gives up an operation that does not end.
+
+The hosts of the replicas that are stuck in the operation interrupt it
+(`stretto.runtime.server.watchdog`). The effect is that of a lost request, so each replica may do it
+alone, at any time. Only the log decides the outcome: the leader starts the next view, whose log
+ends with a configuration that skips the request.
+
+If the operation may have completed, the logs of a majority have it. The view then starts with it before the configuration, which changes
+nothing. Else the session counts the request as executed from there on, with a failure as its result. A retransmission gets that failure as
+its answer.
+
+None of the request's operations has happened then. The replicas that were interrupted have told the client which operation did not end, so
+the client sends the others again. That is a hint outside the log: if it is lost, all calls of the request fail.
+
+Only a request that is placed as it arrives can be interrupted. An entry from another replica's log is not, since it has finished there. So
+an operation that finishes in one order, but not in the order of a merge, cannot be skipped. Neither can an upgrade of the service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from stretto.core.state_machine import SKIPPED
+from stretto.replication.group import Status
+from stretto.replication.part import Part, Shared
+from stretto.replication.rsm.commit_batch import News
+
+_MOST_SHOWN = 16
+
+
+class Skipping(Part):
+    """The part of a replica that skips requests.
+
+    - `interrupted`: the session and number of the request for which an operation was interrupted here last.
+    - `settled`: for the last requests that operators gave up, by session and number: None if skipped, else the reason why not.
+
+    Parameters: `on_end` is called at the end of the burst in which an operation was interrupted.
+    """
+
+    def __init__(self, shared: Shared, on_end: Callable[[], None]) -> None:
+        super().__init__(shared)
+        self.pending = shared.pending
+        self.interrupted = (0, 0)
+        self.settled: dict[tuple[int, int], str | None] = {}
+        self._on_end = on_end
+        self.timers = {"interrupted": self.on_timer}
+
+    def skip(self, session: int, number: int) -> None:
+        """Skip a request, unless its outcome is committed: the next view leaves it out. As the leader, start that view."""
+        if (session, number) in self.settled:
+            return None  # a question that was repeated
+        record = self.state.sessions.records.get(session)
+        if record is not None and record.number >= number and record.position <= self.state.committed:
+            return self._settle(session, number)
+        self.shared.skipped = session, number
+        if self.group.is_leader and self.group.status is Status.NORMAL:
+            self.shared.want_view("an operation is skipped")
+        return None
+
+    def on_timer(self) -> None:
+        """Skip the interrupted request at the end of its burst. Later requests were kept pending, since one could have blocked us again."""
+        self._on_end()
+        self.skip(*self.interrupted)
+        if self.group.accepting and self.shared.wish is None:  # otherwise they wait for the new view
+            self.pending.accept_all()
+
+    def tell(self, news: News) -> None:
+        """Settle the requests that committed configurations have skipped."""
+        for session, number in news.skipped:
+            self._settle(session, number)
+
+    def _settle(self, session: int, number: int) -> None:
+        """Record whether a request was skipped, now that its outcome is committed."""
+        record = self.state.sessions.records.get(session)
+        if record is None:
+            reason: str | None = "its session does not exist any more: it has ended, or will not be executed"
+        elif record.number > number:
+            reason = "its client has gone on to the next request: it has ended, or will not be executed"
+        else:
+            reason = None if record.results == (SKIPPED,) else f"it has ended, at position {record.position}"
+        if self.shared.skipped == (session, number):
+            self.shared.skipped = None
+        if (session, number) in self.settled:
+            return  # the first answer stays: its client may have gone on since
+        self.port.report("operation skipped" if reason is None else "operation not skipped", session=session, number=number)
+        self.settled[session, number] = reason
+        for former in list(self.settled)[:-_MOST_SHOWN]:
+            del self.settled[former]
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`. `skipped`: by "session:number", None, or why the request was not skipped."""
+        return {"skipped": {f"{session}:{number}": reason for (session, number), reason in self.settled.items()}}
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return [self.interrupted, sorted(self.settled.items()), self.shared.skipped]

@@ -1,0 +1,252 @@
+"""Versions: when the code of all replicas knows a later version of the service, the leader makes it the active one.
+
+    each replica ---CodeVersion---> all others        when it enters a view, and from time to time
+    the leader, when all members have said so in their present incarnation: the next view, whose log ends with the configuration
+
+So replicas with newer code can be started one by one, beside those with older code: they behave as the active version until the last
+replica is updated. The same entry carries those settings of the file that decide outcomes. Replicas compare their signatures of the active
+version, and a replica stops if f+1 others contradict it.
+
+A new or restored cluster serves no call before that entry: its views stay sealed. If a member stays silent, a majority decides without it.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from stretto.core.node import Address
+from stretto.core.roles import Role, role_of
+from stretto.core.state_machine import FAILURE, VersionedMachine
+from stretto.replication.clocks.clock_sync import ClusterClock
+from stretto.replication.group import Status
+from stretto.replication.messages import CodeVersion, Configuration, GetTicket, TicketReply, Upgrade, UpgradeReply
+from stretto.replication.part import Part, Shared
+from stretto.replication.rsm.commit_batch import News
+
+INTERVAL_NS = 1_000_000_000
+"""The time between two CodeVersion messages of a replica, in nanoseconds."""
+
+_PATIENCE_NS = 2_000_000_000
+"""The time for which a cluster that has served no call waits for a silent member's CodeVersion, in nanoseconds."""
+
+_SETTINGS = ("max_sessions", "max_result_bytes")
+"""The limits in the configuration file that are part of the replicated configuration."""
+
+_SHOWN = 200
+"""The number of characters that are shown of a failure, and of a line of a signature."""
+
+
+class Versions(Part):
+    """The part of a replica that compares the replicas' code, and changes the active version.
+
+    - `told`: each member's last CodeVersion; `spoken`: the incarnation that sent it.
+
+    A machine without versions keeps the configuration from its file, and its replica sends and compares nothing.
+    """
+
+    def __init__(self, shared: Shared, clock: ClusterClock) -> None:
+        super().__init__(shared)
+        self._clock = clock
+        machine = self.state.machine
+        self.told: dict[int, CodeVersion] = {}
+        self.spoken: dict[int, int] = {}
+        self._machine = machine if isinstance(machine, VersionedMachine) else None
+        self._limits = shared.config.limits
+        self._has_reported = False
+        self._entered_ns: int | None = None  # when this process first entered a view
+        self.handlers = {CodeVersion: self.on_code_version, GetTicket: self.on_get_ticket, Upgrade: self.on_upgrade}
+        self.timers = {"versions": self.on_timer}
+
+    def awaits_configuration(self) -> bool:
+        """Whether the log has nothing but a backup, if that, and all members that have spoken want another configuration."""
+        log = self.state.log
+        if self._machine is None or self.group.epoch or not log.last == log.start <= 1:
+            return False
+        return self._wanted([self._own(asks=False), *self.told.values()]) != self.state.configuration
+
+    def _known(self, machine: VersionedMachine) -> Configuration:
+        """The configuration that our code and our file ask for."""
+        return Configuration(machine.code_version, **{name: getattr(self._limits, name) for name in _SETTINGS})
+
+    def enter_view(self) -> None:
+        """See `Part`. Send our CodeVersion soon."""
+        if self._entered_ns is None:
+            self._entered_ns = self.port.now_ns
+        self._hasten()
+
+    def begin_view(self) -> None:
+        """See `Part`. Another version may be active now; and the leader may know already that all are ready for the next one."""
+        self._hasten()
+
+    def _hasten(self) -> None:
+        if self._machine is not None:
+            self.port.set_timer("versions", 0)
+
+    def on_timer(self) -> None:
+        """Tell the others again: a message may have been lost."""
+        self.port.set_timer("versions", INTERVAL_NS - self.port.random.randrange(INTERVAL_NS // 4))
+        if self.group.in_service:
+            own = self._own(asks=len(self.told) < self.group.n)
+            self.group.send_to_peers(own)
+            self._keep(self.group.index, own)
+
+    def _own(self, *, asks: bool) -> CodeVersion:
+        machine, version = self._machine, self.state.configuration.version
+        assert machine is not None
+        return CodeVersion(self.group.incarnations, self._known(machine), version, machine.signature(version), asks)
+
+    def on_code_version(self, source: Address, message: CodeVersion) -> None:
+        """Keep a member's CodeVersion, and compare it with ours."""
+        if self._machine is None:
+            return self.group.ignore("versions of another machine")
+        if message.asks:
+            self.port.send(source, self._own(asks=False))
+        return self._keep(source, message)
+
+    def _keep(self, member: Address, message: CodeVersion) -> None:
+        self.told[member] = message
+        self.spoken[member] = message.incarnations[member]
+        self._compare()
+        self._configure_if_all_are_ready()
+
+    # Comparing
+
+    def _compare(self) -> None:
+        """Stop if f+1 others have another signature of the active version than ours."""
+        own = self.told.get(self.group.index)
+        if own is None:
+            return
+        others = [self.told[member] for member in self.group.current_voters(self.spoken)]
+        differing = [other.signature for other in others if other.version == own.version and other.signature != own.signature]
+        if not differing:
+            self._has_reported = False
+        elif len(differing) >= self.group.quorums.majority:
+            self.port.stop(self._difference(own, differing[0]))
+        elif not self._has_reported:
+            self._has_reported = True
+            self.port.report("code differs", reason=self._difference(own, differing[0]))
+
+    def _difference(self, own: CodeVersion, theirs: tuple[str, ...]) -> str:
+        here, there = set(own.signature), set(theirs)
+        ours, other = (min(lines, default="nothing")[:_SHOWN] for lines in (here - there, there - here))
+        return (
+            f"this replica's code differs from that of others, though it is the same version, {own.version}, of the service: it has"
+            f" {ours}, where they have {other}. Every change of a service needs a new `version`, and `since` or `until` where it adds or"
+            " removes something"
+        )
+
+    # Changing the configuration
+
+    def _configure_if_all_are_ready(self) -> None:
+        """As the leader, change the configuration if all members, in their present incarnations, are ready for another one."""
+        group, state = self.group, self.state
+        if not group.is_leader or group.status not in (Status.NORMAL, Status.SEALED) or state.is_sealed or group.successor is not None:
+            return
+        ready = self.group.current_voters(self.spoken)
+        if len(ready) < (group.quorums.majority if self._has_waited_in_vain() else group.n):
+            return
+        wanted = self._wanted([self.told[member] for member in ready])
+        if wanted.version > state.configuration.version and not self._stamp_upgrade():
+            self.port.set_timer("versions", self.shared.config.timeouts.ns("retransmit"))
+        elif wanted != state.configuration:
+            self.shared.want_view("configuration", configuration=wanted)
+        elif group.status is Status.SEALED:
+            self.shared.want_view("no other configuration")
+
+    def _has_waited_in_vain(self) -> bool:
+        """Whether the first configuration is overdue."""
+        return self._entered_ns is not None and self.port.now_ns - self._entered_ns >= _PATIENCE_NS and self.awaits_configuration()
+
+    def _stamp_upgrade(self) -> bool:
+        """Note the time for an upgrade, since the last entry may be days old. False if the time is not known yet."""
+        time_ns = self._clock.stamp()
+        if time_ns is not None:
+            self.shared.upgrade_ns = time_ns
+        return time_ns is not None
+
+    def _wanted(self, told: list[CodeVersion]) -> Configuration:
+        """The newest version that all members know, unless it has failed before, with the settings on which all files agree."""
+        present = self.state.configuration
+        version = max(present.version, min(said.known.version for said in told))
+        if version <= self.state.attempted:
+            version = present.version
+        common = {}
+        for name in _SETTINGS:
+            values = {getattr(said.known, name) for said in told}
+            if len(values) == 1:
+                common[name] = values.pop()
+        return msgspec.structs.replace(present, version=version, **common)
+
+    def on_get_ticket(self, source: Address, message: GetTicket) -> None:
+        """Give an operator the ticket without which the gate refuses an upgrade, or any other order."""
+        self.port.send(source, TicketReply(message.nonce, self.group.tickets.give(source)))
+
+    def on_upgrade(self, source: Address, message: Upgrade) -> None:
+        """An operator asks for the newest version, without some members, or once more after an upgrade that failed."""
+        if role_of(source) is Role.ADMIN:
+            version, reason = self._upgradable(set(message.without))
+        else:
+            version, reason = self.state.configuration.version, "the key that asks is not an admin's"
+        if not reason and not self._stamp_upgrade():
+            return  # the operator's node asks again
+        self.port.send(source, UpgradeReply(message.nonce, version, reason))
+        if not reason:
+            self.shared.want_view("configuration", configuration=msgspec.structs.replace(self.state.configuration, version=version))
+
+    def _upgradable(self, without: set[int]) -> tuple[int, str]:
+        """The version that can become active; or the active one, and why none can."""
+        group, active = self.group, self.state.configuration.version
+        members = [member for member in range(group.n) if member not in without]
+        ready = group.current_voters(self.spoken)
+        missing = [member for member in members if member not in ready]
+        if len(members) < group.quorums.majority:
+            return active, f"these are not a majority: {len(members)} of {group.n} replicas"
+        if missing:
+            return active, f"not known what code these replicas have: {missing}; start them, or go on without them"
+        version = min(self.told[member].known.version for member in members)
+        if version <= active:
+            codes = ", ".join(f"replica {member}: {self.told[member].known.version}" for member in members)
+            return active, f"version {active} is active, and not all know a later one ({codes})"
+        return version, ""
+
+    def tell(self, news: News) -> None:
+        """Report the committed configurations. Stop if our code is too old for one."""
+        if news.newer_version:
+            assert self._machine is not None
+            code_version = self._machine.code_version
+            self.port.stop(f"version {news.newer_version} of the service is active, and this replica's code is of version {code_version}")
+        for result in news.configured:
+            self._report(result)
+
+    def _report(self, result: bytes) -> None:
+        configuration, attempted = self.state.configuration, self.state.attempted
+        if result[:1] == FAILURE:
+            try:
+                reason = ": ".join(msgspec.msgpack.decode(result[1:], type=tuple[str, str]))[:_SHOWN]
+            except (msgspec.DecodeError, UnicodeDecodeError):  # a plain state machine has failures of its own
+                reason = repr(result[1:])[:_SHOWN]
+            self.port.report("upgrade failed", version=attempted, active=configuration.version, reason=reason)
+        else:
+            self.port.report("configured", **self._shown())
+
+    # Watching
+
+    def _shown(self) -> dict[str, int]:
+        """The active configuration."""
+        return {name: getattr(self.state.configuration, name) for name in ("version", *_SETTINGS)}
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`. `code_versions`: by member, the newest version that its code knows."""
+        if self._machine is None:
+            return {}
+        return {
+            **self._shown(),
+            "attempted_version": self.state.attempted,
+            "code_versions": {str(member): said.known.version for member, said in sorted(self.told.items())},
+        }
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return [sorted(self.told.items()), sorted(self.spoken.items()), self._has_reported, self.shared.upgrade_ns]

@@ -1,0 +1,141 @@
+"""Reading whole checkpoints: for their digests, by which replicas compare their states, and for the disk.
+
+A checkpoint of a large state takes seconds to read. So the replica reads it piece by piece, and serves requests in between.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+from zlib import crc32
+
+from stretto.core.node import COMPACT_NOW
+from stretto.replication.messages import StoredChunk
+from stretto.replication.part import Part, Shared
+from stretto.replication.rsm.checkpoint import Checkpoint, as_record
+
+PIECE_BYTES = 65_536
+"""The largest piece, in bytes. A checkpoint's digest depends on where its pieces end, so all replicas of a cluster need the same."""
+
+_SHARE = 5
+"""The pause after a piece, as a multiple of the time that the piece took. It is at least _PAUSE_NS."""
+
+_PAUSE_NS = 100_000
+
+
+class CheckpointReader(Part):
+    """The part of a replica that reads whole checkpoints.
+
+    - `checkpoint`: the one that is being read, if any; `place`: where its next piece begins; `digest`: the checksum of its pieces so far.
+    - `last_read`: the position of the last checkpoint that was read, and so went to the disk if there is one.
+
+    Parameters: `on_read(checkpoint, digest)` is called when a checkpoint has been read; with a disk, so is `compact(pieces)`, whose pieces
+    can replace all earlier records.
+    """
+
+    def __init__(
+        self, shared: Shared, on_read: Callable[[Checkpoint, int], None], compact: Callable[[Sequence[StoredChunk]], None]
+    ) -> None:
+        super().__init__(shared)
+        self.checkpoint: Checkpoint | None = None
+        self.place = b""
+        self.digest = 0
+        self._size = 0
+        self._has_begun = False
+        self.last_read = 0
+        self._pieces: list[StoredChunk] = []
+        self._room = max(1, min(shared.config.limits.max_transfer_bytes // 2, PIECE_BYTES))
+        self._on_read = on_read
+        self._compact = compact
+        self.timers = {"checkpoint": self._go_on, COMPACT_NOW: self._compact_in_service}
+
+    def begin_view(self) -> None:
+        """See `Part`. An earlier start may have ended before the last checkpoint was read."""
+        if not self._has_begun:
+            self.begin()
+
+    def begin(self) -> None:
+        """Begin to read the newest checkpoint, if all replicas read it or an upgrade is not stored yet, and no other is being read."""
+        self._has_begun = True
+        checkpoint = self.state.checkpoint
+        is_needed = self.port.durable and self.state.checkpoints.upgrade_written is None
+        if checkpoint is None or not (checkpoint.is_read or is_needed) or self.checkpoint is not None or self.state.arrival is not None:
+            return
+        self.checkpoint = checkpoint
+        self.digest = self._size = 0
+        if self.port.durable:
+            self.state.checkpoints.kept_after[self] = checkpoint.position
+        self._go_on()
+
+    def _compact_in_service(self) -> None:
+        if self.group.in_service:
+            self.compact_now()
+
+    def compact_now(self) -> None:
+        """Read a checkpoint at the end of the log once it is committed, though none is due. The host repeats its request."""
+        state, checkpoints = self.state, self.state.checkpoints
+        is_busy = state.is_sealed or state.arrival is not None or self.checkpoint is not None
+        if is_busy or self.last_read == state.log.last:
+            return
+        last = checkpoints.uncommitted[-1] if checkpoints.uncommitted else checkpoints.newest
+        if last is not None and (last.position == state.log.last or checkpoints.uncommitted):
+            last.is_read = True
+        else:
+            state.take_checkpoint(is_read=True)
+            checkpoints.commit(state.committed, state.committed)
+        if not checkpoints.uncommitted:
+            self.begin()
+
+    def _go_on(self) -> None:
+        """Read the next piece. A state that fits one is read at once."""
+        state, checkpoint, began_ns = self.state, self.checkpoint, self.port.now_ns
+        assert checkpoint is not None
+        if state.arrival is not None or state.checkpoints.at(checkpoint.position, checkpoint.hash) is not checkpoint:
+            self._end()  # another state is taking the place of this one, or a configuration has changed it
+            return self.begin()
+        piece = state.checkpoints.read(self, checkpoint, self.place, self._room)
+        if piece is not None:
+            self.digest = crc32(piece.data, self.digest)
+            self._size += len(piece.data)
+            if self.port.durable:
+                self._pieces.append(as_record(piece))
+            if piece.following is None:
+                return self._finish(checkpoint)
+            self.place = piece.following
+        return self.port.set_timer("checkpoint", max(_PAUSE_NS, _SHARE * (self.port.now_ns - began_ns)))
+
+    def _finish(self, checkpoint: Checkpoint) -> None:
+        self.state.checkpoints.measure(self._size, checkpoint.head.log_bytes)
+        self.last_read = checkpoint.position
+        if self.port.durable:
+            self._compact(self._pieces)
+            if self.state.checkpoints.upgrade_written is None:
+                self.state.checkpoints.upgrade_written = self.port.written or 0
+        self._end()
+        self._on_read(checkpoint, self.digest)
+
+    def _end(self) -> None:
+        self.state.checkpoints.release(self)
+        self.checkpoint = None
+        self.place = b""
+        self._pieces = []
+
+    # Watching
+
+    @property
+    def held_bytes(self) -> int:
+        """The size of the chunks that have been read for the disk, and not handed to it yet."""
+        return self._size if self._pieces else 0
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`."""
+        return {
+            "checkpoint_bytes": self.state.checkpoints.size,
+            "upgrade_written": self.state.checkpoints.upgrade_written if self.port.durable else 0,
+            "longest_checkpoint_pause_us": self.state.checkpoints.longest_pause_ns / 1_000,
+        }
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        checkpoints, position = self.state.checkpoints, self.checkpoint and self.checkpoint.position
+        return [checkpoints.size, checkpoints.upgrade_written, position, self.place, self._has_begun, self.last_read]

@@ -1,0 +1,357 @@
+"""Outcomes: whether replicas with equal logs have equal states.
+
+Equal hashes mean equal logs. They do not mean equal states: a service may use what replicas do not share, its code may differ, and memory
+may be damaged. So each replica has an *outcome digest* beside the hash: at every position, a checksum of all results up to there.
+
+    a follower that acknowledges a position tells the leader its outcome there; a leader tells the outcome on which f+1 agree
+    on another outcome at an equal position and hash:     r ---CompareOutcomes---> all ---Outcomes---> all
+
+The log commits by hashes alone: unequal outcomes begin no view and no repair. But no single answer completes a client's call unless f+1
+replicas, the one that answers among them, agree about its outcome. Replicas that differ look for the first position at which they do. A
+replica stops if f+1 others contradict it. Without such a majority none stops, since any of them may be right.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from operator import itemgetter
+from typing import Any, TypeVar
+
+from stretto.core.node import Address
+from stretto.replication.messages import SEVERAL, CompareOutcomes, Outcomes, StateDigest
+from stretto.replication.part import Part, Shared
+from stretto.replication.quorums import reached_by
+from stretto.replication.recovery.state_transfer import StateTransfer
+from stretto.replication.rsm.checkpoint import Checkpoint
+
+Value = TypeVar("Value", bound=Hashable)
+
+_ALL = 1 << 62
+"""A position that no log reaches."""
+
+_STEPS = 16
+"""The number of positions that are compared at a time, to find the first one that differs."""
+
+_ATTEMPTS = 5
+"""The number of times that a question is repeated. Then the replicas decide by the answers that have come."""
+
+_MOST_PATIENCE = 512
+
+_SHOWN_BYTES = 48
+"""The bytes of an operation, and of its results, that are shown."""
+
+_KEPT_DIGESTS = 4
+"""The number of checkpoints for which the replicas' digests are kept."""
+
+
+class OutcomeComparison(Part):
+    """The part of a replica that compares its outcomes with those of the others.
+
+    - `heard`: by member, the incarnation in which it spoke, and the position, with our hash there, up to which its outcomes are ours.
+    - `question`, `answers`: the positions that are being compared, and each member's outcomes there, this one included.
+    - `patience`: the pause after a comparison that decided nothing, in retransmission intervals. It doubles each time, so that replicas
+      that wait for a third one do not ask without end.
+    - `undecided`: the last position at which all outcomes differed, so that no majority agreed; 0 if there was none;
+    - `differing`: members that f+1 replicas, this one among them, have contradicted, each with its incarnation then.
+    - `told`: by position, the digests of the other replicas' checkpoints there.
+
+    Parameters: `on_leader_differs` is called when f+1 replicas, this one among them, have contradicted the leader.
+    """
+
+    def __init__(self, shared: Shared, transfer: StateTransfer, on_leader_differs: Callable[[], None]) -> None:
+        super().__init__(shared)
+        self.transfer = transfer
+        self.heard: dict[int, tuple[int, int, bytes]] = {}
+        self.question: CompareOutcomes | None = None
+        self.answers: dict[int, Outcomes] = {}
+        self.differing: dict[int, int] = {}
+        self.undecided = 0
+        self.told: dict[int, dict[int, StateDigest]] = {}
+        self.patience = 1
+        self._attempts = 0
+        self._resting_until_ns = 0
+        self._on_leader_differs = on_leader_differs
+        self._retransmit_ns = shared.config.timeouts.ns("retransmit")
+        self.handlers = {
+            CompareOutcomes: self.on_compare_outcomes,
+            Outcomes: self.on_outcomes,
+            StateDigest: self.on_state_digest,
+        }
+        self.timers = {"outcomes": self.on_timer}
+
+    def begin_view(self) -> None:
+        """See `Part`. A group of one agrees with itself. A leader that was contradicted does not lead again."""
+        if not self.group.peers:
+            self.state.agree(_ALL)
+        if self.differing:
+            self.port.set_timer("outcomes", self._retransmit_ns)
+
+    def leave_view(self) -> None:
+        """See `Part`."""
+        self.heard = {}
+
+    # What members say with their acknowledgements
+
+    def note(self, member: Address, incarnation: int, position: int, outcome: int) -> None:
+        """A member, whose log is ours up to `position`, has this outcome there."""
+        state = self.state
+        if not state.log.start <= position <= state.executed:
+            return None
+        if state.outcome_at(position) != outcome:
+            return self.compare(position)
+        former = self.heard.get(member)
+        if former is None or former[:2] < (incarnation, position):
+            self.heard[member] = (incarnation, position, state.log.hash_at(position))
+            heard = {peer: spoken for peer, (spoken, at, summary) in self.heard.items() if state.log.matches(at, summary)}
+            state.agree(reached_by(self.group.quorums.f, [self.heard[voter][1] for voter in self.group.current_voters(heard)]))
+        return None
+
+    def agreed_outcome(self, position: int) -> int | None:
+        """Our outcome at a position, if f+1 replicas agree on it. The leader sends this to its followers."""
+        return self.state.outcome_at(position) if self.state.log.start <= position <= self.state.agreed else None
+
+    def learn(self, position: int, outcome: int | None) -> None:
+        """The leader, whose log is ours up to `position`, says on which outcome f+1 replicas agree there; None if it does not know."""
+        state = self.state
+        if outcome is None or not max(state.log.start, state.agreed + 1) <= position <= state.executed:
+            return
+        if state.outcome_at(position) == outcome:
+            state.agree(position)
+        else:
+            self.compare(position)
+
+    # Finding the first difference
+
+    def compare(self, position: int) -> None:
+        """Ask all replicas for their outcomes, since one differs from ours at `position`; unless a comparison is running or paused."""
+        if self.question is None and self.port.now_ns >= self._resting_until_ns:
+            self._ask(max(self.state.log.start, min(self.state.agreed, position - 1)), position)
+
+    def _ask(self, low: int, high: int) -> None:
+        group, log = self.group, self.state.log
+        if not log.start <= high <= self.state.executed:
+            self.question = None  # it was rolled back or compacted meanwhile
+            return
+        positions = tuple(sorted({low + (high - low) * step // _STEPS for step in range(_STEPS + 1)}))
+        question = CompareOutcomes(group.incarnations, positions, log.hash_at(high))
+        self._begin(question)
+        group.send_to_peers(question)
+        group.send_to_peers(self.answers[group.index])
+
+    def _begin(self, question: CompareOutcomes) -> None:
+        self.question = question
+        self._attempts = 0
+        self.answers = {self.group.index: self._own(question)}
+        self.port.set_timer("outcomes", self._retransmit_ns)
+
+    def _own(self, question: CompareOutcomes) -> Outcomes:
+        state, positions = self.state, question.positions
+        has = [state.log.start <= position <= state.executed for position in positions]
+        values = tuple(state.outcome_at(place) if there else None for place, there in zip(positions, has, strict=True))
+        last = positions[-1]
+        results = state.results_at(last) if last > state.log.start else None
+        shown = tuple(result[:_SHOWN_BYTES] for result in results or ())
+        return Outcomes(self.group.incarnations, positions, question.hash, values, self.transfer.copied_from, shown)
+
+    def on_compare_outcomes(self, source: Address, message: CompareOutcomes) -> None:
+        """Tell all members our outcomes at these positions, if our log is the one that is asked about."""
+        positions = message.positions
+        if not positions or len(positions) > _STEPS + 1 or list(positions) != sorted(set(positions)):
+            return self.group.ignore("a comparison of no positions")
+        if not self.state.log.matches(positions[-1], message.hash):
+            return self.group.ignore("a comparison with another log")
+        if self.question is None or _span(message) < _span(self.question):
+            self._begin(message)  # the asker repeats the question if need be
+        return self.group.send_to_peers(self._own(message))
+
+    def on_outcomes(self, source: Address, message: Outcomes) -> None:
+        """Take a member's outcomes, and see whether they are enough."""
+        question = self.question
+        if question is None or (message.positions, message.hash) != (question.positions, question.hash):
+            return self.group.ignore("outcomes that are not compared now")
+        if len(message.values) != len(message.positions):
+            return self.group.ignore("outcomes that are not compared now")
+        self.answers[source] = message
+        if len(self.answers) == self.group.n:
+            self._judge(asks=self.group.index == 0)  # one question is enough
+        return None
+
+    def on_timer(self) -> None:
+        """Repeat the question to the members that have not answered. After some attempts, decide without them."""
+        question = self.question
+        if question is None:
+            return self._suspect_leader_that_differs()
+        self._attempts += 1
+        if self._attempts >= _ATTEMPTS:
+            self._judge(asks=True)
+        else:
+            self.port.set_timer("outcomes", self._retransmit_ns)
+            for peer in self.group.peers:
+                if peer not in self.answers:
+                    self.port.send(peer, question)
+        return None
+
+    def _judge(self, asks: bool) -> None:
+        """Narrow the interval down to the first difference; then decide. `asks`: whether this replica asks the next question, if any."""
+        question = self.question
+        assert question is not None
+        positions = question.positions
+        first = next((step for step in range(len(positions)) if len(self._values(step)) > 1), None)
+        if first is None:
+            self.question = None  # the replica that differed has stopped, or has lost its state
+            return
+        low, high = positions[max(first - 1, 0)], positions[first]
+        if high == positions[-1] and high - low <= 1:
+            self._decide(high, first)
+        elif asks:
+            self._ask(low, high)
+        else:
+            self.question = None
+
+    def _values(self, step: int) -> set[int]:
+        values = (answer.values[step] for answer in self.answers.values())
+        return {value for value in values if value is not None}
+
+    def _decide(self, position: int, step: int) -> None:
+        """Stop if f+1 others agree against us. If we are among f+1 that agree, note the members that differ. Otherwise pause."""
+        group, index = self.group, self.group.index
+        values = {member: value for member, answer in self.answers.items() if (value := answer.values[step]) is not None}
+        self.question = None
+        votes = independent_votes(values, {member: self.answers[member].copied_from for member in values})
+        winners = [value for value, count in votes.items() if count >= group.quorums.majority]
+        if not winners or index not in values:
+            if position != self.undecided:
+                self.undecided = position
+                self.port.report("outcomes differ", position=position, **self._described(position, values), decision="no majority agrees")
+            self._resting_until_ns = self.port.now_ns + self.patience * self._retransmit_ns
+            self.patience = min(2 * self.patience, _MOST_PATIENCE)
+        elif values[index] != winners[0]:
+            self.port.stop(self._reason(position, values, winners[0]), distrust=True)
+        else:
+            self.differing = {member: group.incarnations[member] for member, value in values.items() if value != winners[0]}
+            self.port.report("outcomes differ", position=position, **self._described(position, values), differing=sorted(self.differing))
+            self._suspect_leader_that_differs()
+
+    def _suspect_leader_that_differs(self) -> None:
+        if self.group.leader in self.group.current_voters(self.differing):
+            self._on_leader_differs()
+
+    def _described(self, position: int, values: dict[int, int]) -> dict[str, Any]:
+        operation, results = self._first_difference(position, sorted(values))
+        return {"operation": operation, "results": {str(member): repr(result) for member, result in results.items()}}
+
+    def _first_difference(self, position: int, members: Sequence[int]) -> tuple[str, dict[int, bytes | None]]:
+        """The first operation of the entry at a position with different results, as far as these can be seen, and the result of each."""
+        log, shown = self.state.log, {member: self.answers[member].results for member in members}
+        index = next((index for index, results in enumerate(zip(*shown.values(), strict=False)) if len(set(results)) > 1), 0)
+        results = {member: theirs[index] if index < len(theirs) else None for member, theirs in shown.items()}
+        operations = log.entry_at(position).operations if log.start < position <= log.last else ()
+        return repr(operations[index][:_SHOWN_BYTES]) if index < len(operations) else "not known any more", results
+
+    def _reason(self, position: int, values: dict[int, int], winner: int) -> str:
+        index = self.group.index
+        others = [member for member, value in values.items() if value == winner]
+        operation, results = self._first_difference(position, [index, others[0]])
+        ours, theirs = results[index], results[others[0]]
+        cause = f"operation {operation} gave {ours!r} here and {theirs!r} there"
+        if ours == theirs and len(ours or b"") < _SHOWN_BYTES:  # an earlier one has differed
+            cause = "the operation is not known"
+        return (
+            f"the state of replica {index} differs from that of replicas {_listed(others)}, at position {position} at the latest:"
+            f" {cause}. A service must use nothing that"
+            " replicas do not share, and all must run the same code. A replica that has missed an upgrade executes older calls, whose"
+            " methods its code may lack by now: then start it with --repair. Otherwise memory or disk are damaged"
+        )
+
+    # Checkpoints
+
+    def tell_checkpoint(self, checkpoint: Checkpoint, digest: int) -> None:
+        """A checkpoint has been read: tell the others its digest, and compare it with theirs."""
+        message = StateDigest(self.group.incarnations, checkpoint.position, checkpoint.hash, digest, self.transfer.copied_from)
+        self.group.send_to_peers(message)
+        self._keep(self.group.index, message)
+
+    def on_state_digest(self, source: Address, message: StateDigest) -> None:
+        """Compare a member's checkpoint with ours of the same position."""
+        self._keep(source, message)
+
+    def _keep(self, member: Address, digest: StateDigest) -> None:
+        """Keep the digest of a checkpoint. If f+1 others agree about it against us, our state is damaged."""
+        group, told = self.group, self.told
+        told.setdefault(digest.position, {})[member] = digest
+        for position in sorted(told)[:-_KEPT_DIGESTS]:
+            del told[position]
+        own = told.get(digest.position, {}).get(group.index)
+        if own is None:
+            return
+        known = {peer: theirs for peer, theirs in told[digest.position].items() if theirs.hash == own.hash}
+        copied_from = {peer: theirs.copied_from for peer, theirs in known.items()}
+        origin = _origin(group.index, copied_from)
+        votes = independent_votes({peer: theirs.digest for peer, theirs in known.items()}, copied_from)
+        others = any(theirs.digest == own.digest and _origin(peer, copied_from) != origin for peer, theirs in known.items())
+        is_confirmed = votes[own.digest] >= group.quorums.majority if origin == SEVERAL else others  # by independent replicas
+        is_unanimous = sum(theirs.digest == own.digest for theirs in known.values()) == group.n  # so no copy can outvote a sound state
+        if is_confirmed or is_unanimous:
+            self.transfer.rest_on(group.index)
+        winner, count = max(votes.items(), key=itemgetter(1), default=(own.digest, 0))
+        if count >= group.quorums.majority and winner != own.digest:
+            agreeing = [peer for peer, theirs in known.items() if theirs.digest == winner]
+            self.port.stop(
+                f"the state of replica {group.index} at position {digest.position} differs from that of replicas {_listed(agreeing)},"
+                " though all results were equal so far: memory is damaged, or the service changed something outside its containers",
+                distrust=True,
+            )
+
+    # Watching
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`. `differing`: the replicas whose state is known to differ from that of f+1 others."""
+        undecided = self.undecided if self.undecided > self.state.agreed else None
+        return {"agreed": self.state.agreed, "differing": sorted(self.differing), "undecided": undecided, "unequal": self._unequal()}
+
+    def _unequal(self) -> list[int]:
+        """The members that, in their present incarnation, have told another digest of our last checkpoint."""
+        index = self.group.index
+        told = next((digests for _, digests in sorted(self.told.items(), reverse=True) if index in digests), {})
+        unequal = {peer: theirs for peer, theirs in told.items() if theirs.hash == told[index].hash and theirs.digest != told[index].digest}
+        return sorted(self.group.current_voters({peer: theirs.incarnations[peer] for peer, theirs in unequal.items()}))
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return {
+            "heard": sorted(self.heard.items()),
+            "question": self.question,
+            "answers": sorted(self.answers.items()),
+            "attempts": self._attempts,
+            "patience": [self.patience, self.port.now_ns >= self._resting_until_ns],
+            "differing": sorted(self.differing),
+            "undecided": self.undecided,
+            "told": [[position, sorted(digests.items())] for position, digests in sorted(self.told.items())],
+        }
+
+
+def independent_votes(values: Mapping[int, Value], copied_from: Mapping[int, int]) -> Counter[Value]:
+    """Count the votes for each value. Replicas with the same value count once if their states were copied from the same origin.
+
+    A replica whose state came from several others has no vote: any of them may have given it the damaged part.
+    """
+    origins = {(value, _origin(member, copied_from)) for member, value in values.items()}
+    return Counter(value for value, origin in origins if origin != SEVERAL)
+
+
+def _origin(member: int, copied_from: Mapping[int, int]) -> int:
+    """The replica from which a member's state was originally copied; in a cycle of copies, the lowest replica on the way."""
+    passed: list[int] = []
+    while member not in passed and copied_from.get(member, member) != member:
+        passed.append(member)
+        member = copied_from[member]
+    return min(passed) if member in passed else member
+
+
+def _span(question: CompareOutcomes) -> int:
+    return question.positions[-1] - question.positions[0]
+
+
+def _listed(members: Sequence[int]) -> str:
+    return " and ".join(map(str, sorted(members)))

@@ -1,0 +1,38 @@
+"""The replay check: a replica that starts must get the results that it got before.
+
+A start executes the log after the checkpoint again. Changed code may give other results, or lack a method, and so lose answered calls. If
+all replicas have that code, they agree with each other. Only the outcome digests on their disks show the difference.
+"""
+
+from __future__ import annotations
+
+from stretto.core.state_machine import name_in
+from stretto.replication.records import Outcome
+from stretto.replication.rsm.state import ReplicatedState
+
+
+class ReplayCheck:
+    """Compares a state that is being replayed with the persisted outcomes. `objection`: why the replica must not go on; else empty."""
+
+    def __init__(self, state: ReplicatedState) -> None:
+        self.objection = ""
+        self._state = state
+        self._equal = 0  # the last position with equal outcomes
+
+    def compare(self, record: Outcome) -> None:
+        """Take the next outcome. A difference does not count if a checkpoint has replaced the state since."""
+        state = self._state
+        if state.outcome_at(state.committed) == record.digest:
+            self._equal, self.objection = state.committed, ""
+        elif not self.objection:
+            entries = state.log.entries(max(self._equal, state.log.start) + 1, state.committed)
+            names = sorted({name_in(operation) for entry in entries for operation in entry.operations} - {""})
+            calls = f" (calls of {', '.join(names)})" if names else ""
+            self.objection = (
+                f"the log gives other results than it gave before, at position {state.committed} at the latest{calls}. The data is intact."
+                " If the service has changed without a new `version`, start with the previous code. If the other replicas serve, move"
+                " this replica's data away and start it again. Otherwise: (1) make the method deterministic, without uuid4(), clocks or"
+                " state outside containers; (2) run `stretto backup rescue DIRECTORY... FILE` with all data directories; (3) move them"
+                " away; (4) run `stretto cluster up --restore FILE`, or start each replica with `--restore FILE` and run `stretto begin`."
+                " The logged calls then get the new code's results"
+            )

@@ -1,0 +1,171 @@
+"""Resumption: a replica that restarts with its data first asks its peers whether that data is an old copy.
+
+    r ---GetWritten---> all others ---WrittenReply(number)---> r      with f answers, none above its own: r resumes
+    each replica ---Written(number)---> all others                    from time to time
+
+Each directory holds a write counter, which only rises, and each replica reports its counter to the others. A directory that was restored
+from an older copy has a lower counter than the peers have heard, so it is refused before its replica takes part. The peers keep the
+counters only in memory, and lose them if all are down at once; see `stretto.replication.recovery.amnesia` for what is noticed then.
+
+A directory from a clone of the cluster, which went on by itself, may have a higher counter. So a replica also reports its committed
+position and hash, and its data must match them.
+
+Answers from another life of the cluster do not count, and those of empty replicas only after a wait. Checkpoints do not name their life,
+so a replica that served with data from before a restore would give it to the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from stretto.core.incarnations import have_one_number
+from stretto.core.node import Address
+from stretto.replication.group import Status
+from stretto.replication.messages import GetWritten, Written, WrittenReply
+from stretto.replication.part import Part, Shared, ignore_event
+
+INTERVAL_NS = 1_000_000_000
+"""The time between two reports of the write counter, in nanoseconds."""
+
+OTHER_LIFE = "it is of another life of the cluster than theirs"
+"""The reason for stopping a replica whose data belongs to another life of the cluster."""
+
+_LATER_START = "knows a later start of this replica with new state"
+_MORE_WRITTEN = "has heard that more was written into it than it holds"
+MERELY_OLD = (_LATER_START, _MORE_WRITTEN)
+"""The reasons for refusing data that show no fault in its log. A rescue finds these words in the file `distrusted`, so they must stay."""
+
+_NONCE_BITS = 32
+_TICKS_PER_REPORT = 100
+_PATIENT_TICKS = 50
+"""The number of questions after which the answers of empty replicas count, if no other life has answered: this may be the last copy."""
+
+
+class Resumption(Part):
+    """The part of a replica that reports its write counter, and checks it with the peers before the replica resumes.
+
+    - `told`: the highest counter that each peer has reported, and the incarnation in which it did. `committed`: the position and hash that
+      came with it.
+    - `found`: while this replica asks, its directory's counter before this start. `answered`: the members that answered. `strangers`: those
+      that answered from another life of the cluster, with our incarnation there, which tells lives apart. They do not count.
+    """
+
+    def __init__(self, shared: Shared) -> None:
+        super().__init__(shared)
+        self.told: dict[Address, tuple[int, int]] = {}
+        self.committed: dict[Address, tuple[int, bytes]] = {}
+        self.found: int | None = None
+        self.answered: set[Address] = set()
+        self.strangers: dict[Address, int] = {}
+        self._nonce = 0
+        self._ticks = 0
+        self._resume: Callable[[], None] = ignore_event
+        self._retransmit_ns = shared.config.timeouts.ns("retransmit")
+        self.handlers = {GetWritten: self.on_get_written, WrittenReply: self.on_written_reply, Written: self.on_written}
+        self.timers = {"resumption": self.on_timer, "written": self.on_written_timer}
+
+    def begin(self, found: int, resume: Callable[[], None]) -> None:
+        """Ask the peers about data whose write counter is `found`. `resume` is called when the replica may go on with it."""
+        self.found, self._resume = found, resume
+        self.group.change_status(Status.RESUMING)
+        self._nonce = self.port.random.getrandbits(_NONCE_BITS)
+        self.on_timer()
+
+    def enter_view(self) -> None:
+        """See `Part`. From now on, report our write counter."""
+        if self.port.written is not None:
+            self.port.set_timer("written", 0)
+
+    def on_written_timer(self) -> None:
+        """Report our write counter to the peers."""
+        written = self.port.written
+        assert written is not None
+        self.port.set_timer("written", INTERVAL_NS - self.port.random.randrange(INTERVAL_NS // 4))
+        if self.group.in_service:
+            committed = self.state.committed
+            self.group.send_to_peers(Written(self.group.incarnations, written, committed, self.state.log.hash_at(committed)))
+
+    def on_written(self, source: Address, message: Written) -> None:
+        """Keep the highest counter of each peer's latest incarnation."""
+        told = message.incarnations[source], message.number
+        if told >= self.told.get(source, (0, 0)):
+            self.told[source], self.committed[source] = told, (message.committed, message.hash)
+
+    def on_get_written(self, source: Address, message: GetWritten) -> None:
+        """Tell a replica the highest counter that it has reported in its incarnation, and the incarnation in which we know it."""
+        incarnation, number = self.told.get(source, (0, 0))
+        is_its_own = number and have_one_number(incarnation, message.incarnation)
+        number, (position, its_hash) = (number, self.committed[source]) if is_its_own else (0, (0, b""))
+        self.port.send(source, WrittenReply(message.nonce, self.group.incarnations[source], number, position, its_hash))
+
+    def on_timer(self) -> None:
+        """Ask the peers that have not answered."""
+        group = self.group
+        for peer in group.peers:
+            if peer not in self.answered:
+                self.port.send(peer, GetWritten(self._nonce, group.incarnation))
+        self.port.set_timer("resumption", self._retransmit_ns)
+        self._ticks += 1
+        if self._ticks % _TICKS_PER_REPORT == 0:
+            self.port.report("waits to resume", status=group.status.value, answered=sorted(self.answered))
+
+    def on_written_reply(self, source: Address, message: WrittenReply) -> None:
+        """Resume after f answers, unless one of them shows that there was more in the directory than there is now."""
+        group = self.group
+        if message.nonce != self._nonce:
+            return group.ignore("answer to an earlier question")
+        assert self.found is not None
+        if message.number > self.found:
+            return self._refuse(f"replica {source} {_MORE_WRITTEN}")
+        log = self.state.log
+        if message.committed > 0 and message.committed >= log.start and not log.matches(message.committed, message.hash):
+            heard = f"replica {source} has heard what it committed at position {message.committed}"
+            return self._refuse(f"{heard}, and this data has another history")
+        if not group.epoch and group.last_normal_view < 0:
+            return self._count(source)  # a first start that was interrupted compares the incarnations itself
+        if not message.incarnation and (self.strangers or self._ticks < _PATIENT_TICKS):
+            return group.ignore("answer of a replica that knows no life")
+        if not group.is_of_this_life([message.incarnation if member == group.index else 0 for member in range(group.n)]):
+            self.strangers[source] = message.incarnation
+            alike = sorted(peer for peer, known in self.strangers.items() if known == message.incarnation)
+            if len(alike) >= group.quorums.majority and not group.epoch:  # a stop may start a repair; later epochs just wait
+                advice = "if theirs is the right state, --repair sets this data aside and recovers from them"
+                return self.port.stop(f"replicas {alike} go on without this data: {OTHER_LIFE}; {advice}", distrust=True)
+            return group.ignore("answer from another life")
+        if message.incarnation > group.incarnation and not have_one_number(message.incarnation, group.incarnation):
+            return self._refuse(f"replica {source} {_LATER_START}")
+        return self._count(source)
+
+    def _count(self, source: Address) -> None:
+        self.answered.add(source)
+        if len(self.answered) >= self.group.quorums.f:
+            self.found = None
+            self.port.cancel_timer("resumption")
+            self._resume()
+
+    def _refuse(self, evidence: str) -> None:
+        self.port.report("older data refused", evidence=evidence)
+        self.port.stop(
+            f"this is not the newest data of this replica: {evidence}. It was restored from an old copy, or from a clone of the cluster,"
+            " or the replica has run without it meanwhile; --repair recovers from the others",
+            distrust=True,
+        )
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`. `written`: our write counter; `written_by_others`: the counters that the peers have reported."""
+        if self.port.written is None:
+            return {}
+        return {"written": self.port.written, "written_by_others": {str(peer): number for peer, (_, number) in sorted(self.told.items())}}
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return [
+            sorted(self.told.items()),
+            sorted(self.committed.items()),
+            self.found,
+            sorted(self.answered),
+            sorted(self.strangers.items()),
+            self._nonce,
+            self._ticks >= _PATIENT_TICKS,
+        ]

@@ -1,0 +1,468 @@
+"""Startup and recovery: how a replica comes into service at the first start of all replicas, or after it lost its state.
+
+    first start   r ---Bootstrap(incarnation)---> all others ---BootstrapReply---> r        in service once all n name the same n firsts
+
+    lost state    r ---GetIncarnations----------> all others ---IncarnationsReply-> r       f+1 of them name an incarnation never used
+                  r ---Recover(incarnation)-----> all others                                until a view admits it
+
+A replica that lost its state must not answer as if it had never promised anything. Its incarnation tells its present start apart from
+earlier ones. An incarnation has a number, which grows with each start, and random bits, in case two starts take the same number. The
+replica comes back into service with the log of a view whose voters all knew of the new incarnation, and so of the loss.
+
+A replica without state recovers. It begins a first start only if an operator (`stretto.core.bootstrap`) or its command line says so.
+
+A first start happens once. Each replica collects the first incarnations of all n, reports them to the others, and never reports different
+ones. The first start is complete when all n have reported the same. These incarnations name this *life* of the cluster, and are in the hash
+at position 0. So a replica that has run before is never taken for new: every replica that has been in service knows its first incarnation.
+A first incarnation is learnt only from an answer to the replica's own question, so packets of an earlier life teach nothing.
+
+(It is not enough to copy a log that a majority has: Michael, Ports, Sharma, Szekeres, "Recovering Shared Objects Without Stable Storage",
+DISC 2017, show how published recovery protocols lose operations.)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from stretto.core.bootstrap import Begin, BeginReply, advice
+from stretto.core.errors import ConfigurationError
+from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation, start_number
+from stretto.core.node import Address, Message
+from stretto.core.protocol import Backup, Start
+from stretto.replication.group import HAS_STATE, Status
+from stretto.replication.messages import Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover
+from stretto.replication.part import Part, Shared
+from stretto.replication.records import Known
+
+_NONCE_BITS = 32
+_TICKET_BITS = 62
+_UNATTENDED = 1 << RANDOM_BITS
+"""The bit of a first incarnation that says that only a command line began it, empty. A first incarnation has no bits of a life there."""
+_TICKS_PER_REPORT = 100
+_PATIENT_TICKS = 10
+
+
+class Startup(Part):
+    """The part of a replica that brings it into service.
+
+    - `bootstrapping`: whether this replica's incarnation, on disk too, is that of its first start. It took none after a loss of state.
+    - `answered`: the members that have answered the question of the present status.
+    - `told`: in status LOST_STATE, the answers.
+    - `installing`: the view whose log is about to be installed; -1 if there is none.
+    - `backup`: the backup with which the first start begins; None if there is none.
+    - `ticket`: the number with which an operator can make this process begin; 0 until one has asked.
+
+    Parameters: `on_first_start` is called when all members have said the same first incarnations.
+    """
+
+    def __init__(self, shared: Shared, on_first_start: Callable[[], None]) -> None:
+        super().__init__(shared)
+        self.bootstrapping = False
+        self._may_begin = False  # whether this process was told to begin a first start
+        self._is_unattended = False  # whether only its command line has said so
+        self._knows_of_state = False  # whether it has been in service, or has heard of a member that is
+        self._observer = ""  # see `BeginReply`
+        self.ticket = 0
+        self._began_empty_ns: int | None = None
+        self.answered: set[Address] = set()
+        self.told: dict[Address, IncarnationsReply] = {}
+        self.installing = -1
+        self._on_first_start = on_first_start
+        self.backup: Backup | None = None
+        self._recorded_mark = 0  # the `_backup_mark` on disk; 0 if there is none, or an earlier release wrote it
+        self._to_restore: Backup | Callable[[], Backup] | None = None
+        self._nonce = 0
+        self._restarted: dict[Address, int] = {}  # by member, the nonce of its last question while we had no state
+        self._ticks = 0
+        self._retransmit_ns = shared.config.timeouts.ns("retransmit")
+        self.handlers = {
+            Begin: self.on_begin,
+            Bootstrap: self.on_bootstrap,
+            BootstrapReply: self.on_bootstrap_reply,
+            GetIncarnations: self.on_get_incarnations,
+            IncarnationsReply: self.on_incarnations_reply,
+        }
+        self.timers = {"startup": self.on_timer}
+
+    def begin(self, start: Start) -> None:
+        """Begin to come into service: by a first start, which may have been interrupted before, or by recovery after a loss of state.
+
+        If an earlier start of this replica has been in service, this is no first start, whatever its command line says.
+        """
+        self._to_restore = start.backup
+        if start.first is not None:
+            self._set_first(start.first)
+        self._knows_of_state = bool(self.group.life) and not self.bootstrapping
+        self._may_begin = self.bootstrapping or (start.bootstrap and not self._knows_of_state)
+        self._is_unattended = start.unattended
+        if self._may_begin:
+            self._bootstrap()
+        else:
+            self._recover()
+
+    def begin_epoch(self, incarnation: int) -> None:
+        """Begin to come into service in an epoch after the first.
+
+        `incarnation`: the one that this process had before the epoch; 0 for none. If the epoch names another one, the process counts as
+        having lost its state, whatever data it has.
+        """
+        if incarnation == self.group.incarnation:
+            self.end()
+            self._on_first_start()
+        else:
+            self._recover()
+
+    def _bootstrap(self) -> None:
+        """Begin the first start, or continue it. When all members know of it, no other first start of this replica can succeed."""
+        try:
+            self.backup = self._read_backup()
+        except ConfigurationError as error:
+            return self.port.stop(f"no cluster begins without its backup: {error}")
+        if self.bootstrapping and self._recorded_mark not in (0, self._backup_mark):
+            return self.port.stop(
+                "its first start was interrupted, and began with another backup than this one, or only one of them with any: start it"
+                " with the same --restore as then, or move its data away"
+            )
+        self.ticket = 0  # if this replica has joined the others before its own order comes, that order must not begin again
+        self.group.change_status(Status.BOOTSTRAPPING)
+        if not self.bootstrapping:
+            self._take_incarnation(FIRST)
+        self._nonce = self.port.random.getrandbits(_NONCE_BITS)
+        self._ask()
+        return self._count_replies()
+
+    def _recover(self) -> None:
+        self.group.change_status(Status.LOST_STATE)
+        self._nonce = self.port.random.getrandbits(_NONCE_BITS)
+        self.told = {}
+        self._ask()
+
+    def _forget(self) -> None:
+        """Forget a first start that was not completed, or a life of the cluster of which no state is left here."""
+        self.bootstrapping = False
+        self.answered = set()
+        self.group.forget_members()
+
+    def install(self, view: int) -> None:
+        """The log of a view that admits this replica is about to be installed. From now on, only that brings it into service."""
+        self.group.change_status(Status.RECOVERING)
+        self.answered = set()
+        self.installing = view
+
+    def end(self) -> None:
+        """The replica is in service."""
+        self.port.cancel_timer("startup")
+        self.port.identify(self.group.first)
+
+    # Incarnations
+
+    def _set_first(self, first: tuple[int, ...]) -> None:
+        self.group.set_first(first)
+        if self.group.life:
+            self.state.begin_life(self.group.life)
+
+    def _take_incarnation(self, number: int) -> None:
+        group = self.group
+        incarnation = new_incarnation(number, group.life, self.port.random.getrandbits(RANDOM_BITS))
+        if group.status is Status.BOOTSTRAPPING:
+            if self._is_unattended and self.backup is None:
+                incarnation |= _UNATTENDED
+            self._set_first(tuple(incarnation if member == group.index else 0 for member in range(group.n)))
+            if self.port.durable:
+                self.port.persist(Bootstrap(self._backup_mark))
+        else:
+            group.take(incarnation)
+        self.port.report(group.status.value, incarnation=number)
+
+    def learn(self, incarnations: tuple[int, ...]) -> None:
+        """Learn which incarnations a peer knows. Peers ignore this replica if one of them is a higher incarnation of it.
+
+        A replica that recovers then asks for a number again. A replica in service stops if the number is higher: that start is a later one.
+        If the number is the same, no view admits the other start, so this one goes on as the highest with that number.
+        """
+        group, own = self.group, self.group.incarnation
+        group.learn(incarnations)
+        if group.incarnation == own:
+            return
+        if group.status is Status.RECOVERING:
+            self._recover()
+        elif not group.in_service:
+            self._take_incarnation(start_number(group.incarnation) + 1)
+        elif start_number(group.incarnation) > start_number(own):
+            self.port.stop(f"replica {group.index} has been started again since this process was: there must be one of it")
+
+    # Asking
+
+    def _ask(self) -> None:
+        group = self.group
+        questions: dict[Status, Message] = {
+            Status.BOOTSTRAPPING: Bootstrap(self._nonce),
+            Status.LOST_STATE: GetIncarnations(self._nonce),
+            Status.RECOVERING: Recover(group.incarnations, self.installing),
+        }
+        for peer in group.peers:
+            if peer not in self.answered:
+                self.port.send(peer, questions[group.status])
+        self.port.set_timer("startup", self._retransmit_ns)
+
+    def on_timer(self) -> None:
+        """Ask the members again that have not answered."""
+        group = self.group
+        self._ticks += 1
+        if group.status is Status.BOOTSTRAPPING and self._ticks >= _PATIENT_TICKS:
+            # A member that has not replied may have failed, while all others are in service. Then their view can admit this replica.
+            group.send_to_peers(Recover(group.incarnations, self.installing))
+            for peer in sorted(self.answered):  # that member recovers only once we know its last start as they do
+                self.port.send(peer, Bootstrap(self._nonce))
+        if self._ticks % _TICKS_PER_REPORT == 0:
+            self.port.report("waits to come into service", status=group.status.value, **self._what_is_lacking())
+        self._ask()
+
+    def _what_is_lacking(self) -> dict[str, Any]:
+        """The details for the report of why this replica is not in service yet."""
+        group = self.group
+        if group.status is not Status.LOST_STATE:
+            return {"answered": sorted(self.answered)}
+        having = sorted(peer for peer, told in self.told.items() if told.has_state and all(told.first))
+        without = {group.index, *self.told} - set(having)
+        survivors = [*having, group.index] if self.state.log.last else having
+        reason = advice(group.n, without, survivors) if len(without) > group.quorums.f else "has no state: recovers from the others"
+        return {"answered": sorted(self.told), "with_state": having, "needed": group.quorums.majority, "reason": reason}
+
+    # The first start
+
+    @property
+    def _is_blank(self) -> bool:
+        """Whether this replica has nothing that a new cluster would destroy."""
+        group = self.group
+        return group.status in (Status.LOST_STATE, Status.BOOTSTRAPPING) and not (group.epoch or group.view or self.state.log.last)
+
+    def note_observer(self, address: str) -> None:
+        """The observer at this address has state, while this replica has none."""
+        self._observer = address
+
+    def on_begin(self, source: Address, message: Begin) -> None:
+        """Tell an operator whether a cluster could begin here, and begin if the message has our ticket."""
+        group = self.group
+        if self._is_blank and self.ticket and message.ticket == self.ticket:
+            self._may_begin, self._is_unattended, self._knows_of_state, self._observer = True, False, False, ""
+            if group.life:  # otherwise nothing has been said yet that could contradict the others
+                self._forget()
+            self._bootstrap()
+        if not self._is_blank:
+            return self.port.send(source, BeginReply(message.nonce, 0, group.status.value))
+        self.ticket = self.ticket or self.port.random.getrandbits(_TICKET_BITS) + 1
+        try:
+            backup, problem = self._read_backup(), ""
+        except ConfigurationError as error:
+            backup, problem = None, str(error)
+        description = "" if backup is None else backup.description
+        wall_s = None if self.port.wall_ns is None else self.port.wall_ns // 1_000_000_000
+        known = self._knows_of_state, description, problem, wall_s, self._observer
+        return self.port.send(source, BeginReply(message.nonce, self.ticket, group.status.value, *known))
+
+    def _read_backup(self) -> Backup | None:
+        return self._to_restore() if callable(self._to_restore) else self._to_restore
+
+    @property
+    def _backup_name(self) -> bytes:
+        return b"" if self.backup is None else self.backup.name
+
+    @property
+    def _backup_mark(self) -> int:
+        """A positive number that stands for the backup, or for none. Members in service do not tell with which they began."""
+        return 1 + crc32(self._backup_name)
+
+    def restore_backup(self) -> bool:
+        """The first start is complete: begin with the state of the backup, if there is one. False if this replica has to stop."""
+        try:
+            if self.backup is not None and not self.state.log.last:  # else it has copied that state from the others before a restart
+                self.state.begin_with(self.backup.life, self.backup.records)
+        except msgspec.DecodeError as error:
+            self.port.stop(f"the backup does not fit this service ({error}): run the code of the cluster that it was made of")
+        except ConfigurationError as error:
+            self.port.stop(f"no cluster begins without its backup: {error}")
+        else:
+            return True
+        return False
+
+    def on_bootstrap(self, source: Address, message: Bootstrap) -> None:
+        """Reply with our incarnations. Nothing is learnt from the question: it may come from an earlier life of the cluster."""
+        group = self.group
+        backup = self._backup_name if group.status is Status.BOOTSTRAPPING else None
+        self.port.send(source, BootstrapReply(message.nonce, group.first, group.incarnations, backup))
+
+    def on_bootstrap_reply(self, source: Address, message: BootstrapReply) -> None:
+        """Come into service when all name the same first incarnations. If a peer knows another incarnation of ours, recover."""
+        group, n, index = self.group, self.group.n, self.group.index
+        if message.nonce != self._nonce or len(message.first) != n or len(message.incarnations) != n:
+            return group.ignore("answer to an earlier question")
+        if message.backup not in (None, self._backup_name):
+            return self.port.stop(
+                f"replica {source} begins with another backup than this one, or only one of them with any. If the cluster has served"
+                " already, start both again without --bootstrap, and leave the others running. If it is new, end all replicas, move"
+                " their data away, and start all of them with the same --restore"
+            )
+        if {message.first[index], message.incarnations[index]} - {0, group.incarnation}:
+            self._knows_of_state |= message.backup is None
+            self.port.report("not a first start", known_by=source)
+            self._forget()
+            return self._recover()
+        if all(message.first):
+            if group.life and message.first != group.first:
+                return self.port.stop(
+                    f"replica {source} knows other first starts of the replicas than this one, which some of them cannot have forgotten."
+                    " If a majority serves, start this replica empty, without --bootstrap. If not, copy any state by stretto backup rescue."
+                    " Then start all replicas with empty directories, and with that backup, and run stretto begin"
+                )
+            self.answered.add(source)
+        former = group.first
+        self._learn_first(source, message.first)
+        if group.is_of_this_life(message.incarnations):
+            group.learn(message.incarnations)
+        if group.first != former:
+            self._ask()  # the others may know more by now, too
+        return self._count_replies()
+
+    def _learn_first(self, source: Address, first: tuple[int, ...]) -> None:
+        """Learn first incarnations from a peer, unless we know all: then we have reported them, and they cannot change.
+
+        A peer that knows all has reported them too. Any other peer is believed only about itself: the rest may have restarted since.
+        """
+        if self.group.life:
+            return
+        if not all(first):
+            first = tuple(first[source] if member == source else ours for member, ours in enumerate(self.group.first))
+        self._set_first(first)
+
+    def _count_replies(self) -> None:
+        if len(self.answered) == len(self.group.peers):
+            self.answered = set()
+            if self._is_unattended and self.backup is None:
+                self._began_empty_ns = self.port.now_ns
+            self.end()
+            self._on_first_start()
+
+    # Recovery
+
+    def on_get_incarnations(self, source: Address, message: GetIncarnations) -> None:
+        """Reply with the incarnations that are known here.
+
+        During our first start, the question shows that the sender has restarted, so its earlier answers no longer count. We forget its
+        first incarnation, or it could neither bootstrap again nor recover; but not once we know all, since we have reported them. A
+        retransmission, which has the same nonce, changes nothing: otherwise a slow machine's own question would never be answered in time.
+
+        A first start counts as state, so that the sender joins it. If only a command line began it, it counts once all have joined.
+        """
+        group = self.group
+        if group.status is Status.BOOTSTRAPPING and self._restarted.get(source) != message.nonce:
+            self._nonce = self.port.random.getrandbits(_NONCE_BITS)
+            if not group.life:
+                self._set_first(tuple(0 if member == source else first for member, first in enumerate(group.first)))
+        if group.status in (Status.BOOTSTRAPPING, Status.LOST_STATE):
+            self._restarted[source] = message.nonce
+        has_state = group.status in HAS_STATE and (bool(group.life) or not self._is_unattended)
+        self.port.send(source, IncarnationsReply(message.nonce, group.first, group.incarnations, has_state, group.in_service))
+
+    def on_incarnations_reply(self, source: Address, message: IncarnationsReply) -> None:
+        """Keep the answer, and see whether it is enough."""
+        group, n = self.group, self.group.n
+        if message.nonce != self._nonce or len(message.first) != n or len(message.incarnations) != n:
+            return group.ignore("answer to an earlier question")
+        self.told[source] = message
+        self._knows_of_state |= message.in_service
+        witnesses = {peer: told for peer, told in self.told.items() if told.has_state}
+        are_enough = len(witnesses) >= group.quorums.majority
+        is_unknown = len(self.told) == len(group.peers) and not any(told.first[group.index] for told in self.told.values())
+        if are_enough and any(all(told.first) for told in witnesses.values()):
+            self._take_next_incarnation(witnesses)
+        elif is_unknown and (are_enough or self._may_begin) and self._is_blank and not self._knows_of_state:
+            self._bootstrap()  # the first start is not complete, and no peer knows an earlier start of this replica
+        return None
+
+    def _take_next_incarnation(self, witnesses: dict[Address, IncarnationsReply]) -> None:
+        """After f+1 answers, take a higher incarnation than any that has been in service: at least one of the f+1 members knew that.
+
+        Once a first start is complete, all replicas that have not lost their state know all first incarnations, and at least one of f+1 has
+        not. So an answer that lacks some, or names others, is of a replica that was started with --bootstrap by mistake. First incarnations
+        that fewer than f+1 name may still be forgotten: those replicas may restart before any other has learnt all of them.
+        """
+        group, majority = self.group, self.group.quorums.majority
+        named = [told.first for told in witnesses.values()]
+        first = next((first for first in named if all(first) and named.count(first) >= majority), None)
+        if first is None:
+            return group.ignore("answer of another life of the cluster")
+        if not group.life:
+            self._set_first(first)
+        elif first != group.first:
+            return self.port.stop(
+                "the others are of another life of the cluster, which was started anew since. If theirs is the right state, move this"
+                " replica's identity or data away, and start it again, to recover from them"
+            )
+        witnesses = {peer: told for peer, told in witnesses.items() if told.first == first and group.is_of_this_life(told.incarnations)}
+        if (number := self._last_number(witnesses)) is None:
+            return group.ignore("peers know different starts of this replica")
+        for told in witnesses.values():
+            group.learn(told.incarnations)
+        group.change_status(Status.RECOVERING)
+        self._take_incarnation(number + 1)
+        return self._ask()
+
+    def _last_number(self, witnesses: dict[Address, IncarnationsReply]) -> int | None:
+        """The number of this replica's last start, if f+1 witnesses agree on it that have not lost their state since, by any answer.
+
+        Such a number is never forgotten. After any other, starts that end early could climb above a later one, and stop it in service.
+        """
+        known = {peer: list(map(start_number, told.incarnations)) for peer, told in witnesses.items()}
+        current = [numbers for peer, numbers in known.items() if all(numbers[peer] >= other[peer] for other in known.values())]
+        named = [max(numbers[self.group.index], FIRST) for numbers in current]
+        return next((number for number in named if named.count(number) >= self.group.quorums.majority), None)
+
+    # What is persisted
+
+    def replay(self, record: Message) -> None:
+        """See `Part`."""
+        group = self.group
+        if isinstance(record, Known):
+            self.bootstrapping &= record.incarnations[group.index] == group.incarnation
+            was_known = group.life != b""
+            group.restore_members(record.incarnations, record.first)
+            if group.life and not was_known:
+                self.state.begin_life(group.life)
+        elif isinstance(record, Bootstrap):
+            self.bootstrapping, self._recorded_mark = True, record.nonce
+
+    def records(self) -> list[Message]:
+        """See `Part`."""
+        return [Known(self.group.incarnations, self.group.first)]
+
+    # Watching
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`.
+
+        - `began_empty_s`: the seconds since this process began an empty cluster by its command line; None if it has not.
+        - `is_unattended`: whether command lines began this life empty, and no operator has changed its members. That outlasts restarts.
+        """
+        return {
+            "began_empty_s": None if self._began_empty_ns is None else (self.port.now_ns - self._began_empty_ns) / 1e9,
+            "is_unattended": not self.group.epoch and all(first & _UNATTENDED for first in self.group.first),
+        }
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return [
+            self.bootstrapping,
+            [self._may_begin, self._is_unattended, self._knows_of_state, self._observer, self.ticket],
+            sorted(self.answered),
+            sorted(self.told.items()),
+            self.installing,
+            self._backup_name,
+            self._nonce,
+            sorted(self._restarted.items()),
+            self._ticks >= _PATIENT_TICKS,
+        ]

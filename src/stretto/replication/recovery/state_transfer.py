@@ -1,0 +1,552 @@
+"""State transfer: a replica fetches committed entries that it lacks, in chunks, from any peer that has them.
+
+    r ---Fetch(first, last)---> peer ---Entries---> r     ... until `last` is there
+
+If the peer has compacted the first of these entries, it answers with a checkpoint, also in chunks, and the entries after it follow. The
+receiver asks after each chunk for the next, so a slow receiver slows no other replica. If a chunk does not come, the receiver asks the next
+peer, each time after twice as long: over a slow link, the chunk may still be on its way, and asking again only delays it. A chunk that
+comes shows how long the next one may take. If the leader begins with a checkpoint of several chunks, another peer is asked too, before it
+is asked for more.
+
+Neither side copies the state. The giver reads a checkpoint as it sends it, and executes operations between two chunks. It sends a few
+chunks ahead of the questions, so that both sides always have work, however long each waits for a processor. As in TCP's slow start, it is
+never ahead by more bytes than have arrived, so it does not flood a slow link. The receiver fills another state machine, which takes the
+place of its own in the end. Checkpoints of the same position are equal at all replicas, so the transfer continues from another replica that
+still has it. If none has, it begins again with whatever another replica has: a newer checkpoint, an older one, or entries.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from stretto.core.node import Address, Message
+from stretto.replication.group import Status
+from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Fetch, FetchCheckpoint, Request
+from stretto.replication.part import Part, Shared
+from stretto.replication.records import CopiedFrom
+from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.reorder_buffer import EarlyChunks
+from stretto.replication.rsm.log import Log, chain
+
+_MOST_ENTRIES = 1_024
+"""The most entries of the log in one answer. A megabyte of small ones would keep calls waiting for tens of milliseconds."""
+_FIRST_CHUNK_BYTES = 65_536
+"""The most bytes in the first chunk of a checkpoint."""
+
+_MOST_CHUNK_BYTES = 131_072
+"""The most bytes in any chunk. Reading them takes about a millisecond."""
+
+_AHEAD_BYTES = 2_097_152
+"""The bytes of a checkpoint that may be on their way to one replica, besides one chunk. They bridge 100 ms in which either side waits for a
+processor. Chunks that the link cannot take yet wait in the connection, where other messages overtake them."""
+
+_SHARE = 3
+"""The time for operations between two chunks, as a multiple of the time that the last chunk took. (It must not depend on their number: the
+less time they get, the fewer come.)"""
+
+_CHUNK_NS = 5_000_000
+"""The most time that counts as work on one chunk, in nanoseconds. If a chunk took longer, other processes had the processor."""
+
+_LOYALTY = 3
+"""The number of times that a replica asks others for the rest of a checkpoint before it begins with another one."""
+
+_KEPT_BYTES, _KEPT_ENTRY_BYTES = 268_435_456, 512
+"""The bytes of the entries that are kept for one other replica, or twice the state's size; and about what one entry takes besides its
+operations. A replica that is too slow for that begins again with a newer checkpoint."""
+
+_PATIENCE = 4
+"""The longest wait for a chunk, as a multiple of the time that the last one took: it may have twice its size."""
+
+_MAX_PATIENCE = 128
+"""The longest wait for a chunk, in retransmission intervals."""
+
+_MAX_PATIENCE_UNSEEN = 8
+"""The longest wait, in retransmission intervals, unless a chunk has really taken longer: silence is more often a loss than a slow link."""
+
+
+class Download:
+    """A checkpoint that is being fetched.
+
+    `place`: that of the next chunk; `size`: how many bytes came; `source`: the last chunk's sender; `origin`: the sender of all.
+    """
+
+    def __init__(self, chunk: CheckpointChunk, source: Address) -> None:
+        self.position = chunk.position
+        self.hash = chunk.hash
+        self.place = b""
+        self.size = 0
+        self.source = self.origin = source
+
+    def is_of(self, chunk: CheckpointChunk) -> bool:
+        """Whether a chunk belongs to this checkpoint."""
+        return (chunk.position, chunk.hash) == (self.position, self.hash)
+
+    @property
+    def question(self) -> FetchCheckpoint:
+        """What to ask for next."""
+        return FetchCheckpoint(self.position, self.hash, self.place, max(self.size, _FIRST_CHUNK_BYTES))
+
+
+class Transfer:
+    """The entries from `first` to `target`, which are known to be committed with hash `target_hash` at the end. Pure bookkeeping."""
+
+    def __init__(self, first: int, target: int, target_hash: bytes, source: Address) -> None:
+        self.first = first
+        self.target = target
+        self.target_hash = target_hash
+        self.source = source
+        self.entries: list[Request] = []
+        self.download: Download | None = None
+        self.early = EarlyChunks()
+        self.attempts = 0  # how often the next chunk was asked for
+
+    @property
+    def question(self) -> Fetch | FetchCheckpoint:
+        """What to ask for next."""
+        entries = Fetch(self.first + len(self.entries), self.target)
+        if self.download is None:
+            return entries
+        return msgspec.structs.replace(self.download.question, fallback=entries if self.is_stalled else None)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether no replica continues the checkpoint. Its source may have been the only one that had it."""
+        return self.attempts >= _LOYALTY
+
+    @property
+    def is_new(self) -> bool:
+        """Whether only one replica has been asked, once, and nothing has arrived."""
+        return self.download is None and not self.entries and not self.attempts
+
+    @property
+    def complete(self) -> bool:
+        """Whether all entries have arrived."""
+        return self.first + len(self.entries) > self.target
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        giver = self.download and self.download.source
+        return [self.question, self.target, self.target_hash, self.source, giver, min(self.attempts, _LOYALTY), self.early.snapshot()]
+
+    def add(self, chunk: Entries) -> bool:
+        """Take entries, if they are the next ones."""
+        first, last = self.first + len(self.entries), self.target
+        if (self.download is not None and not self.is_stalled) or chunk.first != first or not 0 < len(chunk.entries) <= last - first + 1:
+            return False
+        self.download = None
+        self.entries += chunk.entries
+        return True
+
+    def add_checkpoint_chunk(self, chunk: CheckpointChunk, source: Address) -> bool:
+        """Take a chunk of a checkpoint, if it is the next one, or the first one of a checkpoint after the entries that have arrived.
+
+        The first chunk of another checkpoint is taken too, if the one that is being fetched is gone.
+        """
+        download = self.download
+        if download is None or not download.is_of(chunk):
+            if download is not None and not self.is_stalled and (chunk.position < download.position or source != download.source):
+                return False
+            download = Download(chunk, source)
+        if chunk.place != download.place or chunk.position < self.first + len(self.entries) or crc32(chunk.data) != chunk.checksum:
+            return False
+        download.place = chunk.following or b""
+        download.size += len(chunk.data)
+        download.source = self.source = source  # stay with this sender: it has further chunks on the way
+        if source != download.origin:
+            download.origin = SEVERAL
+        self.download = download
+        self.attempts = 0
+        return True
+
+    def go_on_after(self, position: int) -> None:
+        """The entries up to `position` are here as a checkpoint: fetch those after it."""
+        self.first = position + 1
+        self.entries = []
+        self.download = None
+
+    def verified(self, log: Log) -> bool:
+        """Whether the entries, appended to `log` up to before `first`, lead to the target's hash."""
+        running = log.hash_at(self.first - 1)
+        for request in self.entries:
+            running = chain(running, request)
+        return running == self.target_hash
+
+
+class Giving:
+    """A checkpoint that is being sent to another replica.
+
+    `question`: the last one that came; `place`: that of the next chunk, None after the last one; `ahead`: the chunks that were sent since
+    the place that the question names, each as the place after it and its size; `arrived`: the bytes of those before; `sent_ns`: when the
+    last one was sent. A question that is asked again begins anew.
+    """
+
+    def __init__(self, question: FetchCheckpoint) -> None:
+        self.question = question
+        self.place: bytes | None = question.place
+        self.ahead: deque[tuple[bytes | None, int]] = deque()
+        self.arrived = self.sent_ns = 0
+
+    @property
+    def is_due(self) -> bool:
+        """Whether to send the next chunk now."""
+        if self.place is None:
+            return False
+        return not self.ahead or sum(size for _, size in self.ahead) < min(self.arrived, _AHEAD_BYTES)
+
+    def follow(self, question: FetchCheckpoint) -> bool:
+        """Take a question that acknowledges a chunk that was sent. False for any other question, such as a retransmission."""
+        is_of_this = (question.position, question.hash) == (self.question.position, self.question.hash)
+        count = next((count for count, (place, _) in enumerate(self.ahead, 1) if place == question.place), 0)
+        if not is_of_this or not count:
+            return False
+        for _ in range(count):
+            self.arrived += self.ahead.popleft()[1]
+        self.question = question
+        return True
+
+    def begin(self, position: int, summary: bytes) -> None:
+        """Begin with this checkpoint: the one that was asked for is gone, or none was named."""
+        self.question = FetchCheckpoint(position, summary, b"", self.question.room)
+        self.place = b""
+        self.ahead.clear()
+        self.arrived = 0
+
+    def sent(self, chunk: CheckpointChunk, now_ns: int) -> None:
+        """The next chunk has been sent."""
+        self.sent_ns = now_ns
+        self.place = chunk.following
+        self.ahead.append((chunk.following, len(chunk.data)))
+
+
+class StateTransfer(Part):
+    """The part of a replica that fetches, and gives, committed entries and checkpoints.
+
+    - `current`: the transfer in progress, if any: for a repair within the view, or before a view can be entered or its logs merged. The
+      entries are committed and our log differs from them or is shorter, so no operation that they displace can have completed.
+    - `copied_from`: the replica whose checkpoint was installed here last, or `SEVERAL`; this one, if it has executed the log itself. A copy
+      says no more about the state than its source does.
+    - `given`: the checkpoints that are being sent, by receiver, in the order of their turns.
+    - `repairs`, `checkpoints_installed`: how often each happened; `asked_again`: how often a chunk was asked for again.
+
+    Parameters: `on_complete(source)` is called when all entries are in the log; `source` sent the last of them.
+    """
+
+    def __init__(self, shared: Shared, forgetting: Forgetting, on_complete: Callable[[Address], None]) -> None:
+        super().__init__(shared)
+        self.pending = shared.pending
+        self.forgetting = forgetting
+        self.current: Transfer | None = None
+        self.copied_from = self.group.index
+        self.repairs = 0
+        self.checkpoints_installed = 0
+        self.asked_again = 0
+        self.given: dict[Address, Giving] = {}
+        self._deferred: dict[Address, FetchCheckpoint] = {}  # requests that wait for the commit of a checkpoint
+        self._asked_at_ns: dict[Address, int] = {}
+        self._gave_at = 0  # how many operations there were when the last chunk was sent
+        self._rests_until_ns = 0
+        self._on_complete = on_complete
+        self._retransmit_ns = shared.config.timeouts.ns("retransmit")
+        self._patience_ns = self._retransmit_ns  # how long to wait for the next chunk; kept from one transfer to the next
+        self._asked_ns: dict[Address, int] = {}  # when each replica was first asked for the next chunk
+        self._max_bytes = shared.config.limits.max_transfer_bytes
+        self.handlers = {
+            Entries: self.on_entries,
+            CheckpointChunk: self.on_checkpoint_chunk,
+            Fetch: self._on_question,
+            FetchCheckpoint: self._on_question,
+        }
+        self.timers = {"fetch": self.on_timer, "give": self._give}
+
+    # Beginning and end
+
+    def repair(self, position: int, summary: bytes, source: Address) -> None:
+        """Our log is not the committed one: fetch that, from `source` first, and append our own entries again after it."""
+        self.port.report("repair", view=self.group.view, committed=self.state.committed, position=position)
+        self.repairs += 1
+        self.group.change_status(Status.REPAIRING)
+        self._begin(position, summary, source)
+
+    def fetch(self, position: int, summary: bytes, source: Address) -> None:
+        """Fetch the committed entries up to `position`, from `source` first, unless a transfer to a lower position is in progress."""
+        if self.current is None or self.current.target > position:  # the only replica that knew of a later target may be gone
+            self._begin(position, summary, source)
+
+    def _begin(self, target: int, target_hash: bytes, source: Address) -> None:
+        self.current = Transfer(self.state.committed + 1, target, target_hash, source)
+        self._asked_ns = {}
+        self._ask(self.current)
+
+    def end(self) -> None:
+        """End the transfer: no entries are lacking any more."""
+        self.current = None
+        self.state.arrival = None
+        self.port.cancel_timer("fetch")
+
+    def adopt(self, position: int, entries: Sequence[Request]) -> None:
+        """Make the log, which equals the group's up to `position`, continue with exactly `entries`. Displaced entries become pending."""
+        self.pending.put_before(self.state.adopt(position, entries), entries)
+
+    # The receiver's part
+
+    def _ask(self, transfer: Transfer) -> None:
+        """Ask for the next chunk; the timer asks another replica if nothing comes."""
+        self._asked_ns.setdefault(transfer.source, self.port.now_ns)
+        self.port.send(transfer.source, transfer.question)
+        self.port.set_timer("fetch", self._patience_ns + self.port.random.randrange(self._patience_ns // 4 + 1))
+
+    def _ask_for_next(self, transfer: Transfer, source: Address) -> None:
+        """Ask for the next chunk, with a timeout that follows from how long `source` took for this one.
+
+        The time spent on silent replicas before does not count: otherwise every lost chunk would cost that time again.
+        """
+        now_ns = self.port.now_ns
+        took_ns = now_ns - self._asked_ns.get(source, now_ns)
+        self._be_patient(max(_PATIENCE * took_ns, self._patience_ns - self._patience_ns // 64))  # shrink slowly: chunks come in bursts
+        self._asked_ns = {}
+        self._ask(transfer)
+
+    def _be_patient(self, patience_ns: int) -> None:
+        self._patience_ns = max(self._retransmit_ns, min(patience_ns, _MAX_PATIENCE * self._retransmit_ns))
+
+    def on_timer(self) -> None:
+        """After a timeout, ask the next replica, and wait longer for it."""
+        assert self.current is not None
+        self.asked_again += 1
+        self.current.attempts += 1
+        self._be_patient(max(self._patience_ns, min(2 * self._patience_ns, _MAX_PATIENCE_UNSEEN * self._retransmit_ns)))
+        self.current.source = self._next_peer(self.current.source)
+        self._ask(self.current)
+
+    def _next_peer(self, replica: Address) -> Address:
+        peers = self.group.peers
+        return next((peer for peer in peers if peer > replica), peers[0])
+
+    def on_entries(self, source: Address, message: Entries) -> None:
+        """Take a chunk of entries; with the last one, verify and append them all."""
+        transfer = self.current
+        if transfer is None or not transfer.add(message):
+            return self.group.ignore("entries that were not asked for")
+        self.state.arrival = None
+        if not transfer.complete:
+            return self._ask_for_next(transfer, source)
+        if not transfer.verified(self.state.log):
+            # A view has begun without what is committed here, and has committed other entries; or the source's data is damaged.
+            self.port.report("committed entries differ", after=transfer.first - 1, up_to=transfer.target, source=source)
+            transfer.entries = []  # the timer asks another replica
+            return self.forgetting.tell()
+        self._append(transfer.first, transfer.entries)
+        return self._complete(source)
+
+    def _append(self, first: int, entries: Sequence[Request]) -> None:
+        """Continue our log with these committed entries. Execute and commit them in batches, to limit the undo data."""
+        state = self.state
+        entries = entries[max(0, state.committed + 1 - first) :]
+        while entries:
+            part, entries = entries[: (most := state.affordable(len(entries)))], entries[most:]
+            last = state.committed + len(part)
+            self.adopt(state.committed, part)  # commits a configuration that others follow
+            state.commit_up_to(last, in_view=False)
+
+    def on_checkpoint_chunk(self, source: Address, message: CheckpointChunk) -> None:
+        """Take a chunk of a checkpoint, and those that have overtaken it."""
+        for chunk in (message,) if self.current is None else self.current.early.in_order(source, message, self._wanted_chunk):
+            self._take_chunk(source, chunk)
+
+    def _wanted_chunk(self) -> FetchCheckpoint | None:
+        return None if self.current is None or self.current.download is None else self.current.download.question
+
+    def _take_chunk(self, source: Address, message: CheckpointChunk) -> None:
+        """Take a chunk if it is the next one; with the last one, our log begins with the checkpoint."""
+        transfer = self.current
+        if transfer is not None and transfer.is_new and source == self.group.leader and message.following is not None:
+            transfer.attempts = 1
+            transfer.source = self._next_peer(source)  # sending a large state is work, and the leader is the busiest
+            return self._ask_for_next(transfer, source)
+        if transfer is None or not transfer.add_checkpoint_chunk(message, source):
+            return self.group.ignore("a checkpoint that was not asked for")
+        if self.state.log.matches(message.position, message.hash):
+            # Our log has all entries up to the checkpoint. Installing it would drop our later entries for a while.
+            self.state.commit_up_to(message.position, in_view=False)
+            return self._go_on_after(message.position, source, transfer)
+        try:
+            self.state.receive(message)
+            if message.following is not None:
+                return self._ask_for_next(transfer, source)
+            removed = self.state.install(message)
+        except msgspec.DecodeError as error:
+            transfer.early.clear()
+            self.port.stop(
+                f"the checkpoint of replica {source} is not one of this replica's service ({error}): all replicas must run the same code"
+            )
+            return None
+        self.port.report("checkpoint installed", position=message.position, bytes=self.state.checkpoints.size, source=source)
+        self.checkpoints_installed += 1
+        self.rest_on(transfer.download.origin if transfer.download is not None else source)
+        self.pending.put_before(removed, ())
+        return self._go_on_after(message.position, source, transfer)
+
+    def take_over(self, former: StateTransfer) -> None:
+        """See `Part`. Members have other indices now: a copied state counts as copied from several replicas."""
+        self.rest_on(self.group.index if former.copied_from == former.group.index else SEVERAL)
+
+    def rest_on(self, replica: Address) -> None:
+        """Note, also on disk, the origin of our state: the replica whose checkpoint we installed, or this replica itself."""
+        if replica != self.copied_from:
+            self.copied_from = replica
+            if self.port.durable:
+                self.port.persist(CopiedFrom(replica))
+
+    # What is persisted
+
+    def replay(self, record: Message) -> None:
+        """See `Part`."""
+        if isinstance(record, CopiedFrom):
+            self.copied_from = record.replica
+
+    def records(self) -> list[Message]:
+        """See `Part`."""
+        return [CopiedFrom(self.copied_from)] if self.copied_from != self.group.index else []
+
+    def _go_on_after(self, position: int, source: Address, transfer: Transfer) -> None:
+        transfer.go_on_after(position)
+        if transfer.complete:
+            self._complete(source)
+        else:
+            self._ask_for_next(transfer, source)
+
+    def _complete(self, source: Address) -> None:
+        self.end()
+        self._on_complete(source)
+
+    # The giver's part
+
+    def _on_question(self, source: Address, message: Fetch | FetchCheckpoint) -> None:
+        """A replica that is not in service answers only a rescue: one that counts as lost may have the last copy of the state."""
+        if isinstance(message, Fetch) and (self.group.in_service or message.uncommitted):
+            self.on_fetch(source, message)
+        elif isinstance(message, FetchCheckpoint) and (self.group.in_service or source in self.given):
+            self.on_fetch_checkpoint(source, message)
+        else:
+            self.group.ignore("not in service")
+
+    def on_fetch(self, source: Address, message: Fetch) -> None:
+        """Send committed entries, or the checkpoint that stands for them. They are the same in every view."""
+        log = self.state.log
+        last = min(log.last if message.uncommitted else self.state.committed, message.last)
+        if not 0 < message.first <= last:
+            self.group.ignore("asks for entries that are not committed here")
+        elif message.first <= log.start or (message.first == 1 and self.state.attempted > 1):  # later code may not upgrade alike
+            self.on_fetch_checkpoint(source, FetchCheckpoint(0, b"", b"", _FIRST_CHUNK_BYTES))
+        else:
+            entries = log.chunk(message.first, min(last, message.first + _MOST_ENTRIES - 1), self._max_bytes)
+            self.port.send(source, Entries(message.first, entries, self.group.life))
+            if source in self.state.checkpoints.kept_after:
+                self._keep_for(source, message.first - 1)
+
+    def on_fetch_checkpoint(self, source: Address, message: FetchCheckpoint) -> None:
+        """Continue a checkpoint, or begin one at the requested position or later."""
+        state = self.state
+        self._deferred.pop(source, None)
+        if message.position <= state.committed:
+            state.request_checkpoint(message.position)
+        if state.checkpoint is None or state.checkpoint.position < message.position:
+            if message.fallback is not None:
+                return self.on_fetch(source, message.fallback)
+            if message.position > state.committed:
+                return self.group.ignore("asks for a checkpoint that is not here")
+            self._deferred[source] = message
+            return None
+        giving = self.given.get(source)
+        # After the longest wait, no chunk is in flight any more: it was lost, or other replicas have sent it since.
+        if giving is None or self.port.now_ns - giving.sent_ns > _MAX_PATIENCE * self._retransmit_ns or not giving.follow(message):
+            self.given[source] = Giving(message)
+        return self._give()
+
+    def _give(self) -> None:
+        """Send the next chunk that is due. If operations are arriving, pause between chunks."""
+        destination = next((replica for replica, giving in self.given.items() if giving.is_due), None)
+        if destination is None:
+            return None
+        began_ns = self.port.now_ns
+        if began_ns < self._rests_until_ns and self.state.operations != self._gave_at:
+            return self.port.set_timer("give", self._rests_until_ns - began_ns)
+        self.given[destination] = giving = self.given.pop(destination)
+        self._send_chunk(destination, giving)
+        self._gave_at = self.state.operations
+        self._rests_until_ns = self.port.now_ns + _SHARE * min(self.port.now_ns - began_ns, _CHUNK_NS)
+        if any(giving.is_due for giving in self.given.values()):
+            self.port.set_timer("give", 1)
+        return None
+
+    def _send_chunk(self, destination: Address, giving: Giving) -> None:
+        """Send the next chunk. If the checkpoint is not ready for reading, do a step of that preparation instead."""
+        state = self.state
+        checkpoint = state.checkpoints.at(giving.question.position, giving.question.hash)
+        if checkpoint is None:
+            checkpoint = state.checkpoint
+            assert checkpoint is not None
+            giving.begin(checkpoint.position, checkpoint.hash)
+        assert giving.place is not None
+        self._keep_for(destination, checkpoint.position)
+        room = max(1, min(giving.question.room, self._max_bytes // 2, _MOST_CHUNK_BYTES))
+        try:
+            chunk = state.checkpoints.read(destination, checkpoint, giving.place, room)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            del self.given[destination]
+            return self.group.ignore("asks for a place that is in no checkpoint")
+        if chunk is not None:
+            giving.sent(chunk, self.port.now_ns)
+            self.port.send(destination, msgspec.structs.replace(chunk, life=self.group.life))
+        return None
+
+    def _keep_for(self, destination: Address, position: int) -> None:
+        """Keep the entries after this position: another replica is about to ask for them."""
+        self.state.checkpoints.kept_after[destination] = position
+        self._asked_at_ns[destination] = self.port.now_ns
+
+    def on_checkpoint(self) -> None:
+        """A checkpoint has been committed: serve the requests that wait for it."""
+        self._release()
+        for source, message in list(self._deferred.items()):
+            self.on_fetch_checkpoint(source, message)
+
+    def _release(self) -> None:
+        """Stop keeping entries and checkpoints for replicas that have not asked for a long time, or need too much memory."""
+        log, kept_after = self.state.log, self.state.checkpoints.kept_after
+        most = max(_KEPT_BYTES, 2 * self.state.checkpoints.size)
+        for replica, asked_ns in list(self._asked_at_ns.items()):
+            position = max(kept_after.get(replica, log.last), log.start)  # we may have fetched a later checkpoint ourselves
+            kept = log.size - log.size_at(position) + _KEPT_ENTRY_BYTES * (log.last - position)
+            if kept > most or self.port.now_ns - asked_ns > 2 * _MAX_PATIENCE * self._retransmit_ns:
+                del self._asked_at_ns[replica]
+                self.given.pop(replica, None)
+                self.state.checkpoints.release(replica)
+
+    # Watching
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`."""
+        return {
+            "checkpoints_installed": self.checkpoints_installed,
+            "repairs": self.repairs,
+            "chunks_asked_again": self.asked_again,
+        }
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        given = [
+            [replica, giving.question, giving.place, list(giving.ahead), min(giving.arrived, _AHEAD_BYTES)]
+            for replica, giving in self.given.items()
+        ]
+        return [self.copied_from, self.current and self.current.snapshot(), given, list(self._deferred.items())]
+
+    def check_invariants(self) -> None:
+        """See `Part`."""
+        assert self.group.status is not Status.REPAIRING or self.current is not None
+        assert self.group.status is not Status.NORMAL or self.current is None

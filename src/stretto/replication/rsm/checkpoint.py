@@ -1,0 +1,218 @@
+"""A checkpoint: the state at a position of the log, which is read in pieces while the log goes on.
+
+A checkpoint copies nothing. The undo data of each later entry shows what that entry has changed, so the checkpoint is the present state
+without those changes. (Only a state machine that is not a `LargeMachine` is copied whole.)
+
+    data that undoes the entries after it ---> note ---+
+    the present sessions and state machine ------------+---> read ---> pieces ---> Arrival ---> another replica's state
+
+Replicas with equal logs read equal pieces, so one replica can continue a transfer that another has begun.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+import msgspec
+
+from stretto.core.membership import Membership
+from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, Past, StateMachine, Undo, comparable, encode, refill_of
+from stretto.replication.messages import Configuration, StoredChunk
+from stretto.replication.rsm.sessions import SessionRecord, SessionTable, SessionUndo
+
+_GROUPS = 256
+"""The number of groups in which sessions are read, by the lowest bits of their names: sorting all at once takes too long."""
+
+_SESSION_BYTES = 64
+"""The bytes of an encoded session without its results, roughly."""
+
+_FAILED = FAILURE + encode((UNCOMPARED_FAILURE, "the operation has raised an exception, whose text is not known any more"))
+"""What a checkpoint has in place of a failure whose text may differ between replicas."""
+
+
+class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The header in the first piece: the time of the last entry, the log's operations and bytes so far, and the configuration.
+
+    `attempted`: the highest version that a configuration has asked for; it is not the active one if the upgrade failed. `membership`: the
+    members after the last change; None if there was none.
+    """
+
+    time_ns: int
+    operations: int
+    log_bytes: int
+    configuration: Configuration
+    attempted: int
+    membership: Membership | None = None
+
+
+class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A part of the state: some sessions, and then a piece of the state machine's state."""
+
+    head: Head | None
+    sessions: list[tuple[int, SessionRecord]]
+    machine: bytes
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_piece = msgspec.msgpack.Decoder(Piece).decode
+_decode_place = msgspec.msgpack.Decoder(tuple[Annotated[int, msgspec.Meta(ge=0, le=_GROUPS)], bytes]).decode
+
+
+class Cut(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A place in a checkpoint: a piece, and a byte offset into it, since one value may be larger than a message.
+
+    `room`: the size limit with which the piece was first read; another limit would give another piece.
+    """
+
+    piece: bytes
+    offset: Annotated[int, msgspec.Meta(ge=0)] = 0
+    room: Annotated[int, msgspec.Meta(ge=0)] = 0
+
+
+_decode_cut = msgspec.msgpack.Decoder(Cut).decode
+
+
+def as_record(chunk: StoredChunk) -> StoredChunk:
+    """The chunk for a disk or a backup, whose formats have no life."""
+    return StoredChunk(chunk.position, chunk.hash, chunk.outcome, chunk.place, chunk.following, chunk.checksum, chunk.data)
+
+
+class Checkpoint:
+    """The state at `position`. `hash`, `outcome`: the summary hash and the outcome digest there. `head`: see `Head`.
+
+    `sessions`: the table, at that moment and later; `machine`: the state machine at that moment.
+
+    `noted`: the last entry whose changes the checkpoint knows. `is_read`: whether all replicas read it as a whole.
+    """
+
+    __slots__ = ("_former_sessions", "_groups", "_last", "_machine", "_sessions", "hash", "head", "is_read", "noted", "outcome", "position")
+
+    def __init__(
+        self, position: int, summary: bytes, outcome: int, head: Head, sessions: SessionTable, machine: Past, *, is_read: bool
+    ) -> None:
+        self.position = self.noted = position
+        self.hash = summary
+        self.outcome = outcome
+        self.head = head
+        self.is_read = is_read
+        self._machine = machine
+        self._sessions = sessions
+        self._former_sessions: dict[int, SessionRecord] = {}
+        self._groups: list[list[tuple[int, SessionRecord]]] = []
+        self._last: tuple[Cut, bytes, bytes | None] | None = None  # a piece that has been returned only in part
+
+    def note(self, session: int, undo: SessionUndo, machine_undos: Sequence[Undo]) -> None:
+        """Note the undo data of the next entry, which belongs to `session`."""
+        self.noted += 1
+        for machine_undo in machine_undos:
+            self._machine.note(machine_undo)
+        replaced = [(session, undo)] if isinstance(undo, SessionRecord) else undo or ()
+        for name, record in replaced:
+            if record.position <= self.position:
+                self._former_sessions[name] = record
+
+    def forget(self, machine_undos: Sequence[Undo]) -> None:
+        """Forget the last noted entry, which is being rolled back."""
+        self.noted -= 1
+        for machine_undo in reversed(machine_undos):
+            self._machine.forget(machine_undo)
+
+    def read(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
+        """Return about `room` bytes, at most twice that, and the next place; see `stretto.core.state_machine.Past`.
+
+        All entries after the checkpoint must be noted.
+        """
+        cut = _decode_cut(place) if place else Cut(b"")
+        key = Cut(cut.piece, 0, cut.room if cut.offset else room)
+        if self._last is not None and self._last[0] == key:
+            _, piece, following = self._last
+        else:
+            content, following = self._read_piece(cut.piece, key.room)
+            if content is None:
+                return b"", place
+            piece = _encode(content)
+        end = cut.offset + 2 * room
+        if end < len(piece):
+            self._last = (key, piece, following)
+            return piece[cut.offset : end], _encode(Cut(cut.piece, end, key.room))
+        self._last = None
+        rest = piece[cut.offset :] or piece  # empty data would mean "not ready"; a reader beyond the end fails to decode this
+        return rest, None if following is None else _encode(Cut(following))
+
+    def _read_piece(self, place: bytes, room: int) -> tuple[Piece | None, bytes | None]:
+        if not self._groups:
+            self._group_sessions()
+        group, inner = _decode_place(place) if place else (0, b"")
+        head = None if place else self.head
+        sessions: list[tuple[int, SessionRecord]] = []
+        while group < _GROUPS:
+            if room <= 0:
+                return Piece(head, sessions, b""), _encode((group, b""))
+            if more := [(name, self._without_texts(record)) for name, record in self._groups[group]]:
+                room -= sum(_SESSION_BYTES + sum(map(len, record.results)) for _, record in more)
+                sessions += sorted(more)
+            group += 1
+        machine, following = self._machine.read(inner, max(room, 1))
+        if following == inner:
+            return None, place
+        return Piece(head, sessions, machine), None if following is None else _encode((group, following))
+
+    def _without_texts(self, record: SessionRecord) -> SessionRecord:
+        if all(comparable(result) is result for result in record.results):
+            return record
+        results = tuple(result if comparable(result) is result else _FAILED for result in record.results)
+        return msgspec.structs.replace(record, results=results)
+
+    def unread(self) -> Checkpoint:
+        """Return a copy of this checkpoint that has noted no later entry."""
+        machine = self._machine.unread()
+        return Checkpoint(self.position, self.hash, self.outcome, self.head, self._sessions, machine, is_read=self.is_read)
+
+    def free(self) -> bool:
+        """Free a part of the memory; see `stretto.core.state_machine.Past`."""
+        return self._machine.free()
+
+    def _group_sessions(self) -> None:
+        """Group the sessions as they were at the checkpoint. A session that was used since has a record with a later position."""
+        unchanged = {name: record for name, record in self._sessions.records.items() if record.position <= self.position}
+        self._groups = [[] for _ in range(_GROUPS)]
+        for name, record in (unchanged | self._former_sessions).items():
+            self._groups[name % _GROUPS].append((name, record))
+
+
+class Assembly:
+    """Joins the chunks into which a large piece was cut."""
+
+    def __init__(self) -> None:
+        self._begun = bytearray()
+
+    def add(self, data: bytes, following: bytes | None) -> Piece | None:
+        """Take the next bytes; `following`: the place after them. Returns the piece if it is whole. Raises msgspec.DecodeError."""
+        self._begun += data
+        if following is not None and _decode_cut(following).offset:
+            return None
+        whole, self._begun = self._begun, bytearray()
+        return _decode_piece(whole)
+
+
+class Arrival:
+    """A state that is being received, in the pieces of a checkpoint. `size`: the bytes received so far."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self.head: Head | None = None
+        self.sessions: list[tuple[int, SessionRecord]] = []
+        self.machine = refill_of(machine)
+        self.size = 0
+        self._assembly = Assembly()
+
+    def add(self, data: bytes, following: bytes | None) -> None:
+        """Take the next bytes; `following`: the place after them. Raises msgspec.DecodeError if they do not fit this service."""
+        self.size += len(data)
+        piece = self._assembly.add(data, following)
+        if piece is None:
+            return
+        self.head = piece.head or self.head
+        self.sessions += piece.sessions
+        if piece.machine:
+            self.machine.add(piece.machine)

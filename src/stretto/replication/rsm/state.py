@@ -1,0 +1,649 @@
+"""The replicated state: log, sessions and state machine. They change together: executing moves them forward, undoing moves them back.
+
+A configuration, which decides outcomes and is part of the state, changes by an entry of its own. That entry may change the whole state, so
+it is executed only when it is committed, and has no undo data. Nothing is appended until then, so a later entry shows that it is committed.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import itemgetter
+from typing import Any, cast
+
+import msgspec
+
+from stretto.core.config import Limits
+from stretto.core.membership import Membership
+from stretto.core.node import Message
+from stretto.core.state_machine import (
+    SKIPPED,
+    AlarmMachine,
+    Copy,
+    Interrupted,
+    LargeMachine,
+    PublishingMachine,
+    RestoredMachine,
+    StateMachine,
+    Undo,
+    VersionedMachine,
+    past_of,
+)
+from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Configuration, MadeEvents, Request, Results, StoredChunk
+from stretto.replication.records import Committed, Outcome, RolledBack
+from stretto.replication.rsm.checkpoint import Arrival, Checkpoint, Head, as_record
+from stretto.replication.rsm.checkpoint_policy import BYTES_PER_OPERATION, BYTES_PER_OPERATION_READ, LOG_BYTES, Checkpoints
+from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.config_entries import configuration_in
+from stretto.replication.rsm.effects import Effects
+from stretto.replication.rsm.execution import execute
+from stretto.replication.rsm.log import Log, hash_of_former
+from stretto.replication.rsm.sessions import SessionRecord, SessionTable, SessionUndo, session_name
+
+_FEW_ENTRIES = 16
+"""The number of entries that may always be executed before any of them is committed, however large their undo data."""
+
+TRIMMED_LOG_BYTES, TRIMMED_LOG_ENTRIES = 4 << 20, 4_096
+"""How much of the committed log `trim_log` keeps, so that a replica that lags a little needs no state transfer."""
+
+NEVER = 1 << 62
+"""A position that no log reaches."""
+
+
+def _of(part: str, name: str) -> Any:
+    """A property that forwards to an attribute of a part of the state, for programs that use the state without a replica."""
+    return property(lambda state: getattr(getattr(state, part), name), lambda state, value: setattr(getattr(state, part), name, value))
+
+
+class ReplicatedState:
+    """The state after executing the whole log. Entries after `committed` can be undone.
+
+    - `persist`: called with a record of every change, if it is set. `on_checkpoint`: called when a checkpoint that was taken here has been
+      committed.
+    - `time_ns`: the time that the last entry was executed at. It never goes back along the log, whatever clocks the clients have: an entry
+      with an earlier time is executed at the time of the one before, and an entry advances the time whatever its operation results in.
+    - `committed_in_view`: up to this position, this replica knows that the entries were committed in views that it has entered. (Fetched
+      entries may have been committed in later views.) So the log of every later view has them.
+    - `operations`: how many operations the log has had up to its last entry; an entry without any counts as one.
+    - `configuration`: the present one; it begins with version 1 and the given `max_sessions` and `max_result_bytes`. `is_sealed`: whether
+      the last entry is a configuration that is not committed yet.
+    - `rolled_back_from`: the highest position from which the log was rolled back. The entries may come back in the same call.
+    - `membership`: the members after the last change that is committed; None if there was none.
+    - `events`: the events of uncommitted entries, by position. `keeps_events`: whether they become news when they are committed. A program
+      that takes no news leaves it False; committed events are then dropped.
+    - `has_news`: whether the caller should `take_news`. It is set whenever there is news, and by the next commit after `watch`.
+    - `on_large_result(reference, result)`: called with each large result; the log has only references (`stretto.core.results`).
+    - `effects`: the entries' results and undo data. `checkpoints`: those taken here. `arrival`: the state that is being received.
+
+    Parameter `repeats`: whether the log may have a request twice, or after a later one of its session; it then has no result at that
+    position, and changes nothing.
+
+    Invariants: sessions and machine are the result of executing the entries 1 to `executed` in order;
+    `checkpoint` stands for the entries up to its position, which is committed; the log has all entries after the checkpoint before it, if
+    both are of one version.
+    """
+
+    # CPython's fast attribute access covers at most thirty attributes of an object; slots have no limit.
+    __slots__ = (
+        *("_due", "_is_large", "made_events", "_news", "_parameters", "_repeats", "agreement", "arrival", "attempted", "checkpoints"),
+        *("committed", "committed_in_view", "configuration", "effects", "events", "has_news", "is_sealed", "keeps_events", "life", "log"),
+        *("machine", "membership", "on_checkpoint", "on_large_result", "operations", "persist", "rolled_back_operations", "sessions"),
+        *("time_ns", "rolled_back_from"),
+    )
+
+    size, kept_after = _of("checkpoints", "size"), _of("checkpoints", "kept_after")
+    clock, longest_pause_ns = _of("checkpoints", "clock"), _of("checkpoints", "longest_pause_ns")
+    refused = _of("sessions", "refused")
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        max_sessions: int,
+        checkpoint_operations: int,
+        repeats: bool = False,
+        max_result_bytes: int = Limits().max_result_bytes,
+    ) -> None:
+        self.log = Log()
+        self.life = b""
+        self.sessions = SessionTable(max_sessions)
+        self.machine = machine
+        self.time_ns = 0
+        self.committed = self.committed_in_view = 0
+        self.rolled_back_operations = self.rolled_back_from = 0
+        self.persist: Callable[[Message], None] | None = None
+        self.on_checkpoint: Callable[[], None] | None = None
+        self.on_large_result: Callable[[bytes, bytes], None] | None = None
+        self.events: list[tuple[int, MadeEvents]] = []
+        self.keeps_events = self.has_news = False
+        self._news = News()
+        self._due = NEVER  # the first position whose commit calls `_settle`
+        self.made_events: list[tuple[str, bytes]] = machine.events if isinstance(machine, PublishingMachine) else []
+        self.configuration = Configuration(1, max_sessions, max_result_bytes=max_result_bytes)
+        self.attempted = 1
+        self.membership: Membership | None = None
+        self.is_sealed = False
+        self.arrival: Arrival | None = None
+        self._parameters = max_sessions, checkpoint_operations, repeats, max_result_bytes
+        self._repeats = repeats
+        self._is_large = not isinstance(past_of(machine), Copy)
+        bytes_per_operation = BYTES_PER_OPERATION if self._is_large else BYTES_PER_OPERATION_READ
+        self.effects = Effects(self.log)
+        self.checkpoints = Checkpoints(self.effects, checkpoint_operations, bytes_per_operation)
+        self.agreement = 0
+        self.operations = 0
+
+    @classmethod
+    def at_first(cls, machine: StateMachine, limits: Limits, repeats: bool = False) -> ReplicatedState:
+        """Return an empty state. If the machine has versions, the limits that decide outcomes come from the log, not from `limits`."""
+        decisive = Limits() if isinstance(machine, VersionedMachine) else limits
+        return cls(machine, decisive.max_sessions, limits.checkpoint_operations, repeats, decisive.max_result_bytes)
+
+    def begin_life(self, life: bytes) -> None:
+        """Set the cluster's life as the hash at position 0 of this empty log, so that logs of two lives have no hash in common."""
+        assert self.log.last == 0
+        self.life = life
+        self.log = Log(0, life)
+        self.effects = self.checkpoints.effects = Effects(self.log)
+
+    def pass_on(self, membership: Membership | None) -> None:
+        """Hand the committed state to the replica of the next epoch, which has these members. Release the readers of checkpoints."""
+        self.on_checkpoint = None
+        self.end_epoch(membership)
+        self.checkpoints.release_all()
+
+    def end_epoch(self, successor: Membership | None) -> None:
+        """End the epoch: keep the committed entries, and roll back the rest. `successor`: the next members.
+
+        A last entry that names these members counts as committed: otherwise there would be no next epoch.
+        """
+        if self.is_sealed and self.proposed_membership() == successor:
+            self.commit_up_to(self.log.last, in_view=False)
+        self.roll_back_to(self.committed)
+
+    def append(self, request: Request) -> Results | None:
+        """Append and execute a request. Returns the results; None if its client does not have this session, or the log has it already.
+
+        Raises Interrupted if the machine does; the request was not appended then.
+        """
+        log = self.log
+        log.append(request)
+        session = request.session
+        records = self.sessions.records
+        record = records.get(session)
+        time_ns = request.time_ns
+        if time_ns >= self.time_ns:
+            self.time_ns = time_ns
+        else:
+            self.effects.times[log.last] = time_ns = self.time_ns
+        undos: tuple[Undo, ...] = ()
+        session_undo: SessionUndo = None
+        results: Results | None = None
+        self.operations += len(request.operations) or 1
+        if self._repeats and self.sessions.has_executed(request):
+            pass
+        elif record is not None and record.opening.client == request.client:
+            assert request.number > record.number, "an operation stands in the log twice, or after a later one of its session"
+            try:
+                results, undos, large = execute(self.machine, request, time_ns, self.configuration)
+            except Interrupted:
+                self._take_back(request)
+                raise
+            if large and self.on_large_result is not None:
+                for reference, result in large:
+                    self.on_large_result(reference, result)
+            if self.made_events:
+                self.take_events()
+            records[session] = SessionRecord(request.number, log.last, results, record.opening)
+            session_undo = record
+        elif session == OPEN_SESSION:
+            results, session_undo = self.sessions.open(log.last, session_name(self.life, log.last_hash), request)
+        elif session == CONFIGURATION:
+            self.is_sealed = True
+            self._due = min(self._due, log.last)
+        else:
+            self.sessions.refuse(request, log.last)
+        effects = self.effects
+        effects.results.append(results)
+        effects.machine_undos.append(undos)
+        effects.session_undos.append(session_undo)
+        if self.persist is not None:
+            self.persist(request)
+        if (self.operations >= self.checkpoints.due_operations or log.size >= self.checkpoints.due_bytes) and not self.is_sealed:
+            self.take_checkpoint()
+        return results
+
+    def refused_at(self, request: Request) -> int | None:
+        """See `SessionTable`."""
+        return self.sessions.refused_at(request)
+
+    def lacks(self, request: Request) -> bool:
+        """See `SessionTable`."""
+        return self.sessions.lacks(request)
+
+    def take_events(self) -> None:
+        """Keep the events that the last entry has published."""
+        events = tuple((number, topic, value) for number, (topic, value) in enumerate(self.made_events))
+        self.made_events.clear()
+        self.events.append((self.log.last, events))
+        self._due = min(self._due, self.log.last)
+        self.has_news = True
+
+    def _take_back(self, request: Request) -> None:
+        """Remove the last entry, whose operations were interrupted and have changed nothing."""
+        self.effects.times.pop(self.log.last, None)
+        self.log.truncate(self.log.last - 1)
+        self.time_ns = self.time_at(self.log.last)
+        self.operations -= len(request.operations)
+
+    def append_all(self, requests: Sequence[Request]) -> None:
+        """Append and execute requests of the group's log. A request after a configuration shows that the configuration is committed."""
+        for request in requests:
+            if self.is_sealed:
+                self.commit_up_to(self.log.last, in_view=False)
+            self.append(request)
+
+    @property
+    def executed(self) -> int:
+        """The last position that has been executed: all of the log, except for a configuration that is not committed yet."""
+        return self.log.last - self.is_sealed
+
+    def proposed_membership(self) -> Membership | None:
+        """The members that the last entry names; None if it names none."""
+        wanted = configuration_in(self.log.entry_at(self.log.last)) if self.is_sealed else None
+        return None if wanted is None else wanted.membership
+
+    def _configure(self, former: int) -> None:
+        """Execute the configuration that is the last entry. It is committed, so this is not undone.
+
+        After an upgrade, even one that has failed, the checkpoint here replaces the earlier log, for all replicas and on disk: other code
+        may not execute it alike. `former`: the previous committed position; clients may still wait for the answers to later entries.
+        """
+        request = self.log.entry_at(self.log.last)
+        self.is_sealed = False
+        wanted = configuration_in(request)
+        if wanted is None:
+            return
+        machine, result, version = self.machine, b"", wanted.version
+        if isinstance(machine, VersionedMachine):
+            if version > machine.code_version:
+                self._news.newer_version = version
+                return
+            result = machine.change_version(max(version, machine.version), self.time_ns, request.entropy)
+            version = machine.version
+            if self.made_events:
+                self.take_events()
+                self._commit_events()
+        self._news.configured.append(result)
+        self.attempted = max(self.attempted, wanted.version)
+        is_upgrade = wanted.version > self.configuration.version
+        if is_upgrade:
+            self.checkpoints.note_upgrade(former)
+        self._set_configuration(msgspec.structs.replace(wanted, version=version, skipped=None, membership=None))
+        if wanted.membership is not None:
+            self.membership = wanted.membership
+        if wanted.skipped is not None:
+            self.sessions.skip(*wanted.skipped, self.log.last, (SKIPPED,))
+            self._news.skipped.append(wanted.skipped)
+        self.effects.results[-1] = (result,)
+        self.checkpoints.release_all()  # earlier checkpoints become unreadable, since a configuration has no undo data
+        was_to_be_read = self.checkpoint is not None and self.checkpoint.is_read  # and perhaps has not been yet
+        self.take_checkpoint(is_read=is_upgrade or was_to_be_read)
+
+    def _set_configuration(self, configuration: Configuration) -> None:
+        self.configuration = configuration
+        self.sessions.limit(configuration.max_sessions)
+        if isinstance(self.machine, AlarmMachine):
+            self.machine.set_memory_alarm(configuration.memory_alarm)
+
+    def time_at(self, position: int) -> int:
+        """See `Effects`."""
+        return self.effects.time_at(position)
+
+    def outcome_at(self, position: int) -> int:
+        """See `Effects`."""
+        return self.effects.outcome_at(position)
+
+    def agree(self, position: int) -> None:
+        """f+1 replicas, this one among them, have equal outcomes up to `position`."""
+        self.agreement = max(self.agreement, position)
+
+    @property
+    def agreed(self) -> int:
+        """The last committed position up to which f+1 replicas, this one among them, have equal outcomes."""
+        return min(self.agreement, self.committed)
+
+    def is_committed_as(self, position: int, summary: bytes) -> bool:
+        """Whether the log has everything up to `position`, which is known to be committed with that hash."""
+        return position <= self.committed or self.log.matches(position, summary)
+
+    def contradicts(self, base: int, base_hash: bytes, entries: Sequence[Request], position: int) -> bool:
+        """Whether a log with this hash at `base`, and these entries after it, lacks what ours has up to the committed `position`."""
+        assert position <= self.committed
+        return self.log.contradicts(base, base_hash, entries, position)
+
+    def results_at(self, position: int) -> Results | None:
+        """The results of the entry at a position of the log; None if its session was not in the table."""
+        return self.effects.results[position - self.log.start - 1]
+
+    def roll_back_to(self, position: int) -> list[Request]:
+        """Undo every operation after `position`, the last one first. Returns their requests in the order of the log."""
+        assert self.committed <= position <= self.log.last, f"cannot roll back to {position}: {self.committed} is committed"
+        self.rolled_back_from = max(self.rolled_back_from, self.log.last)
+        removed = self.log.entries(position + 1)
+        followed, effects = self.checkpoints.followed(), self.effects
+        for place in range(self.log.last, position, -1):
+            request = self.log.entry_at(place)
+            undos = effects.machine_undos.pop()
+            for undo in reversed(undos):
+                self.machine.undo(undo)
+            for checkpoint in followed:
+                checkpoint.forget(undos)
+            self.sessions.undo(request, effects.session_undos.pop())
+            self.operations -= len(request.operations) or 1
+            self.is_sealed = False
+        effects.truncate(position)
+        self.time_ns = effects.time_at(position)
+        self.log.truncate(position)
+        while self.events and self.events[-1][0] > position:
+            self.events.pop()
+        self.agreement = min(self.agreement, position)
+        self.rolled_back_operations += len(removed)
+        if removed and self.persist is not None:
+            self.persist(RolledBack(position))
+        self.checkpoints.roll_back_to(position, self.operations)
+        return removed
+
+    def affordable(self, count: int) -> int:
+        """How many of the next `count` entries to execute before any of them is committed, if they are like the last ones.
+
+        The limit keeps their undo data within about `LOG_BYTES`, even when a replica has a lot to catch up on.
+        """
+        if count <= _FEW_ENTRIES or not self._is_large:
+            return count
+        weight, undos = cast(LargeMachine, self.machine).weight, self.effects.machine_undos
+        recent = undos[max(self.checkpoints.without_undo - self.log.start, len(undos) - _FEW_ENTRIES, 0) :]
+        heaviest = max((sum(map(weight, each)) for each in recent), default=LOG_BYTES)
+        return min(count, max(_FEW_ENTRIES, LOG_BYTES // (heaviest + 1)))
+
+    def adopt(self, position: int, entries: Sequence[Request]) -> list[Request]:
+        """Make the log, which equals the group's up to `position`, continue with exactly `entries`.
+
+        Entries that match already stay. Returns the requests that were rolled back.
+        """
+        if position < self.log.start:  # all logs are equal up to the start
+            entries = entries[self.log.start - position :]
+            position = self.log.start
+        kept = self.log.matching_prefix(position, entries)
+        removed = self.roll_back_to(kept)
+        self.append_all(entries[kept - position :])
+        return removed
+
+    def commit_up_to(self, position: int, *, in_view: bool = True) -> None:
+        """Commit the entries up to `position`: they are not undone any more. `in_view`: see `committed_in_view`."""
+        assert self.committed <= position <= self.log.last
+        former = self.committed
+        if in_view:
+            self.committed_in_view = position
+        if position == former:
+            return
+        checkpoints, replaced = self.checkpoints, 0
+        if not self._is_large:
+            self.effects.machine_undos[former - self.log.start : position - self.log.start] = [()] * (position - former)
+        else:
+            undos = self.effects.machine_undos[-1]
+            if undos:  # estimate from one operation, a different one each time
+                weight = cast(LargeMachine, self.machine).weight(undos[position % len(undos)])
+                replaced = weight * len(undos) * (position - former)
+                checkpoints.replaced += replaced
+            if checkpoints.replaced >= checkpoints.most_replaced:
+                checkpoints.due_operations = self.operations + 1
+        self.committed = position
+        if self.persist is not None:
+            self.persist(Committed(position, self.committed_in_view))
+        if position >= self._due:
+            self._settle(former)
+        if self.persist is not None:  # a configuration has its result only now
+            self.persist(Outcome(self.outcome_at(position)))
+        if checkpoints.has_work:
+            self._relieve(former, replaced)
+
+    def _settle(self, former: int) -> None:
+        """Turn newly committed events, a configuration and checkpoints into news. The commit after `watch` also comes here."""
+        self.has_news = True
+        self._commit_events()
+        if self.is_sealed and self.committed == self.log.last:
+            self._configure(former)
+        if self.checkpoints.commit(self.committed, former):
+            self._news.checkpoint = True
+            if self.on_checkpoint is not None:
+                self.on_checkpoint()
+        waiting = [position for position, _ in self.events[:1]] + [checkpoint.position for checkpoint in self.checkpoints.uncommitted[:1]]
+        self._due = min([*waiting, self.log.last if self.is_sealed else NEVER])
+
+    def _commit_events(self) -> None:
+        count = bisect_right(self.events, self.committed, key=itemgetter(0))
+        if self.keeps_events:
+            self._news.events.extend(self.events[:count])
+        del self.events[:count]
+
+    def watch(self) -> None:
+        """Make the next commit set `has_news`."""
+        self._due = 0
+
+    def take_news(self) -> News:
+        """Return and clear the news since the last call."""
+        news, self._news, self.has_news = self._news, News(), False
+        return news
+
+    # Checkpoints
+
+    @property
+    def checkpoint(self) -> Checkpoint | None:
+        """The newest committed checkpoint."""
+        return self.checkpoints.newest
+
+    def checkpoint_at(self, position: int, summary: bytes) -> Checkpoint | None:
+        """See `Checkpoints.at`."""
+        return self.checkpoints.at(position, summary)
+
+    def read(self, who: Any, checkpoint: Checkpoint, place: bytes, room: int) -> StoredChunk | None:
+        """See `Checkpoints`."""
+        return self.checkpoints.read(who, checkpoint, place, room)
+
+    def release(self, who: Any) -> None:
+        """See `Checkpoints`."""
+        self.checkpoints.release(who)
+
+    def take_checkpoint(self, *, is_read: bool = False) -> None:
+        """Take a checkpoint at the end of the log. With `is_read`, it is read whole even if that is not due."""
+        began_ns = self.checkpoints.clock()
+        self.checkpoints.add(self._new_checkpoint(is_read=is_read or self.checkpoints.is_read_at(self.operations)), began_ns)
+        self._due = min(self._due, self.log.last)
+
+    def request_checkpoint(self, position: int) -> None:
+        """Take an extra checkpoint at the end of the log, unless one at this committed `position` or later exists or is about to."""
+        assert position <= self.committed
+        if self.is_sealed or max(self.checkpoint_positions(), default=0) >= position:  # a configuration takes one when it is committed
+            return
+        began_ns = self.checkpoints.clock()
+        self.checkpoints.add_extra(self._new_checkpoint(is_read=False), began_ns)
+        self._settle(self.committed)
+
+    def trim_log(self) -> None:
+        """Free memory early: drop old entries, and the undo data that keeps deleted values alive. Each call does a bounded part."""
+        if not self._is_large or self.arrival is not None:  # the checkpoint of any other machine is a copy
+            return
+        self.request_checkpoint(self.committed)
+        log, checkpoints = self.log, self.checkpoints
+        if checkpoints.newest is None:
+            return
+        scale = 1 + checkpoints.size // (32 * TRIMMED_LOG_BYTES)  # a larger state takes longer to transfer
+        first = max(log.start, self.committed - scale * TRIMMED_LOG_ENTRIES)
+        first += bisect_left(range(first, self.committed), log.size_at(self.committed) - scale * TRIMMED_LOG_BYTES, key=log.size_at)
+        checkpoints.allow_dropping(min(first, checkpoints.newest.position))
+        self._relieve(self.committed, LOG_BYTES)
+
+    def _new_checkpoint(self, *, is_read: bool) -> Checkpoint:
+        log = self.log
+        head = Head(self.time_ns, self.operations, log.size, self.configuration, self.attempted, self.membership)
+        return Checkpoint(log.last, log.last_hash, self.outcome_at(log.last), head, self.sessions, past_of(self.machine), is_read=is_read)
+
+    def _relieve(self, former: int, replaced: int) -> None:
+        """Drop some old entries and undo data: more than was committed since `former`, and more still if `replaced` is large."""
+        log = self.log
+        operations = sum(len(entry.operations) for entry in log.entries(max(former, log.start) + 1, self.committed))
+        undone, end = self.checkpoints.relieve(operations, replaced)
+        self.effects.drop_undos(undone)
+        if end > log.start:
+            self.effects.compact_to(end)
+
+    def receive(self, piece: StoredChunk, source: int | None = None) -> None:
+        """Take the next piece of another replica's checkpoint; a first piece starts anew. Raises msgspec.DecodeError if it is malformed.
+
+        `source` has no effect. Users' protocols may pass it.
+        """
+        if not piece.place or self.arrival is None:
+            self.arrival = Arrival(self.machine)
+        self.arrival.add(piece.data, piece.following)
+        if self.persist is not None and piece.following is not None:
+            self.persist(as_record(piece))
+
+    def install(self, last: StoredChunk) -> list[Request]:
+        """The last piece of a checkpoint after the committed position has been received: replace the state by it.
+
+        Returns the requests that were rolled back. Raises msgspec.DecodeError if the state machine does not accept the state.
+        """
+        arrival = self.arrival
+        assert last.position > self.committed
+        assert arrival is not None
+        assert arrival.head is not None
+        removed = self.roll_back_to(self.committed)
+        arrival.machine.finish()
+        if self.persist is not None:
+            self.persist(as_record(last))
+        self.arrival = None
+        self.sessions.restore(arrival.sessions)
+        self._begin_after(last.position, last.hash, last.outcome, arrival.head, arrival.size)
+        return removed
+
+    def _begin_after(self, position: int, summary: bytes, outcome: int, head: Head, size: int) -> None:
+        """Start an empty log after this position. The sessions and the machine already have the state there."""
+        if self.committed > 0 and head.attempted > self.attempted:
+            self.checkpoints.note_upgrade(position)
+        is_read = self.persist is not None and self.checkpoints.upgrade_written is None
+        self.attempted, self.membership = head.attempted, head.membership
+        self._set_configuration(head.configuration)
+        self.time_ns, self.operations = head.time_ns, head.operations
+        self.log = Log(position, summary, head.log_bytes)
+        self.committed = position
+        self.effects = Effects(self.log, head.time_ns, outcome)
+        checkpoint = Checkpoint(position, summary, outcome, head, self.sessions, past_of(self.machine), is_read=is_read)
+        self.checkpoints.begin(self.effects, checkpoint, size)
+        self._news.checkpoint |= is_read
+        self._news.installed = position
+        self._news.events.clear()
+        self.has_news = True
+
+    def begin_with(self, life: bytes, records: Iterable[Message]) -> None:
+        """Begin this life with the state in a former life's records. Position 1 stands for that state, which has no sessions.
+
+        Raises msgspec.DecodeError if the state machine does not accept the state, or if its code is older.
+        """
+        assert self.log.last == 0
+        sessions, operations, _, result_bytes = self._parameters
+        former = ReplicatedState(self.machine, sessions, operations, True, result_bytes)  # the log of another protocol may have repeats
+        former.begin_life(life)
+        for record in records:
+            former.replay(record)
+            if newer := former.take_news().newer_version:
+                raise msgspec.DecodeError(f"it is of version {newer} of the service, which this code does not know")
+        if isinstance(self.machine, RestoredMachine):
+            self.machine.restored(former.time_ns, int.from_bytes(self.life))
+        head = Head(former.time_ns, 1, 0, msgspec.structs.replace(former.configuration, memory_alarm=False), former.attempted)
+        self._begin_after(1, hash_of_former(self.life, former.log.last_hash), 0, head, former.checkpoints.size)
+        if self.persist is not None:
+            for piece in self.pieces():
+                self.persist(piece)
+
+    def pieces(self) -> Iterator[StoredChunk]:
+        """See `Checkpoints`."""
+        return self.checkpoints.pieces()
+
+    def records(self) -> list[Message]:
+        """The records that give this state when they are replayed. They may replace everything that was persisted before."""
+        return [*self.pieces(), *self.records_after(self.log.start if self.checkpoint is None else self.checkpoint.position)]
+
+    def final_records(self) -> list[Message]:
+        """Like `records`, with a checkpoint at the committed position. The state must not be used afterwards.
+
+        Uncommitted entries stay entries: they may have been answered, and may yet be rolled back.
+        """
+        uncommitted = self.records_after(self.committed)
+        self.persist = None  # the rollback only exposes the committed state, and must not reach the disk
+        self.checkpoints.release_all()
+        self.roll_back_to(self.committed)
+        self.request_checkpoint(self.committed)
+        return [*self.pieces(), *uncommitted]
+
+    def records_after(self, position: int) -> list[Message]:
+        """The records that follow a checkpoint at this position: the later entries, and the committed position."""
+        return [*self.log.entries(position + 1), Committed(self.committed, self.committed_in_view)]
+
+    def replay(self, record: Message) -> None:
+        """Redo the change that was persisted as `record`."""
+        if isinstance(record, Request):
+            self.append_all([record])
+        elif isinstance(record, RolledBack):
+            self.roll_back_to(record.position)
+        elif isinstance(record, Committed):
+            self.commit_up_to(record.position, in_view=False)
+            self.committed_in_view = record.in_view
+        elif not isinstance(record, Outcome):
+            assert isinstance(record, StoredChunk), f"no record of the state: {record}"
+            self.receive(record)
+            if record.following is None:
+                self.install(record)
+
+    # Reading
+
+    def numbers_at(self, position: int, requests: Sequence[Request], since: int) -> dict[tuple[int, int], int]:
+        """See `Effects`."""
+        return self.effects.numbers_at(self.sessions, self.life, position, requests, since)
+
+    def snapshot(self) -> Any:
+        """Sessions and machine after executing the log, as canonical plain data."""
+        return {
+            "sessions": self.sessions.snapshot(),
+            "machine": self.machine.snapshot(),
+            "time_ns": self.time_ns,
+            "configuration": [msgspec.to_builtins(self.configuration), self.attempted, self.is_sealed],
+            "membership": msgspec.to_builtins(self.membership),
+        }
+
+    def checkpoint_positions(self) -> list[int]:
+        """The positions of all checkpoints, the committed one first."""
+        return [checkpoint.position for checkpoint in (self.checkpoint, *self.checkpoints.uncommitted) if checkpoint is not None]
+
+    def replayed_on(self, machine: StateMachine) -> Any:
+        """The `snapshot` after executing this log on a fresh `machine`, from its checkpoint or from its start."""
+        other = ReplicatedState(machine, *self._parameters)
+        if self.life:
+            other.begin_life(self.life)
+        for record in self.records():
+            other.replay(record)
+        return other.snapshot()
+
+    def check_invariants(self) -> None:
+        """Check the invariants of the class."""
+        self.log.check_invariants()
+        self.sessions.check_invariants()
+        assert self.log.start <= self.committed <= self.log.last
+        assert self.committed_in_view <= self.committed
+        assert self.effects is self.checkpoints.effects
+        assert self.effects.log is self.log
+        self.effects.check_invariants()
+        assert self.checkpoint is None or self.log.start <= self.checkpoint.position <= self.committed
+        assert (self.checkpoints.due_operations > self.operations and self.checkpoints.due_bytes > self.log.size) or self.is_sealed
+        uncommitted = self.log.entry_at(self.log.last) if self.committed < self.log.last else None
+        assert self.is_sealed == (uncommitted is not None and uncommitted.session == CONFIGURATION)
+        assert self.time_ns == self.time_at(self.log.last)

@@ -1,0 +1,31 @@
+"""`stretto leader move`: the leader starts a view that another replica leads."""
+
+from __future__ import annotations
+
+from stretto.core.node import Address
+from stretto.core.roles import Role, role_of
+from stretto.replication.messages import HandOver, HandOverReply
+from stretto.replication.part import Part, Shared
+from stretto.replication.views.view_change import ViewChange
+
+
+class HandingOver(Part):
+    """The part of a leader that hands the lead to another replica at an operator's request."""
+
+    def __init__(self, shared: Shared, view_change: ViewChange) -> None:
+        super().__init__(shared)
+        self.view_change = view_change
+        self.handlers = {HandOver: self.on_hand_over}
+
+    def on_hand_over(self, source: Address, message: HandOver) -> None:
+        """Start the next view that the successor leads, or say why not."""
+        group, successor, reason = self.group, message.successor, ""
+        if role_of(source) is not Role.ADMIN:
+            reason = "the key that asks is not an admin's"
+        elif successor >= group.n:
+            reason = f"there is no replica {successor}"
+        elif successor in group.ended:
+            reason = f"the process of replica {successor} has ended"
+        elif successor != group.index:
+            self.view_change.start_led_by(successor, "an operator wants another leader")
+        self.port.send(source, HandOverReply(message.nonce, group.view, reason))

@@ -1,0 +1,207 @@
+"""Rest: a cluster without requests replaces its frequent signs of life by two exchanges a second.
+
+    leader ---Rest(position)---> followers        an offer, after a quiet time; a follower whose log is committed up to there rests
+    leader <--Rest(position)---- followers        the leader rests once all have answered that it still hears, and repeats the offer
+    any    ---Wake-------------> the others       after a request, a suspicion, a notice, or an offer or answer that did not come
+
+A resting replica handles every message as always. It only postpones its periodic timers. Silence during a rest never leads to a suspicion:
+it wakes the replica, which then gives the others the usual timeout. So a lost message costs a wake-up, and no change of the view.
+
+Followers rest before their leader does, so none misses its signs of life.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from stretto.core.node import Address, Busy, Ended, Message
+from stretto.replication.messages import DatedRequest, GetIncarnations, GetLog, GetWritten, Prepare, Query, Request, Rest, Suspect, Wake
+from stretto.replication.part import Part, Shared
+from stretto.replication.reads.queries import Queries
+from stretto.replication.views.failure_detector import FailureDetector
+
+QUIET_NS = 900_000_000
+"""The time without a request until the leader offers a rest, in nanoseconds."""
+OFFER_NS = 500_000_000
+"""The time between two offers, in nanoseconds."""
+PATIENCE_NS = 800_000_000
+"""The time without an offer after which a follower wakes, in nanoseconds."""
+_CHORES_NS = 1_900_000_000
+"""The least time between two rounds of `CHORES` during a rest, in nanoseconds."""
+_WAKES = 4
+"""The number of times that a follower tells its leader to wake. It would suspect a leader that goes on resting."""
+
+WATCHES = ("heartbeat", "sync", "leader", "path", "resolve", "watch")
+"""The periodic timers of a view, in all protocols. They wait until the rest is over."""
+CHORES = ("clock", "versions", "hearing", "written", "reclaim")
+"""The timers of the replicas' once-a-second reports and checks. During a rest they fire with an offer, and share its datagrams."""
+WAKING: tuple[type[Message], ...] = (Request, DatedRequest, Query, Prepare, GetLog, Suspect, Busy, Ended, GetIncarnations, GetWritten)
+"""The messages that end a rest. Anything else that changes the log ends it with the next offer."""
+
+
+class Resting(Part):
+    """The part of a replica that rests and wakes. `Group.rests` says whether it rests.
+
+    - `waking`: the types of messages that end a rest; a protocol may add its own.
+    - `postponed`: the timers that were due during the rest.
+    - `answered`: at the leader, the followers that have answered its last offer; `awaited`: those that must, for the rest to go on.
+    """
+
+    def __init__(self, shared: Shared, detector: FailureDetector, queries: Queries) -> None:
+        super().__init__(shared)
+        self.detector = detector
+        self.waking = WAKING
+        self.postponed: dict[str, None] = {}
+        self.answered: set[Address] = set()
+        self.awaited: set[Address] = set()
+        self._queries = queries
+        self._offers = False
+        self._wakes = 0  # how often a follower has yet to tell its leader to wake
+        self._work = 0, 0  # the last position and the number of queries, at the last look
+        self._worked_ns = self._began_ns = self._chores_ns = self.port.now_ns
+        self._timeout_ns = shared.config.timeouts.ns("leader_timeout")
+        self.handlers = {Rest: self.on_rest, Wake: self.on_wake}
+        self.timers = {"rest": self.on_timer}
+
+    def leave_view(self) -> None:
+        """See `Part`."""
+        self.postponed = {name: None for name in self.postponed if name in CHORES}
+        self._wakes = 0
+        self._end()
+
+    @property
+    def _is_idle(self) -> bool:
+        state = self.state
+        return self.group.accepting and state.committed == state.log.last and not self.shared.pending and self.port.room_bytes is None
+
+    # The leader's part
+
+    def look(self) -> None:
+        """Note whether there was work since the last look. After the quiet time, begin to make offers. A follower repeats its Wake."""
+        if not self.group.is_leader:
+            return self._wake_leader()
+        work = self.state.log.last, self._queries.answered
+        if work != self._work:
+            self._work, self._worked_ns = work, self.port.now_ns
+        elif not self._offers and self._is_quiet:
+            self._offers = True
+            self.port.set_timer("rest", self._timeout_ns // 12)
+        return None
+
+    @property
+    def _is_quiet(self) -> bool:
+        return self.port.now_ns - self._worked_ns >= QUIET_NS and self._work == (self.state.log.last, self._queries.answered)
+
+    def on_timer(self) -> None:
+        """As the leader, make the next offer, unless there is a reason to be awake. A follower wakes: no offer has come."""
+        group = self.group
+        if not (group.is_leader and self._is_idle and self._is_quiet) or self.detector.suspects:
+            return self.wake()
+        if not group.rests:
+            self.awaited = {peer for peer in group.peers if self.detector.heard_since(peer, self.port.now_ns - self._timeout_ns)}
+        elif not self.awaited <= self.answered or not all(part.may_rest_on() for part in self.shared.parts):
+            return self.wake()
+        self.answered = set()
+        self.port.set_timer("rest", OFFER_NS)
+        group.send_to_peers(Rest(group.incarnations, group.view, self.state.log.last))
+        return self._rest() if group.rests else self._rest_if_all_do()
+
+    def on_rest(self, source: Address, message: Rest) -> None:
+        """Count a follower's answer; or, as a follower, take the leader's offer."""
+        group = self.group
+        if message.position != self.state.log.last or not self._is_idle or group.leader in group.ended:
+            self.wake()
+        elif source == group.leader:
+            self._wakes = 0
+            self.detector.hear_leader()
+            self.port.send(source, Rest(group.incarnations, group.view, message.position))
+            self.port.set_timer("rest", PATIENCE_NS)
+            self._rest()
+        elif self._offers:
+            self.answered.add(source)
+            self._rest_if_all_do()
+
+    def _rest_if_all_do(self) -> None:
+        if not self.group.rests and self.awaited <= self.answered and len(self.answered) + 1 >= self.group.quorums.majority:
+            self._rest()
+
+    # Resting
+
+    def _rest(self) -> None:
+        """Begin or prolong the rest."""
+        now_ns = self.port.now_ns
+        if not self.group.rests:
+            self.group.rests, self._began_ns = True, now_ns
+        self.port.rest(True)
+        for part in self.shared.parts:
+            part.on_resting()
+        if now_ns - self._chores_ns >= _CHORES_NS:
+            self._chores_ns = now_ns
+            for name in filter(self.postponed.__contains__, CHORES):
+                self.port.set_timer(name, 0)
+
+    def postpones(self, name: str) -> bool:
+        """Whether a timer that fires during the rest has to wait. A postponed chore runs when it fires again."""
+        if name in CHORES and name in self.postponed:
+            del self.postponed[name]
+        elif name in CHORES or name in WATCHES:
+            self.postponed[name] = None
+        return name in self.postponed
+
+    # Waking
+
+    def on_message(self, message: Message) -> None:
+        """A message has come during the rest, and is about to be handled."""
+        if type(message) in self.waking:
+            self.wake()
+
+    def on_wake(self, source: Address, message: Wake) -> None:
+        """Another replica is awake. A leader passes that on."""
+        if self.group.is_leader:
+            self.wake()
+        else:
+            self._end()
+
+    def wake(self) -> None:
+        """End the rest, or the offers. A follower tells its leader, and a leader the followers that rest."""
+        group = self.group
+        for follower in sorted(self.answered | self.awaited if group.rests else self.answered):
+            self.port.send(follower, Wake(group.incarnations, group.view))
+        if group.rests and not group.is_leader:
+            self._wakes = _WAKES
+        self._end()
+        self._wake_leader()
+
+    def _wake_leader(self) -> None:
+        if self._wakes:
+            self._wakes -= 1
+            self.port.send(self.group.leader, Wake(self.group.incarnations, self.group.view))
+
+    def _end(self) -> None:
+        now_ns = self._worked_ns = self.port.now_ns
+        self._offers, self.answered, self.awaited = False, set(), set()
+        self.port.cancel_timer("rest")
+        if self.group.rests:
+            self.group.rests = False
+            self.port.rest(False)
+            for part in self.shared.parts:
+                part.on_woken(now_ns - self._began_ns)
+            for name in self.postponed:
+                self.port.set_timer(name, 0)
+            self.postponed = {}
+
+    # Watching
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`."""
+        return {"rests": self.group.rests}
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        now_ns = self.port.now_ns
+        leading = self.group.is_leader and [self._is_quiet, self._offers, sorted(self.answered), sorted(self.awaited)]
+        return [leading, self._wakes, self.group.rests and [list(self.postponed), now_ns - self._chores_ns >= _CHORES_NS]]
+
+    def check_invariants(self) -> None:
+        """See `Part`."""
+        assert self.group.rests or not self.postponed

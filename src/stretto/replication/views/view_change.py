@@ -1,0 +1,614 @@
+"""The view change: how a replica leaves its view, and how the next one starts.
+
+      all ---StartViewChange(view)---> all
+      each, after a majority's ---DoViewChange(log)---> leader of the view           merges f+1 logs
+      leader ---StartView(log)---> all ---ViewEntered---> leader                     with a majority, all of it is committed
+
+Source: Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.2; Ports et al., NSDI 2015, section 4.3, have the same
+messages. Each protocol merges logs in its own way; see `stretto.replication.views.merge`.
+
+A configuration entry is proposed only at the end of a StartView's log
+(`stretto.replication.reconfig.upgrade`). Such a view is *sealed*: nothing is appended until a
+majority has entered it and the configuration is committed.
+
+      leader ---StartView(log, configuration)---> all ---ViewEntered---> leader ---ViewBegins---> all
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from stretto.core.node import Address, Message
+from stretto.replication.group import ENTERED, Status
+from stretto.replication.messages import (
+    Commit,
+    Configuration,
+    DoViewChange,
+    GetStartView,
+    Recover,
+    Request,
+    StartView,
+    StartViewChange,
+    ViewBegins,
+    ViewEntered,
+)
+from stretto.replication.part import Part, Shared, Wish
+from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.divergence import OutcomeComparison
+from stretto.replication.recovery.startup import Startup
+from stretto.replication.recovery.state_transfer import StateTransfer
+from stretto.replication.rsm.config_entries import is_sealed
+from stretto.replication.rsm.log import EMPTY_HASH
+from stretto.replication.rto import Backoff, transfer_ns
+from stretto.replication.views.config_barrier import Sealing
+from stretto.replication.views.merge import admitted_incarnations, commit_base
+
+MAX_BACKOFF_DOUBLINGS = 6
+"""The number of times that the wait for a view doubles, as long as views follow each other and nothing is committed."""
+_MOST_DOUBLINGS = 3
+"""The number of times that the pause doubles before a message about the view is repeated. It stays short: a partition may have healed."""
+
+
+@dataclass(frozen=True)
+class ViewHooks:
+    """The callbacks from a view change to the protocol.
+
+    - `merge(votes)`: returns the entries after the commit base with which our view starts, from exactly f+1 votes.
+    - `matched()`: returns the position up to which our log is known to be that of the last view's leader.
+    - `placed(first, last)`: the view starts with these entries at these positions.
+    - `committed(first, last)`: we lead, and a majority has these entries.
+    - `awaits_configuration()`: whether the cluster lacks its first configuration. Then a view stays sealed, and the next one brings it.
+    """
+
+    merge: Callable[[Mapping[int, DoViewChange]], Sequence[Request]]
+    matched: Callable[[], int]
+    placed: Callable[[int, int], None]
+    committed: Callable[[int, int], None]
+    awaits_configuration: Callable[[], bool]
+
+
+class ViewChange(Part):
+    """The part of a replica that moves it from view to view.
+
+    - `start_view`: the StartView of the last view that we entered. `start_last`, `start_hash`: its last position, and our hash there.
+    - `entered`: at the leader, the members that have entered the view.
+    - `joined`, `vote`: in status VIEW_CHANGE, the members that have left the lower views, and our own DoViewChange.
+    - `votes`, `merging`: at the new leader, all DoViewChanges, and the f+1 that are merged.
+    - `installing`: a StartView that waits for committed entries to arrive.
+    - `attempts`: how many views in a row did not start, or ended before anything was committed since `committed_before`.
+    - `sealing`: the configuration with which a view's log is to end.
+    - `has_ended_last_epoch`: whether we led when the epoch before ended. If so, any other leader of the first view was silent then.
+
+    `entered` and `joined` map a member to the incarnation in which it spoke; see `Group.current_voters`.
+    """
+
+    def __init__(
+        self,
+        shared: Shared,
+        transfer: StateTransfer,
+        startup: Startup,
+        outcomes: OutcomeComparison,
+        forgetting: Forgetting,
+        hooks: ViewHooks,
+    ) -> None:
+        super().__init__(shared)
+        group, config = self.group, shared.config
+        self.pending = shared.pending
+        self.transfer = transfer
+        self.startup = startup
+        self.outcomes = outcomes
+        self.forgetting = forgetting
+        self.hooks = hooks
+        self.start_view = StartView(group.incarnations, group.view, 0, EMPTY_HASH, (), group.incarnations)
+        self.start_last, self.start_hash = 0, EMPTY_HASH
+        self.entered: dict[int, int] = {}
+        self.joined: dict[int, int] = {}
+        self.sealing = Sealing(shared)
+        self.vote: DoViewChange | None = None
+        self.votes: dict[int, DoViewChange] = {}
+        self.merging: dict[int, DoViewChange] | None = None
+        self.installing: StartView | None = None
+        self.attempts = self.committed_before = 0
+        self._is_leaderless = False  # whether the leader of our view has ended while we waited for the view to begin
+        self.reconciliations = self.view_changes = 0
+        self.has_ended_last_epoch = False
+        self._retransmit_ns = config.timeouts.ns("retransmit")
+        self._timeout_ns = config.timeouts.ns("view_change_timeout")
+        self._last_asked_ns = self.port.now_ns - self._retransmit_ns
+        self._offered_until_ns: dict[Address, int] = {}  # until when our StartView may be on its way to each replica
+        self._backoff = Backoff(self._retransmit_ns, _MOST_DOUBLINGS)
+        self.handlers = {
+            Recover: self.on_recover,
+            StartViewChange: self.on_start_view_change,
+            DoViewChange: self.on_do_view_change,
+            StartView: self.on_start_view,
+            GetStartView: self.offer_start_view,
+            ViewEntered: self.on_view_entered,
+            ViewBegins: self.on_view_begins,
+        }
+        self.timers = {"view_change": self.on_view_change_timer, "escalate": self.on_escalate_timer}
+
+    # Replicas that have fallen behind
+
+    def ask_for_start_view(self, source: Address, view: int) -> None:
+        """Ask a replica that is in a higher view for its StartView, at most once per retransmission interval."""
+        now = self.port.now_ns
+        if now - self._last_asked_ns >= self._retransmit_ns:
+            self._last_asked_ns = now
+            self.port.send(source, GetStartView(self.group.incarnations, view))
+
+    def offer_start_view(self, source: Address, _: GetStartView | None = None) -> None:
+        """Send our StartView to a replica that has fallen behind, and may have asked for it, if we have entered our view."""
+        if self.group.status in ENTERED:
+            if self.port.now_ns >= self._offered_until_ns.get(source, 0):  # each of its messages of an older view leads here
+                self.port.send(source, self.start_view)
+                self._note_offered([source])
+        else:
+            self.group.ignore("asks for a view that has not started")
+
+    def _note_offered(self, replicas: Sequence[Address]) -> None:
+        size = sum(len(operation) for request in self.start_view.entries for operation in request.operations)
+        if duration_ns := transfer_ns(size):
+            self._offered_until_ns |= dict.fromkeys(replicas, self.port.now_ns + 2 * duration_ns)
+
+    # Leaving a view: the part of every replica
+
+    def grant(self, wish: Wish) -> None:
+        """Start the view that a part wants, unless we have left the view in which it asked: the present view may not need the change."""
+        if wish.view != self.group.view:
+            return
+        if wish.configuration is not None:
+            self.configure(wish.configuration)
+        elif wish.leader is None:
+            self.start_next(wish.reason)
+        else:
+            self.start_led_by(wish.leader, wish.reason)
+
+    def start_next(self, reason: str) -> None:
+        """Start the next view of the same leader, unless that leader has lost its state or ended."""
+        self.start(self.group.view + self.group.n, reason)
+
+    def configure(self, configuration: Configuration) -> None:
+        """As the leader, start our next view with this configuration at the end of its log."""
+        self.sealing.wanted = (self.group.view + self.group.n, configuration)
+        self.start_next("configuration")
+
+    def suspect_leader(self) -> None:
+        """A majority suspects the leader: start a view with another one."""
+        self.start(self.group.view + 1, "leader suspected")
+
+    def start_led_by(self, leader: int, reason: str) -> None:
+        """Start the next view that this other member leads."""
+        self.start(self.group.view + ((leader - self.group.leader) % self.group.n or self.group.n), reason)
+
+    def start(self, view: int, reason: str) -> None:
+        """Leave the present view and try to start `view`, or the first after it whose leader has neither lost its state nor ended."""
+        while self._lost_state(view % self.group.n) or view % self.group.n in self.group.ended:
+            view += 1
+        assert view > self.group.view
+        self._start(view, reason)
+
+    def join(self, view: int) -> None:
+        """Try to start a higher view that another replica tries to start.
+
+        That replica believes the view's leader to be in service. Even if we do not, we join: otherwise two replicas could skip each other's
+        views for ever.
+        """
+        self._start(view, "joined")
+
+    def _start(self, view: int, reason: str) -> None:
+        group = self.group
+        if self.state.committed > self.committed_before:
+            self.committed_before = self.state.committed
+            self.attempts = 0
+        self.port.report("view change", view=view, reason=reason, committed=self.state.committed, last=self.state.log.last)
+        self._leave(view)
+        self.joined = {group.index: group.incarnation}
+        self._wait()
+        group.send_to_peers(StartViewChange(group.incarnations, view))
+        self._vote_with_majority()
+
+    def _leave(self, view: int) -> None:
+        """Go to status VIEW_CHANGE for a higher view. Work in progress ends, except a transfer, since committed entries do not change."""
+        group = self.group
+        group.change_view(view)
+        group.change_status(Status.VIEW_CHANGE)
+        for part in self.shared.parts:
+            part.leave_view()
+        self.joined = {}
+        self._is_leaderless = False
+        self.vote = None
+        self.votes = {}
+        self.merging = None
+        self.installing = None
+        self._repeat_later()
+        if self.port.durable:
+            self.port.persist(StartViewChange(group.incarnations, view))
+
+    def on_start_view_change(self, source: Address, message: StartViewChange) -> None:
+        """Count the members that have left the lower views."""
+        assert self.group.status is Status.VIEW_CHANGE
+        self.joined[source] = message.incarnations[source]
+        self._vote_with_majority()
+        self._skip_if_leaderless()
+
+    def on_ended(self, member: Address) -> None:
+        """See `Part`. A view that has not begun will not begin without its leader."""
+        if member == self.group.leader and self.group.status in (Status.VIEW_CHANGE, Status.SEALED) and self.group.successor is None:
+            self._is_leaderless = True
+            self._skip_if_leaderless()
+
+    def _skip_if_leaderless(self) -> None:
+        if self._is_leaderless and self._may_try_next():
+            self.start(self.group.view + 1, "its leader has ended")
+
+    def _may_try_next(self) -> bool:
+        """Whether a majority has left the lower views. If not, we may be cut off ourselves."""
+        return self.group.status is Status.SEALED or self.group.has_majority(self.joined)
+
+    def _vote_with_majority(self) -> None:
+        """Vote once a majority has left the lower views: then no operation can complete in them any more."""
+        group = self.group
+        if self.vote is not None or not group.has_majority(self.joined):
+            return
+        self.vote = self._make_vote()
+        if group.is_leader:
+            self.votes[group.index] = self.vote
+            self._merge_with_majority()
+        else:
+            self.port.send(group.leader, self.vote)
+
+    def _make_vote(self) -> DoViewChange:
+        group, log, committed = self.group, self.state.log, self.state.committed
+        entries, summary = tuple(log.entries(committed + 1)), log.hash_at(committed)
+        return DoViewChange(group.incarnations, group.view, group.last_normal_view, committed, summary, self.hooks.matched(), entries)
+
+    def on_view_change_timer(self) -> None:
+        """Send our StartViewChange and our vote again; in a sealed view, our StartView or our ViewEntered."""
+        group = self.group
+        self._repeat_later()
+        if group.status is Status.SEALED:
+            return self._say_entered()
+        group.send_to_peers(StartViewChange(group.incarnations, group.view))
+        if self.vote is not None and not group.is_leader:
+            self.port.send(group.leader, self.vote)
+        return None
+
+    def _repeat_later(self) -> None:
+        """Set the timer that retransmits our messages about the view."""
+        self.port.set_timer("view_change", self._backoff.after((self.group.view, self.group.status)) + self._vote_ns())
+
+    def _vote_ns(self) -> int:
+        """The time for transferring our uncommitted entries. It doubles with each view that has failed, in case the link is slower."""
+        log = self.state.log
+        return transfer_ns(log.size - log.size_at(self.state.committed)) << min(self.attempts, _MOST_DOUBLINGS)
+
+    def on_busy(self, source: Address) -> None:
+        """Restart the view's timeout: the view may be waiting for this busy member."""
+        if self.group.status in (Status.VIEW_CHANGE, Status.SEALED):
+            self._wait()
+
+    def _wait(self) -> None:
+        """Restart the view's timeout. It grows as long as views follow each other and nothing is committed."""
+        self.port.set_timer("escalate", self._patience_ns())
+
+    def _patience_ns(self) -> int:
+        return (self._timeout_ns << min(self.attempts, MAX_BACKOFF_DOUBLINGS)) + 2 * self._vote_ns()  # a vote, then the StartView
+
+    def on_escalate_timer(self) -> None:
+        """The view did not start in time. Try the next one, if we may.
+
+        If the timer is late, this replica was paused itself, so it waits again, and longer: on a machine that is paused again and again, a
+        short wait would always end late.
+        """
+        if self.port.late_ns > self._patience_ns() // 2:
+            self.attempts += 1
+            self._wait()
+        elif self._may_try_next():
+            self.attempts += 1
+            self.start(self.group.view + 1, "the view did not start")
+        else:
+            self._wait()
+
+    # Starting a view: its leader's part
+
+    def on_do_view_change(self, source: Address, message: DoViewChange) -> None:
+        """Count a vote for the view that we are to lead."""
+        assert self.group.is_leader
+        former = self.votes.get(source)
+        if former is None or former.incarnations[source] != message.incarnations[source]:
+            self.votes[source] = message
+        self.joined[source] = message.incarnations[source]
+        self._vote_with_majority()
+        self._merge_with_majority()
+
+    def _current_votes(self, votes: Mapping[int, DoViewChange]) -> list[int]:
+        return self.group.current_voters({voter: vote.incarnations[voter] for voter, vote in votes.items()})
+
+    def _merge_with_majority(self) -> None:
+        """Merge f+1 votes, our own included, once they have arrived."""
+        index = self.group.index
+        if self.group.view == self.group.first_view:
+            return  # an epoch's first view has a known log, and other members may be in it already
+        voters = self._current_votes(self.votes)
+        if len(voters) >= self.group.quorums.majority and self.merging is None:
+            # One voter must have the state with which the epoch began, so those that have it are chosen first.
+            others = sorted((voter for voter in voters if voter != index), key=lambda voter: (self._lacks_state(voter), voter))
+            chosen = [index, *others[: self.group.quorums.f]]
+            if not all(map(self._lacks_state, chosen)):
+                self.merging = {voter: self.votes[voter] for voter in chosen}
+                self._merge()
+
+    def _lacks_state(self, voter: int) -> bool:
+        return self.votes[voter].committed < self.group.begins_after
+
+    def _merge(self) -> None:
+        """Merge exactly f+1 logs, once we have all that is committed in any of them, and start the view with the result."""
+        group = self.group
+        assert self.merging is not None
+        assert len(self.merging) == group.quorums.majority
+        self.merging[group.index] = self._make_vote()  # committed entries may have come since the first time
+        if len(self._current_votes(self.merging)) < group.quorums.majority:
+            self.merging = None  # a voter lost its state while we fetched
+            return self._merge_with_majority()
+        voter, base, base_hash = commit_base(self.merging)
+        if not self.state.is_committed_as(base, base_hash):
+            return self.transfer.fetch(base, base_hash, voter)
+        self._commit(base)
+        merged, admitted = self.hooks.merge(self.merging), admitted_incarnations(self.merging)
+        entries = self.sealing.sealed(merged, base, base_hash, self.merging, self._current_votes(self.votes))
+        start_view = StartView(group.incarnations, group.view, base, base_hash, entries, admitted)
+        group.send_to_peers(start_view)
+        return self._enter(start_view)
+
+    def _commit(self, position: int) -> None:
+        """Commit up to a position that a vote or a StartView reports as committed, in any view."""
+        self.state.commit_up_to(max(position, self.state.committed), in_view=False)
+
+    def on_view_entered(self, source: Address, message: ViewEntered) -> None:
+        """A follower has entered the view."""
+        self.outcomes.note(source, message.incarnations[source], message.position, message.outcome)
+        self.note_entered(source, message.incarnations[source])
+        if is_sealed(self.start_view.entries) and self.start_last <= self.state.committed:
+            self.port.send(source, ViewBegins(self.group.incarnations, self.group.view))
+
+    def note_entered(self, member: int, incarnation: int) -> None:
+        """Once a majority has entered the view, the log with which it started is committed."""
+        group = self.group
+        assert group.is_leader
+        self.entered[member] = incarnation
+        if self.start_last > self.state.committed and group.has_majority(self.entered) and self.sealing.may_commit(self.entered):
+            first = self.state.committed + 1
+            if group.status is Status.SEALED:
+                group.send_to_peers(ViewBegins(group.incarnations, group.view))
+                self._unseal()
+                if group.successor is not None:
+                    return
+            assert group.accepting
+            self.state.commit_up_to(max(self.start_last, self.state.committed))
+            group.send_to_peers(
+                Commit(group.incarnations, group.view, self.start_last, self.start_hash, self.outcomes.agreed_outcome(self.start_last))
+            )
+            self.hooks.committed(first, self.start_last)
+
+    def on_view_begins(self, source: Address, message: ViewBegins) -> None:
+        """A majority has entered the sealed view that we are in."""
+        if self.state.is_sealed:
+            self._unseal()
+        else:
+            self.group.ignore("a view that waits for no configuration")
+
+    def _unseal(self) -> None:
+        """The log with which the sealed view started is committed: execute the configuration, and begin the view, or end the epoch."""
+        first = self.state.committed + 1
+        self.state.commit_up_to(self.start_last)
+        if self.group.successor is not None:
+            return self._rest()
+        self.group.change_status(Status.NORMAL)
+        return self._work(first)
+
+    def _rest(self) -> None:
+        """Cancel the view change's timers: the epoch is over, and we only answer questions from now on."""
+        for name in ("view_change", "escalate"):
+            self.port.cancel_timer(name)
+
+    # Entering a view
+
+    def on_start_view(self, source: Address, message: StartView) -> None:
+        """Take over the log with which the view starts. First fetch the committed entries before it that we lack."""
+        group = self.group
+        if self.forgetting.refuses(message.commit_base, message.commit_base_hash, message.entries):
+            return group.ignore("a view without what is committed here")
+        if not group.in_service:
+            if not group.is_among(message.admitted_incarnations):
+                return group.ignore("a view whose voters did not all know of our loss")
+            group.change_view(message.view)
+            self.startup.install(message.view)
+        elif message.view > group.view:
+            self._leave(message.view)
+        self.port.cancel_timer("escalate")  # the view has started: do not start another only because we are slow to enter it
+        self.installing = message
+        return self._install(message, source)
+
+    def _install(self, start_view: StartView, source: Address) -> None:
+        base, base_hash = start_view.commit_base, start_view.commit_base_hash
+        if self.forgetting.refuses(base, base_hash, start_view.entries):
+            self.installing = None
+            self.group.ignore("a view without what is committed here")
+        elif self.state.is_committed_as(base, base_hash):
+            self._commit(base)
+            self._enter(start_view)
+        else:
+            self.transfer.fetch(base, base_hash, source)
+
+    def go_on(self, source: Address) -> None:
+        """Continue the installation or the merge that waited for fetched entries, if there still is one."""
+        if self.installing is not None and (self.group.in_service or self.group.is_among(self.installing.admitted_incarnations)):
+            self._install(self.installing, source)
+        elif self.merging is not None:
+            self._merge()
+
+    def _enter(self, start_view: StartView) -> None:
+        """Enter the view with its log. Then answer waiting clients, and append our own other entries and the pending requests."""
+        group = self.group
+        self.transfer.end()
+        self.transfer.adopt(start_view.commit_base, start_view.entries)
+        self.pending.forget_superseded()
+        if group.in_service:
+            self.view_changes += group.leader != group.last_normal_view % group.n
+            self.reconciliations += 1
+        self.start_view = start_view
+        self._note_offered(group.peers)  # by the leader
+        self.sealing.remember(start_view)
+        self.votes = {}
+        self.merging = None
+        self.installing = None
+        for part in self.shared.parts:
+            part.on_log_adopted()
+        if self.port.durable:
+            self.port.persist(start_view)
+        self._begin()
+        if group.quorums.majority == 1:
+            self.note_entered(group.index, group.incarnation)
+
+    def _begin(self) -> None:
+        """We are in the view, and our log is the one with which it starts. Begin its normal operation, unless it is sealed."""
+        group, log, start_view = self.group, self.state.log, self.start_view
+        sealed = self.state.is_sealed or group.successor is not None or self.hooks.awaits_configuration()
+        self.startup.end()
+        group.enter_view(sealed=sealed)
+        self.start_last = max(self.state.committed, start_view.commit_base + len(start_view.entries))
+        self.start_hash = log.hash_at(self.start_last)
+        self.entered = {group.index: group.incarnation}
+        self.sealing.note_start(start_view.incarnations[group.leader])
+        self.port.report("view entered", view=group.view, leader=group.leader, commit_base=start_view.commit_base, last=log.last)
+        if group.successor is not None:
+            self._rest()
+        elif sealed:
+            self._repeat_later()
+            self._wait()
+        if not group.is_leader:
+            self._say_entered()
+        for part in self.shared.parts:
+            part.enter_view()
+        if not sealed:
+            self._work(max(start_view.commit_base, self.state.committed) + 1)
+
+    def _say_entered(self) -> None:
+        """A follower tells the leader that it has entered the view. The leader of a sealed view reminds the others of it."""
+        group, state = self.group, self.state
+        if group.is_leader:
+            group.send_to_peers(self.start_view)
+        else:
+            position = min(self.start_last, state.executed)
+            self.port.send(group.leader, ViewEntered(group.incarnations, group.view, position, state.outcome_at(position)))
+
+    def _work(self, first: int) -> None:
+        """Begin the view's normal operation. The clients of the entries from position `first` on, and pending ones, have waited for it."""
+        for name in ("view_change", "escalate"):
+            self.port.cancel_timer(name)
+        for part in self.shared.parts:
+            part.begin_view()
+        self.hooks.placed(first, self.start_last)
+        self.pending.accept_all()
+
+    # Coming into service
+
+    def enter_first(self) -> None:
+        """All members start for the first time, or an epoch begins: enter the first view. It admits only the first incarnations."""
+        group = self.group
+        base = self.state.committed  # 0, or the position at which a backup or an epoch begins
+        self.start_view = StartView(group.incarnations, group.view, base, self.state.log.hash_at(base), (), group.first)
+        if self.port.durable:
+            self.port.persist(self.start_view)
+        self._begin()
+        if self.has_ended_last_epoch and not group.is_leader:
+            self.start(group.view + (group.index - group.leader) % group.n, "the leader was silent when the epoch before ended")
+
+    def enter_late(self) -> None:
+        """Join an epoch whose initial state we lack: count its first view as entered, as all members do, and start a view change.
+
+        We have forgotten no promise of this epoch, so our votes count. They only say nothing about its log.
+        """
+        group = self.group
+        view = group.view  # later than the first view, if we left that before a restart
+        group.restore_view(group.first_view, was_entered=True)
+        self._start(view, "the state is missing")
+
+    def replay(self, record: Message) -> None:
+        """See `Part`. Restore the view that an earlier start entered, or tried to enter."""
+        if isinstance(record, StartViewChange):
+            self.group.restore_view(record.view, was_entered=False)
+        elif isinstance(record, StartView) and record.commit_base >= self.group.begins_after:  # earlier releases stored others too
+            self.start_view = record
+            self.sealing.remember(record)
+            self.group.restore_view(record.view, was_entered=True)
+
+    def records(self) -> list[Message]:
+        """See `Part`. After `enter_late`, `start_view` lacks the epoch's state, and a restart must not serve with it."""
+        group = self.group
+        entered = [*self.sealing.ends_before(self.start_view), self.start_view] if self.start_view.commit_base >= group.begins_after else []
+        return [*entered, StartViewChange(group.incarnations, group.view)] if group.in_service else []
+
+    @property
+    def has_entered(self) -> bool:
+        """Whether an earlier start of this replica has entered a view."""
+        return self.group.last_normal_view >= 0
+
+    def resume(self) -> None:
+        """Continue in the view that was persisted last, or try to enter it."""
+        group = self.group
+        if group.view > group.last_normal_view:
+            self._start(group.view, "started again")
+        else:
+            self._begin()
+
+    def _lost_state(self, member: int) -> bool:
+        """Whether another member is known in an incarnation that our view does not admit. It has lost its state: it cannot lead or vote.
+
+        False for this replica: it knows its promises, even if it had to take a new incarnation.
+        """
+        return member != self.group.index and self.group.incarnations[member] != self.start_view.admitted_incarnations[member]
+
+    def on_recover(self, source: Address, message: Recover) -> None:
+        """Let a replica take part again, with the log of a view whose voters all knew of its loss. If need be, start such a view."""
+        if self._lost_state(source):
+            self.start_next(f"replica {source} recovers")
+        elif message.view < self.group.view:
+            self.port.send(source, self.start_view)
+        else:
+            self.group.ignore("installs this view already")
+
+    # Watching
+
+    def metrics(self) -> dict[str, Any]:
+        """See `Part`."""
+        return {"reconciliations": self.reconciliations, "view_changes": self.view_changes}
+
+    def snapshot(self) -> Any:
+        """See `Part`."""
+        return {
+            "may_ask": self.port.now_ns - self._last_asked_ns >= self._retransmit_ns,
+            "start_view": [self.start_view, self.start_last, self.start_hash],
+            "sets": [sorted(spoken.items()) for spoken in (self.entered, self.joined, self.sealing.ending[1])],
+            "votes": [self.vote, sorted(self.votes.items()), self.merging and sorted(self.merging.items())],
+            "installing": self.installing,
+            "attempts": [self.attempts, self.committed_before, self._is_leaderless],
+            "sealing": [self.sealing.wanted, *self.sealing.ends.values()],
+        }
+
+    def check_invariants(self) -> None:
+        """See `Part`."""
+        group = self.group
+        assert group.last_normal_view <= group.view
+        assert self.start_view.view == group.last_normal_view or not group.in_service
+        if group.status in ENTERED:
+            assert group.last_normal_view == group.view
+            assert self.state.committed >= group.begins_after
+            assert self.start_last <= self.state.committed or self.state.log.matches(self.start_last, self.start_hash)
+            assert not self.votes
+            assert self.installing is None
+        else:
+            assert not self.votes or group.is_leader

@@ -1,0 +1,89 @@
+"""The last epoch that a replica has heard of: a small file beside its data, so that one start line serves in all epochs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from zlib import crc32
+
+import msgspec
+
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ConfigurationError
+from stretto.core.membership import Membership, Place
+from stretto.moved import names_of
+from stretto.runtime.datadir.files import DirectoryFiles
+
+EPOCH = "epoch"
+"""The name of the file."""
+_CHECKSUM = b',"crc32":'
+"""The last key of the file. Its value covers all bytes before it. Earlier releases neither write nor read it."""
+_MOST_FIRST_MEMBERS = 255
+"""The most members with which a cluster may have begun."""
+
+
+class LastEpoch(msgspec.Struct, frozen=True):
+    """What the file says: the members, and the incarnation in which the replica left the epoch before.
+
+    `owner`: the cluster digest and replica index with which the directory's data was first marked; None without data. `place`: the
+    replica's own address, as `membership` has it.
+    """
+
+    membership: Membership
+    incarnation: int
+    owner: tuple[bytes, int] | None = None
+    place: Place | None = None
+
+    def check_dispensable(self, place: Place, life: str, directory: Path | None) -> None:
+        """Raise ConfigurationError if the replica at `place` would join this `life` over the data of a member of another."""
+        host, port = self.place or place
+        if life not in ("", self.membership.life.hex()) and (host, port) in self.membership.replicas:
+            reason = f"has the data of the member {host}:{port} of another cluster of this name, or from before a restore"
+            raise ConfigurationError(f"{reason}; name another directory, or move this one away", file=directory)
+
+    def content(self) -> bytes:
+        """The bytes of the file."""
+        return _with_checksum(msgspec.json.encode(self).removesuffix(b"}"))
+
+
+def _with_checksum(fields: bytes) -> bytes:
+    return b"%s%s%d}\n" % (fields, _CHECKSUM, crc32(fields))
+
+
+def read_epoch(directory: Path) -> LastEpoch | None:
+    """What the file in `directory` says; None if there is none. Raises ConfigurationError if it is damaged."""
+    file = directory / EPOCH
+    try:
+        content = file.read_bytes()
+        fields, has_checksum, _ = content.rpartition(_CHECKSUM)
+        if has_checksum and content != _with_checksum(fields):
+            raise msgspec.DecodeError("its checksum is wrong")
+        return msgspec.json.decode(content, type=LastEpoch)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise ConfigurationError(f"cannot be read: {error.strerror}", file=file) from None
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        reason = f"is damaged ({error}); if a majority of the members serves, move the whole directory away, and this one recovers"
+        raise ConfigurationError(reason, file=file) from None
+
+
+def write_epoch(files: DirectoryFiles, epoch: LastEpoch) -> None:
+    """Write the file, durably. Raises StorageFailure."""
+    files.replace(EPOCH, [epoch.content()])
+
+
+def check_same_cluster(config: ClusterConfig) -> None:
+    """Raise ConfigurationError unless the cluster of a later epoch began with this name, protocol and service.
+
+    Data and messages of such an epoch carry the digest of the first configuration, whatever the file says now.
+    """
+    firsts = (
+        msgspec.structs.replace(config, epoch=None, service=service, replicas=config.replicas[:1] * n)
+        for n in range(1, _MOST_FIRST_MEMBERS + 1)
+        for service in names_of(config.service)
+    )
+    if config.epoch is not None and all(first.digest() != config.cluster_digest() for first in firsts):
+        raise ConfigurationError(
+            "the table [epoch], or the data directory, is of a cluster with another name, protocol or service than"
+            f" {config.name!r}, {config.protocol} and {config.service}; use that cluster's file"
+        )

@@ -1,0 +1,381 @@
+"""The data directory of a replica: the interfaces of `stretto.storage.files` on a real file system."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from io import FileIO
+from pathlib import Path
+from threading import Lock
+from time import monotonic_ns, sleep
+from typing import Any, TypeVar
+
+from stretto.core.errors import ConfigurationError
+from stretto.runtime.datadir.ballast import NO_ROOM, Ballast
+from stretto.runtime.system.histogram import Histogram
+from stretto.runtime.system.permissions import PRIVATE_DIRECTORY, open_private
+from stretto.storage.contents import generation_of, is_data_file
+from stretto.storage.files import NoRoom, StorageFailure
+from stretto.storage.format import CHECKPOINT, SEGMENT
+
+_T = TypeVar("_T")
+_ENTRY_BYTES = 4_096
+"""The room that an entry of the directory may need, in bytes."""
+_SPARES = 4
+"""The number of spare descriptors kept for opening files: a new segment, a checkpoint, and their replacements."""
+_FILES_PATIENCE_NS = 30_000_000_000
+"""The longest wait until a file can be opened, in nanoseconds. Then the replica ends, which frees its files."""
+_FILES_AGAIN_S = 0.02
+"""The time between two attempts during that wait, in seconds."""
+_UNFINISHED = ".unfinished"
+"""The suffix of a file that is being written."""
+_REMEMBERED_SYNCS = 1_024
+"""The number of recent syncs whose durations the percentiles cover."""
+
+
+class ReadOnlyDirectory:
+    """Reads the files of `directory`, also while a replica uses it. Raises ConfigurationError if it does not exist."""
+
+    def __init__(self, directory: Path) -> None:
+        if not directory.is_dir():
+            raise ConfigurationError("there is no such directory", file=directory)
+        self.place = str(directory)
+        self._directory = directory
+
+    def names(self) -> list[str]:
+        """See `ReadableFiles`."""
+        with self._failing("cannot be listed"):
+            return [name for name in self._with_file(self._list) if not name.endswith(_UNFINISHED)]
+
+    def read(self, name: str) -> bytes:
+        """See `ReadableFiles`."""
+        with self._failing("cannot be read", name), suppress(FileNotFoundError), self._with_file(partial(self._file, name, "rb")) as file:
+            return file.read()
+        raise FileNotFoundError(self._directory / name)
+
+    def _list(self) -> list[str]:
+        descriptor = self._opener(".", os.O_RDONLY | os.O_DIRECTORY)  # not a shared one: threads would share its position
+        try:
+            return os.listdir(descriptor)
+        finally:
+            os.close(descriptor)
+
+    def _file(self, name: str, mode: str) -> FileIO:
+        return FileIO(name, mode, opener=self._opener)
+
+    def _opener(self, name: str, flags: int) -> int:
+        """Open a file of the directory, and return its descriptor."""
+        return os.open(self._directory / name, flags)
+
+    def _with_file(self, opening: Callable[[], _T]) -> _T:
+        """Call `opening`, which opens one file, and return its result."""
+        return opening()
+
+    @contextmanager
+    def _failing(self, what: str, name: str = "") -> Iterator[None]:
+        """Turn an OSError into a StorageFailure that says what could not be done."""
+        try:
+            yield
+        except OSError as error:
+            raise StorageFailure(f"{self._directory / name} {what}: {error.strerror}") from None
+
+
+def _make(directory: Path) -> None:
+    """Make the directory and its parents durably, so that they exist after a power failure."""
+    missing = [place for place in (directory, *directory.parents) if not place.exists()]
+    for made in reversed(missing):
+        made.mkdir(PRIVATE_DIRECTORY, exist_ok=True)
+        with ExitStack() as opened:
+            os.fsync(_opened_directory(made.parent, opened))
+
+
+def _opened_directory(directory: Path, opened: ExitStack) -> int:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    opened.callback(os.close, descriptor)
+    return descriptor
+
+
+def is_in_use(directory: Path) -> bool:
+    """Whether a running replica has its data in this directory."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(descriptor)
+    return False
+
+
+class DirectoryFiles(ReadOnlyDirectory):
+    """The files of `directory`, which is made if needed. This process has exclusive use of it until `close`.
+
+    Files are reached through the directory's descriptor, so it stays in use if it is renamed, until another directory takes its place.
+    If it is deleted, it is made again.
+
+    `ballast` releases room for writes when the disk is full.
+
+    Raises ConfigurationError if the directory cannot be made or opened, or if another process uses it.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.fsyncs = self.bytes_written = 0
+        self.last_sync_ns = 0
+        """How long the last `sync` took."""
+        self._synced_ns = 0  # when that began
+        self._counting, self._making = Lock(), Lock()
+        self._sync_ns: deque[int] = deque(maxlen=_REMEMBERED_SYNCS)
+        self._sync_times = Histogram()
+        self._appended: dict[str, int] = {}
+        self._sizes: dict[str, int] = {}  # the files that this process has written and that a start needs
+        self._spares: list[int] = []
+        try:
+            _make(directory)
+            absolute = directory.absolute()  # the working directory may be moved too; its parents may be closed to this user
+            self._absolute = absolute if os.path.exists(absolute) else directory
+            self._descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+        except OSError as error:
+            raise ConfigurationError(f"cannot be used for the replica's data: {error.strerror}", file=directory) from None
+        super().__init__(directory)
+        try:
+            self._take()
+        except BaseException:
+            self.close()
+            raise
+
+    def _take(self) -> None:
+        """Lock the directory, remove unfinished files, and make the directory entries of an earlier process durable."""
+        try:
+            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise ConfigurationError("is in use by another replica process", file=self._directory) from None
+        with self._failing("cannot be cleared of what was left unfinished"):
+            for unfinished in self._directory.glob("*" + _UNFINISHED):
+                unfinished.unlink()
+        self._fsync(self._descriptor, self.place)
+        self.ballast = Ballast(self._directory, self._descriptor)
+        self._keep_spares()
+
+    def _opener(self, name: str, flags: int) -> int:
+        return open_private(name, flags, dir_fd=self._descriptor)
+
+    def _keep_spares(self) -> None:
+        """Keep some descriptors for files that must be opened when the process, or the system, has too many open."""
+        with suppress(OSError):
+            while len(self._spares) < _SPARES:
+                self._spares.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
+
+    def _with_file(self, opening: Callable[[], _T]) -> _T:
+        """See ReadOnlyDirectory. At the limit of open files, a spare descriptor is closed to make room.
+
+        Another thread may take that room first. When no such descriptor is left, this waits until files can be opened again.
+        """
+        deadline_ns = monotonic_ns() + _FILES_PATIENCE_NS
+        try:
+            while True:
+                try:
+                    return opening()
+                except OSError as error:
+                    if error.errno not in (errno.EMFILE, errno.ENFILE) or monotonic_ns() > deadline_ns:
+                        raise
+                try:
+                    os.close(self._spares.pop())
+                except IndexError:
+                    sleep(_FILES_AGAIN_S)
+        finally:
+            self._keep_spares()
+
+    def close(self) -> None:
+        """Unlock the directory."""
+        for descriptor in (*self._appended.values(), *self._spares, self._descriptor):
+            os.close(descriptor)
+        self._appended.clear()
+        self._spares.clear()
+
+    def append(self, name: str, data: bytes | bytearray) -> None:
+        """See `Files`."""
+        with self._failing("cannot be written", name):
+            self._write(self._open(name), data)
+        self._sizes[name] = self._sizes.get(name, 0) + len(data)
+        self.ballast.grow(len(data))
+        self.ballast.waits = False
+
+    def sync(self, name: str) -> None:
+        """See `Files`."""
+        began_ns = monotonic_ns()
+        with self._failing("cannot be synced", name):
+            os.fdatasync(self._open(name))
+            self._reclaim(name)
+        self.last_sync_ns, self._synced_ns = monotonic_ns() - began_ns, began_ns
+        self._sync_ns.append(self.last_sync_ns)
+        self._sync_times.add(self.last_sync_ns)
+        self._count(fsyncs=1)
+        if self._is_displaced():
+            raise StorageFailure(
+                f"{self.place} was moved while the replica ran, and another directory has its place. The moved one has the newest data:"
+                " move it back, or name it in --data"
+            )
+
+    def _reclaim(self, name: str) -> None:
+        """Write an open file again if another one has its name: a copy, perhaps, which a start would take without the latest writes."""
+        try:
+            named = os.stat(name, dir_fd=self._descriptor)
+        except OSError:  # see `lost`
+            return
+        if not os.path.samestat(named, os.fstat(self._appended[name])):
+            with FileIO(self._appended.pop(name)) as own:
+                own.seek(0)
+                self.replace(name, [own.read()])
+
+    def _is_displaced(self) -> bool:
+        """Whether the directory still exists, but a start would take another one: a copy, perhaps, which gets no further writes."""
+        try:
+            with self._making:
+                own = os.fstat(self._descriptor)
+                return own.st_nlink > 0 and not os.path.samestat(os.stat(self._absolute), own)
+        except OSError:
+            return False
+
+    def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
+        """See `Files`."""
+        unfinished, spare = name + _UNFINISHED, not isinstance(chunks, Sequence)
+        self._exists()
+        try:
+            with (
+                self._failing("cannot be written", name),
+                self._with_room(partial(self._with_file, partial(self._file, unfinished, "wb")), _ENTRY_BYTES, spare) as file,
+            ):
+                for chunk in chunks:
+                    self._write(file.fileno(), chunk, spare)
+                self._fsync(file.fileno(), name)
+                size = file.tell()
+        except StorageFailure as failure:
+            with suppress(OSError):
+                if isinstance(failure, NoRoom):
+                    failure.written_bytes = os.stat(unfinished, dir_fd=self._descriptor).st_size
+                os.unlink(unfinished, dir_fd=self._descriptor)
+            raise
+        with self._failing("cannot be put in its place", name):
+            self._with_room(partial(os.rename, unfinished, name, src_dir_fd=self._descriptor, dst_dir_fd=self._descriptor), _ENTRY_BYTES)
+        if not spare:
+            self.ballast.waits = False
+        self._fsync(self._descriptor, self.place)
+        self.watch(name, size)
+        if generation_of(name, SEGMENT):  # once it is open, a write succeeds even if another program has deleted it
+            with self._failing("cannot be opened", name):
+                self._open(name)
+        self._keep_spares()
+
+    def watch(self, name: str, size: int) -> None:
+        """A start needs this file from now on. If it is a checkpoint, it needs no older ones, which may have been deleted already."""
+        self._sizes[name], newest = size, generation_of(name, CHECKPOINT)
+        for other in filter(is_data_file, tuple(self._sizes)) if newest else ():
+            if (generation_of(other, CHECKPOINT) or generation_of(other, SEGMENT) or 0) < (newest or 0):
+                del self._sizes[other]
+                if other in self._appended and other not in self.names():  # no compaction finds it, and it holds room while it is open
+                    self.remove(other)
+
+    def remove(self, name: str) -> None:
+        """See `Files`. Another program may have deleted the file already."""
+        self._sizes.pop(name, None)
+        with self._failing("cannot be removed", name):
+            with suppress(FileNotFoundError):
+                os.unlink(name, dir_fd=self._descriptor)
+            descriptor = self._appended.pop(name, None)
+            if descriptor is not None:
+                os.close(descriptor)
+
+    def sync_removals(self) -> None:
+        """Make the removal of files durable. Raises StorageFailure."""
+        self._fsync(self._descriptor, self.place)
+
+    def metrics(self) -> dict[str, Any]:
+        """How much was written and synced, the median and p99 of the last thousand burst syncs, in microseconds, and a histogram of all.
+
+        `last_fsync_s`: how long the last sync took; 0 once the disk has been idle for as long again.
+        """
+        is_recent = monotonic_ns() - self._synced_ns < 2 * self.last_sync_ns
+        times = sorted(self._sync_ns)
+        each = {name: times[int(fraction * (len(times) - 1))] / 1e3 if times else None for name, fraction in (("p50", 0.5), ("p99", 0.99))}
+        lasted = {"fsync_us": each, "fsync_s": self._sync_times.metrics(), "last_fsync_s": self.last_sync_ns / 1e9 if is_recent else 0.0}
+        return {"fsyncs": self.fsyncs, "bytes_persisted": self.bytes_written, **lasted}
+
+    def is_deleted(self) -> bool:
+        """Whether the directory or one of its files has been moved, deleted or cut. Writes still succeed, but a start would fail."""
+        try:
+            return not os.path.samestat(os.stat(self._absolute), os.fstat(self._descriptor)) or bool(self.lost())
+        except OSError:
+            return True
+
+    def lost(self) -> list[str]:
+        """The files that another program has deleted or cut. Empty if there is no directory to write them again."""
+
+        def is_lost(name: str, size: int) -> bool:
+            try:
+                return os.stat(name, dir_fd=self._descriptor).st_size < size
+            except OSError as error:  # a compaction may have removed it meanwhile, from its own thread
+                return error.errno == errno.ENOENT and name in self._sizes
+
+        return [name for name, size in self._sizes.copy().items() if is_lost(name, size)] if self._exists() else []
+
+    def _exists(self) -> bool:
+        """Whether the directory exists. If it was deleted, make it again, unless its parent has gone too or other files are there now."""
+        with self._making, suppress(OSError):
+            if not os.fstat(self._descriptor).st_nlink:
+                self._directory.mkdir(PRIVATE_DIRECTORY, exist_ok=True)
+                with ExitStack() as opened:
+                    new, parent = (_opened_directory(place, opened) for place in (self._directory, self._directory.parent))
+                    if os.listdir(new):
+                        return False
+                    fcntl.flock(new, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    os.fsync(parent)
+                    os.dup2(new, self._descriptor, inheritable=False)  # the ballast knows the directory by this number too
+            return True
+        return False
+
+    def _open(self, name: str) -> int:
+        descriptor = self._appended.get(name)
+        if descriptor is None:
+            opening = partial(self._opener, name, os.O_RDWR | os.O_APPEND | os.O_CLOEXEC)
+            descriptor = self._appended[name] = self._with_file(opening)
+        return descriptor
+
+    def _write(self, descriptor: int, data: bytes | bytearray, spare: bool = False) -> None:
+        """Write all of the data. If there was room for a part of it, the rest follows that part, so no file has a gap."""
+        left = memoryview(data)
+        while left:
+            left = left[self._with_room(partial(os.write, descriptor, left), len(left), spare) :]
+        self._count(bytes_written=len(data))
+
+    def _with_room(self, call: Callable[[], _T], size: int, spare: bool = False) -> _T:
+        """The result of a system call that needs `size` bytes on the disk. See `Ballast.make_room`."""
+        while True:
+            try:
+                return call()
+            except OSError as error:
+                if error.errno not in NO_ROOM:
+                    raise
+                self.ballast.make_room(size, spare=spare)
+
+    def data_bytes(self) -> int:
+        """The size of the checkpoints and segments."""
+        size = 0
+        for name in filter(is_data_file, self.names()):
+            with suppress(OSError):  # it may be gone by now
+                size += os.stat(name, dir_fd=self._descriptor).st_size
+        return size
+
+    def _fsync(self, descriptor: int, what: str) -> None:
+        with self._failing("cannot be synced", what):
+            os.fsync(descriptor)
+        self._count(fsyncs=1)
+
+    def _count(self, fsyncs: int = 0, bytes_written: int = 0) -> None:
+        with self._counting:  # a compaction counts from its own thread
+            self.fsyncs += fsyncs
+            self.bytes_written += bytes_written

@@ -1,0 +1,75 @@
+"""An operator who begins a cluster, on real sockets: see `stretto.core.bootstrap`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from threading import Thread
+from time import monotonic, sleep
+
+from stretto.core.bootstrap import Begin, Beginning, BeginReply
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ClusterUnavailable, StrettoError
+from stretto.runtime.admin.metrics import fetch_metrics, require_admin
+from stretto.runtime.host.node_host import NodeHost
+from stretto.runtime.net.sockets import open_client_sockets
+
+LISTEN_S = 3.0
+"""The time for which all replicas must have been without state, in seconds. A running cluster speaks to each member twice a second."""
+_PAUSE_S = 0.005
+"""The time between two looks at the answers, in seconds."""
+
+
+def begin(
+    config: ClusterConfig, *, lost: bool = False, listen_s: float = 0, timeout_s: float = 30, tell: Callable[[str], None] | None = None
+) -> str:
+    """Tell all replicas to begin a new cluster, if none has state. Returns the backup with which they do, in words; empty for none.
+
+    `lost`, `listen_s`: see `Beginning`. `timeout_s`: how long to wait for answers, in seconds. `tell` is called with a line of progress.
+
+    Raises StrettoError with the reason if nothing begins, and ClusterUnavailable if a replica does not answer.
+    """
+    require_admin(config, "begin a cluster")
+    deadline = monotonic() + listen_s + timeout_s
+    with _operator(config, lost, listen_s) as node:
+        while not (node.is_obeyed or node.objections) and monotonic() < deadline:
+            if tell is not None:
+                silent = ", ".join(str(member) for member in range(config.n) if member not in node.answers)
+                tell(f"waiting for replica {silent}" if silent else "making sure that no running cluster has these members")
+            sleep(_PAUSE_S)
+    if node.objections:
+        raise StrettoError(f"nothing begins: {'; '.join(node.objections)}")
+    if not node.tickets:
+        silent = "; ".join(_why_not_ready(config, node, member) for member in range(config.n) if member not in node.ready)
+        raise ClusterUnavailable(f"nothing begins until all replicas answer: {silent}")
+    if not node.is_obeyed:
+        raise ClusterUnavailable("all replicas were told to begin, and not all have answered since; see stretto status")
+    return node.backup
+
+
+def _why_not_ready(config: ClusterConfig, node: Beginning, member: int) -> str:
+    try:
+        metrics = fetch_metrics(config, member)
+    except StrettoError as error:
+        return str(error)
+    if member in node.answers:
+        return f"replica {member} has not answered for long enough; try again"
+    return "; ".join([f"replica {member} answers over TCP, and not over UDP", *metrics["warnings"]])
+
+
+@contextmanager
+def _operator(config: ClusterConfig, lost: bool, listen_s: float) -> Iterator[Beginning]:
+    """The operator's node, which runs in a thread of its own: the caller's may have an event loop already."""
+    with ExitStack() as opened:
+        loop = asyncio.new_event_loop()
+        opened.callback(loop.close)
+        host = NodeHost(loop, config, (Begin, BeginReply), open_client_sockets(config), member=None, report=lambda *_: None)
+        opened.callback(host.close)
+        node = Beginning(host, config.n, lost=lost, listen_ns=int(listen_s * 1e9))
+        loop.call_soon(host.start, node)
+        thread = Thread(target=loop.run_forever, name="stretto begins", daemon=True)
+        thread.start()
+        opened.callback(thread.join)
+        opened.callback(loop.call_soon_threadsafe, loop.stop)
+        yield node

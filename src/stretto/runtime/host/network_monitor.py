@@ -1,0 +1,294 @@
+"""The upkeep of a node's network: what was true when the node started may change while it runs.
+
+- A member's name gets another address. It is looked up from time to time, and soon if another endpoint uses the member's address, or if no
+  member answers.
+- A socket cannot be read any more. The node gets new ones.
+- The machine gets another address, or its interface is made again. The node gets new sockets, or joins its group again. A client's address
+  stays its name, and the members are told where it is now.
+- A path carries less than the interfaces say, which probes show.
+- The key file has other keys.
+- The members have changed, so the former ones no longer answer; or a new cluster has begun at their addresses.
+
+Upkeep has a timer of its own, so whatever fails here costs the node nothing. That timer is set when one of the node's fires, so an idle
+client does nothing. A member's upkeep runs at least once a second, since its node may have no timers. It waits for nothing but
+one look at the key file; see `stretto.runtime.system.file_reload.Marks`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from functools import cached_property, partial
+from time import monotonic_ns
+from typing import TYPE_CHECKING, Any
+
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ConfigurationError
+from stretto.core.node import Address, RepeatingClient
+from stretto.runtime.admin.discovery import Inquiry
+from stretto.runtime.host.path_probes import Probing
+from stretto.runtime.net.addresses import endpoint_of, text_of
+from stretto.runtime.net.sockets import exposures, open_again, open_anew
+
+if TYPE_CHECKING:
+    from stretto.runtime.host.node_host import NodeHost
+
+_MS = 1_000_000
+_INTERVAL_NS = 100 * _MS
+"""The time between two checks of the network, in nanoseconds."""
+_ANSWERS_NS = 25 * _MS
+"""The time for the answers to a round of probes, in nanoseconds. If a path is in doubt then, the next round follows at once."""
+_PROBES_NS = 200 * _MS
+"""The time between two rounds of probes by a member, or by a client that is retransmitting, in nanoseconds."""
+_SILENCE_NS = 500 * _MS
+"""The silence after which a node with running timers suspects a problem, in nanoseconds."""
+_AGAIN_NS = 1_000 * _MS
+"""The time between two lookups while something is wrong, and between two checks of a member's own address, in nanoseconds."""
+_FORMER_NS = 3_000 * _MS
+"""The silence at a member's former endpoint after which other members use its new one, in nanoseconds."""
+_MOST_ASKED = 16
+"""The most endpoints that may wait to be asked for the present members."""
+_CLIENT_PROBES_NS = 2_000 * _MS
+_LOOKUPS_NS = 10_000 * _MS
+
+
+class Upkeep:
+    """The upkeep of the network of `host`."""
+
+    def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
+        self._due_ns = 0  # when `run` should be called next, by the monotonic clock
+        self._timer: asyncio.TimerHandle | None = None
+        self.probing = Probing(host, config, host.failures.warn, self.on_stranger)
+        self.other_problems: list[str] = []
+        """More lines for the metric `warnings`, which other parts of the process keep up to date."""
+        self._host = host
+        self._config = config
+        self._member = host.address if host.address < len(config.members) else None
+        self._log = logging.getLogger("stretto.client" if self._member is None else "stretto.replica")
+        self._answers = -1  # the number of lookups handled so far
+        self._named = host.sockets.names.known()  # the endpoints that those lookups gave
+        self._moves: dict[Address, int] = {}  # those of them that are new, and not in use yet
+        self._strangers: dict[Address, int] = {}  # members' addresses used from an unexpected endpoint since the last lookup
+        self._former_strangers: dict[Address, int] = {}  # the same for the interval before
+        self._heard = self._heard_ns = self._refused = self._probed_ns = self._placed_ns = 0
+        self._repeated = 0  # a client's retransmissions at the last round of probes
+        self._looked_up_ns = monotonic_ns()
+        place = config.places[host.address] if host.address < config.n else None
+        go_back, hold = partial(host.go_back, config), partial(host.hold, config)
+        self.inquiry = Inquiry(host.loop, config, host.succeed, go_back, place, hold, partial(self.warn, "unconfirmed members"))
+        """What asks for the present members."""
+        self._to_ask: dict[int, None] = {}
+        self._inquired_ns = 0
+        self._latest: asyncio.TimerHandle | None = None  # a member's next check, if no timer of its node fires before
+        self._set_latest()
+
+    def _set_latest(self) -> None:
+        if self._member is not None:
+            self._latest = self._host.loop.call_later(_AGAIN_NS / 1e9, self.wake)
+
+    def wake(self) -> None:
+        """Schedule the next check of the network, because the node is active."""
+        if self._timer is None:
+            self._timer = self._host.loop.call_at(self._due_ns / 1e9, self.look)
+
+    def look(self) -> None:
+        """Check the network. A failure is only counted; the next check tries again."""
+        self.close()
+        self._timer = None
+        self._set_latest()
+        try:
+            self.run()
+        except Exception as error:
+            self._host.failures.bear("a look at the network", error)
+
+    def close(self) -> None:
+        """Cancel the next check."""
+        for timer in (self._timer, self._latest):
+            if timer is not None:
+                timer.cancel()
+
+    def run(self) -> None:
+        """Look whether something is wrong, and do what is due."""
+        host, now_ns = self._host, monotonic_ns()
+        if host.wire.messages_received != self._heard:
+            self._heard, self._heard_ns = host.wire.messages_received, now_ns
+        elif (idle_ns := now_ns - self._due_ns) > _SILENCE_NS:  # a client adds its silences up: each of its calls may end sooner
+            self._heard_ns = self._heard_ns + idle_ns if self._member is None else now_ns
+        self._due_ns = now_ns + _INTERVAL_NS
+        host.serve()
+        if host.bursts.is_deaf:
+            host.move(open_anew(self._config, host.sockets))
+        is_wrong = bool(self._strangers) or host.wire.datagrams_dropped != self._refused or now_ns - self._heard_ns > _SILENCE_NS
+        self._refused = host.wire.datagrams_dropped
+        names = host.sockets.names
+        if names.answers != self._answers:
+            self._answers = names.answers
+            self._note_moves()
+        self._place_members()
+        if now_ns - self._looked_up_ns >= (_AGAIN_NS if is_wrong else _LOOKUPS_NS):
+            self._looked_up_ns = now_ns
+            self._warn_of_strangers()
+            names.look_up()
+            if host.sealing is not None:
+                host.sealing.read_again()
+        if now_ns - self._heard_ns > _SILENCE_NS:
+            self.inquire_of_members()
+        is_round_due = now_ns - self._probed_ns >= self._round_ns(is_wrong)
+        if is_wrong or (self._member is not None and now_ns - self._placed_ns >= _AGAIN_NS):
+            self._placed_ns = now_ns
+            is_round_due |= self._follow_own_address()
+        if is_round_due:
+            self._probed_ns = now_ns
+            self._probe()
+            self._due_ns = now_ns + _ANSWERS_NS
+
+    def inquire_of_members(self) -> None:
+        """`inquire` of all members."""
+        self.inquire([self._host.endpoints[member] for member in self._host.other_replicas])
+
+    def inquire(self, endpoints: Sequence[int]) -> None:
+        """Ask the members at these endpoints whether the members have changed, at most once in `_SILENCE_NS`."""
+        now_ns = monotonic_ns()
+        if len(self._to_ask) < _MOST_ASKED:
+            self._to_ask |= dict.fromkeys(endpoints)
+        if self._to_ask and now_ns - self._inquired_ns >= _SILENCE_NS:
+            self._inquired_ns = now_ns
+            members = {self._host.endpoints[member] for member in self._host.other_replicas}
+            self.inquiry.begin(self._to_ask, strangers=self._to_ask.keys() - members)
+            self._to_ask = {}
+
+    # Where the members are
+
+    def on_stranger(self, sender: Address, source: int) -> None:
+        """Note that a frame from the endpoint `source` claims to be from the node `sender`, which is not known to be there.
+
+        A member without a known endpoint is assumed to be at `source`, until a lookup of its name says otherwise. Without keys, other
+        members move only when their names do, since they cannot prove who they are. With multicast and no keys, nothing is assumed:
+        another cluster may share the group and the name.
+        """
+        if sender >= len(self._config.members):
+            return
+        if sender in self._host.endpoints:
+            self._strangers[sender] = source
+        elif source & 0xFFFF and (self._config.keys or self._config.multicast is None):  # a stream gives no port
+            self._host.place({sender: source})
+
+    def _note_moves(self) -> None:
+        """Note the endpoints of names that resolve differently now. Other members keep their endpoints, which they may have proved."""
+        known = self._host.sockets.names.known()
+        self._moves |= {address: endpoint for address, endpoint in known.items() if self._named.get(address) != endpoint}
+        self._named = known
+        for text in self._unknown_members():
+            self.warn(text, text)
+
+    def _place_members(self) -> None:
+        """Adopt the new endpoints, except those of members that have not moved."""
+        for address, endpoint in tuple(self._moves.items()):
+            former = self._host.endpoints.get(address, endpoint)
+            if former == endpoint or not self._has_stayed(address, endpoint):
+                self._host.place({address: self._moves.pop(address)})
+                if former != endpoint:
+                    self.tell_of_move(address, former)
+
+    def _has_stayed(self, member: Address, new: int) -> bool:
+        """Whether a peer still answers at its former endpoint and is not heard from the `new` one, as after an edit that it refused."""
+        answered_ns = self.probing.answered_ns.get(member)
+        if self._member is None or answered_ns is None or self._strangers.get(member) == new:
+            return False
+        return monotonic_ns() - answered_ns < _FORMER_NS
+
+    def _unknown_members(self) -> list[str]:
+        names = self._host.sockets.names
+        return [f"{self._config.name_of(address)}.host: {problem}" for address, problem in names.problems().items()] + names.refusals
+
+    def _warn_of_strangers(self) -> None:
+        """Warn of endpoints that still claim a member's address, although the last lookup has not placed the member there."""
+        for address, source in self._strangers.items():
+            if self._former_strangers.get(address) == source != self._host.endpoints[address]:
+                member, place = self._config.name_of(address), text_of(self._host.endpoints[address])
+                self.warn(
+                    f"stranger {address}",
+                    f"{text_of(source)} speaks as {member}, and is not heard, since that is at {place} by this configuration:"
+                    " its host is out of date here, or another cluster has the same name and multicast group",
+                )
+        self._former_strangers, self._strangers = self._strangers, {}
+
+    # Where this node is
+
+    def _follow_own_address(self) -> bool:
+        """Open new sockets if this machine's address has changed, and return whether it has. Without an address, a later check retries."""
+        host = self._host
+        try:
+            sockets = open_again(self._config, host.sockets, self._member)
+        except (ConfigurationError, OSError) as error:
+            self.warn("own address", str(error))
+            return False
+        if sockets is None:
+            return False
+        self._log.info(f"this node is at {text_of(sockets.endpoint)} now; it was at {text_of(host.sockets.endpoint)}")
+        host.move(sockets)
+        return True
+
+    # What the paths carry
+
+    @cached_property
+    def _client(self) -> RepeatingClient | None:
+        """The node, if it is a client that retransmits. Cached: this `isinstance` costs more than the rest of a check."""
+        return self._host.node if isinstance(self._host.node, RepeatingClient) else None
+
+    def _round_ns(self, is_wrong: bool) -> int:
+        """The time between two rounds of probes."""
+        if any(path.is_in_doubt for path in self.probing.paths.values()):
+            return 0
+        if self._host.rests:
+            return _AGAIN_NS
+        node = self._client
+        repeats = node is not None and node.retransmissions != self._repeated
+        return _PROBES_NS if repeats or self._member is not None else _AGAIN_NS if is_wrong else _CLIENT_PROBES_NS
+
+    def _probe(self) -> None:
+        node, largest = self._client, self._host.largest_datagram
+        self.probing.begin_round()
+        if node is not None:
+            if self._host.largest_datagram < largest:
+                self._host.call_node(node.send_again)  # oversize requests go over a stream now
+            self._repeated = node.retransmissions
+        if self._host.largest_datagram != largest:
+            for text in self._narrow_paths() or ["datagrams of all sizes reach all members again"]:
+                self._log.info(text)
+
+    def _narrow_paths(self) -> list[str]:
+        most = self._host.most_datagram_bytes
+        members = [self._config.name_of(address) for address, path in self.probing.paths.items() if path.largest < most]
+        limit = f"datagrams of more than {self._host.largest_datagram} bytes"
+        return [f"{limit} do not reach {', '.join(members)}; larger messages go over TCP"] if members else []
+
+    # Reporting
+
+    def tell_of_move(self, member: Address, former: int) -> None:
+        """Write to the log where a member is now, and where it was."""
+        place = self._host.endpoints[member]
+        self._log.info(f"{self._config.name_of(member)} is at {text_of(place)} now; it was at {text_of(former)}")
+
+    def warn(self, kind: str, text: str) -> None:
+        """Write a warning to the log, of each kind at most one in a minute."""
+        self._host.failures.warn(kind, text)
+
+    def metrics(self) -> dict[str, Any]:
+        """`warnings`: what is wrong with the network now, in words. `unlisted`: see `Sealing.unlisted`."""
+        sealing = self._host.sealing
+        keys, unlisted = ([], {}) if sealing is None else (sealing.warnings(), sealing.unlisted())
+        warnings = self._unknown_members() + self._narrow_paths() + self.exposures() + keys + self.other_problems
+        if mismatch := self._host.version_guard.problem:
+            warnings.append(mismatch)
+        return {
+            "multicast_silence_s": self.probing.group.silence_s,  # see `GroupProbing`
+            "largest_datagram_bytes": self._host.largest_datagram,
+            "unlisted": unlisted,
+            "warnings": warnings,
+        }
+
+    def exposures(self) -> list[str]:
+        """Warnings that other machines can reach this node without keys."""
+        return exposures(self._config, endpoint_of(self._host.sockets.endpoint)[0])

@@ -1,0 +1,297 @@
+"""Probes: datagrams between hosts that carry the sender's address and settings, and measure the largest datagram that a path carries.
+
+    offset  bytes  field
+    0       2      magic, "Sp"
+    2       1      version of this layout
+    3       2      length of the body
+    5       -      the body, a Probe as MessagePack
+    -       -      zeros, up to the size that is tried
+
+A path may carry less than the interfaces at its ends, without reporting an error. So a host sends each member probes of several sizes, and
+the member answers each with as many bytes. If only smaller ones come back, several times in a row, the largest of those is the limit.
+
+Members also send probes to their multicast group. If those do not arrive, the requests of clients do not either.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Sequence
+from time import monotonic, monotonic_ns
+from typing import TYPE_CHECKING, Annotated
+
+import msgspec
+
+from stretto.core.config import OBSERVER, ClusterConfig
+from stretto.core.framing import PROBE_MAGIC, UNSTATED_VERSION, VERSION
+from stretto.core.node import Address
+from stretto.runtime.net.addresses import FIRST_ENDPOINT, endpoint_to_int, text_of
+from stretto.runtime.net.mmsg import Datagram
+from stretto.security.layout import ALL
+
+if TYPE_CHECKING:
+    from stretto.runtime.host.node_host import NodeHost
+
+_START = PROBE_MAGIC + b"\x01"
+_BODY_OFFSET = len(_START) + 2
+
+_SMALLEST = 512
+_USUAL_SIZES = (8_972, 1_472, 1_432, 1_372, 1_252, _SMALLEST)
+"""The sizes, in bytes, that fit packets of 9,000, 1,500, 1,460, 1,400 and 1,280 bytes: Ethernet, and tunnels over it."""
+_ROUNDS = 5
+"""The number of consecutive rounds that must lose the larger probes before a path's limit is lowered."""
+_GROUP_SECONDS = 1.0
+"""The time between two probes of the multicast group, in seconds."""
+_MOST_CLIENTS = 1_024
+_SHOWN_CHARACTERS = 80
+
+
+class Probe(msgspec.Struct, frozen=True, array_like=True):
+    """The sender: its address, and its settings (`ClusterConfig.common`). It takes datagrams of up to `largest` bytes.
+
+    `asks`: whether the receiver should answer, with as many bytes; `group`: whether the sender also sends probes to the multicast group,
+    and whether this is one of them.
+
+    A later release may add fields at the end, and settings. Unknown ones are ignored.
+    """
+
+    asks: bool
+    address: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+    largest: Annotated[int, msgspec.Meta(ge=_SMALLEST, lt=1 << 16)]
+    settings: dict[str, str | int]
+    group: Annotated[int, msgspec.Meta(ge=0, le=2)] = 0
+    message_version: int = UNSTATED_VERSION
+
+
+_UNUSED, _USED, _SENT_THERE = 0, 1, 2
+"""The values of `Probe.group`."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(Probe).decode
+
+
+def frame_of(probe: Probe, size: int) -> bytes:
+    """The probe as a datagram of `size` bytes, or more if it does not fit."""
+    body = _encode(probe)
+    return (_START + len(body).to_bytes(2, "big") + body).ljust(size, b"\0")
+
+
+def probe_in(frame: bytes) -> Probe | None:
+    """The probe in a datagram; None if there is none."""
+    if not frame.startswith(_START):
+        return None
+    end = _BODY_OFFSET + int.from_bytes(frame[len(_START) : _BODY_OFFSET], "big")
+    try:
+        return _decode(frame[_BODY_OFFSET:end])
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+
+
+class GroupProbing:
+    """Whether multicasts of other members reach this one: each sends a probe to the group once a second.
+
+    `silence_s`: the time since the last such probe; None if there is no group, or no other member that probes it. `echoes`: how many of
+    this member's own probes have come back through the group's loopback.
+    """
+
+    def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
+        self._host = host
+        group = config.multicast
+        self._group = None if group is None or config.n == 1 else endpoint_to_int((group.group, group.port))
+        self._sent_s = self._heard_s = self._others_s = 0.0
+        self.echoes = 0
+
+    @property
+    def is_used(self) -> bool:
+        """Whether this node is a member of a group that others are in too."""
+        return self._group is not None and self._host.multicasts is not None
+
+    def due(self) -> int | None:
+        """The endpoint of the group, if the next probe is due."""
+        now_s = monotonic()
+        if not self.is_used or now_s - self._sent_s < _GROUP_SECONDS:
+            return None
+        self._sent_s = now_s
+        return self._group
+
+    def on_probe(self, probe: Probe) -> None:
+        """Note a probe from another member. If no member was heard lately, the silence is counted from now."""
+        now_s = monotonic()
+        if probe.group == _SENT_THERE or now_s - self._others_s > 2 * _GROUP_SECONDS:
+            self._heard_s = now_s
+        self._others_s = now_s
+
+    @property
+    def silence_s(self) -> float | None:
+        """The time since the last multicast probe from another member, in seconds; see the class."""
+        now_s = monotonic()
+        return now_s - self._heard_s if self.is_used and now_s - self._others_s <= 2 * _GROUP_SECONDS else None
+
+
+class Path:
+    """The path to a member. `largest`: the largest datagram that it carries, in bytes, as far as is known. `overhead`: what seals add."""
+
+    __slots__ = ("_answered", "_fewer", "_most", "_sizes", "largest")
+
+    def __init__(self, largest: int, overhead: int = 0) -> None:
+        self.largest = largest
+        self._sizes = (largest, *(size - overhead for size in _USUAL_SIZES if size - overhead < largest))
+        self._answered = 0  # the largest answer of this round
+        self._fewer = 0  # consecutive rounds in which only probes smaller than `largest` came back
+        self._most = 0  # the largest answer in those rounds
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether only smaller probes than `largest` have come back lately, so that the next round should follow soon."""
+        return self._fewer > 0 or 0 < self._answered < self.largest
+
+    def begin_round(self) -> tuple[int, ...]:
+        """End a round of probes. Returns the sizes to try in the next one."""
+        if self._answered >= self.largest:
+            self._fewer = self._most = 0
+        elif self._answered:
+            self._fewer += 1
+            self._most = max(self._most, self._answered)
+            if self._fewer == _ROUNDS:
+                self.largest = self._most
+                self._fewer = self._most = 0
+        self._answered = 0
+        as_expected = self.largest == self._sizes[0] and not self._fewer
+        return (self._sizes[0], self._sizes[-1]) if as_expected else self._sizes
+
+    def on_answer(self, size: int) -> None:
+        """An answer of this size has come."""
+        self._answered = max(self._answered, size)
+        self.largest = max(self.largest, min(size, self._sizes[0]))
+
+
+class Probing:
+    """What `host` learns by probes, and what it does with that.
+
+    - `paths`: those to the other members. The smallest decides how large the host's datagrams are; larger messages go over streams.
+    - Clients tell their address and their largest datagram. Answers go to the new address, and larger ones over a stream.
+    - Nodes with other settings do not hear each other, and both log the setting.
+    - A node of an earlier epoch asks for the present members, and so does a client of a later one.
+
+    `warn(kind, text)` writes to the log, with a rate limit; `on_stranger` is called if a member answers from another endpoint than its own.
+    """
+
+    def __init__(
+        self, host: NodeHost, config: ClusterConfig, warn: Callable[[str, str], None], on_stranger: Callable[[Address, int], None]
+    ) -> None:
+        self._host = host
+        self._settings = config.common()
+        self._warn = warn
+        self._on_stranger = on_stranger
+        self._overhead = 0 if host.sealing is None else host.sealing.overhead_bytes
+        others = (address for address in range(len(config.members)) if address != host.address)
+        self.paths = {address: Path(host.largest_datagram, self._overhead) for address in others}
+        self.answered_ns: dict[Address, int] = {}
+        """When each member last answered a probe, by the monotonic clock."""
+        self.group = GroupProbing(host, config)
+        self._pass_on = host.wire.pass_on
+        self._clients: dict[Address, int] = {}  # endpoints of clients that have moved, or take only small datagrams
+        self._largest: dict[int, int] = {}  # the largest datagrams that they take, by their endpoints
+
+    def begin_round(self) -> None:
+        """Take note of the answers to the last probes, and send the next ones."""
+        host = self._host
+        rounds = {address: path.begin_round() for address, path in self.paths.items()}
+        host.largest_datagram = min((path.largest for path in self.paths.values()), default=host.largest_datagram)
+        probe = self._own_probe(asks=True)
+        for member, sizes in rounds.items():
+            if member in host.endpoints:
+                self._send(member, host.endpoints[member], [frame_of(probe, size) for size in sizes])
+        if (group := self.group.due()) is not None:
+            self._send(ALL, group, [frame_of(self._own_probe(asks=False, group=_SENT_THERE), _SMALLEST)])
+
+    def on_frame(self, source: int, frame: bytes) -> bool:
+        """Handle a datagram that is no frame for the node. Returns whether it is a probe."""
+        probe = probe_in(frame)
+        if probe is None:
+            return False
+        if probe.asks:
+            self._send(probe.address, source, [frame_of(self._own_probe(asks=False), len(frame))])
+        if probe.message_version != VERSION:
+            if probe.group != _SENT_THERE:  # other clusters may share the multicast group
+                self._host.version_guard.on_mismatch(text_of(source), probe.message_version, is_replica=source in self._host.others)
+            return True
+        if probe.address == self._host.address:
+            self.group.echoes += 1
+            return True
+        if probe.group != _UNUSED:
+            self.group.on_probe(probe)
+        if any(probe.settings.get(key) != self._settings.get(key) for key in (*self._settings, "epoch")):
+            self._tell_of_settings(source, probe.settings)
+        elif probe.address >= FIRST_ENDPOINT:
+            self._place_client(probe.address, source, probe.largest)
+        elif self._host.endpoints.get(probe.address) != source:
+            self._on_stranger(probe.address, source)
+        elif probe.address in self.paths and not probe.asks:
+            self.paths[probe.address].on_answer(len(frame))
+            self.answered_ns[probe.address] = monotonic_ns()
+            if self._host.sealing is not None:
+                self._host.sealing.seals.places.hear(probe.address, monotonic_ns())
+        return True
+
+    def _own_probe(self, *, asks: bool, group: int | None = None) -> Probe:
+        group = group or (_USED if self.group.is_used else _UNUSED)
+        return Probe(asks, self._host.address, self._host.largest_datagram, self._settings, group, VERSION)
+
+    def _send(self, node: Address, endpoint: int, frames: Sequence[bytes]) -> None:
+        sealing = self._host.sealing
+        sealed = frames if sealing is None else sealing.seals.seal(node, frames, again=False)
+        self._pass_on(self._host.sockets.datagrams, [(endpoint, frame) for frame in sealed])
+
+    def _tell_of_settings(self, source: int, settings: dict[str, str | int]) -> None:
+        epochs = settings.get("epoch", 0), self._settings.get("epoch", 0)
+        if epochs[0] != epochs[1]:
+            if int(epochs[0]) > int(epochs[1]):
+                self._host.upkeep.inquire([source])
+            elif self._host.address >= FIRST_ENDPOINT:  # a restored cluster counts its epochs anew
+                self._host.upkeep.inquire_of_members()
+            return
+        who, protocols = f"the node at {text_of(source)}", (settings.get("protocol"), self._settings["protocol"])
+        if protocols.count(OBSERVER) == 1:  # the other settings of an observer's place say nothing about its file
+            self._warn("observer", f"{who} and this one disagree on who is a member and who an observer; see stretto member list")
+            return
+        for key, ours in self._settings.items():
+            if (theirs := settings.get(key)) != ours:
+                shown = repr(theirs)[:_SHOWN_CHARACTERS]
+                self._warn(f"setting {key}", f"{key}: {who} has {shown}, this one {ours!r}; they do not hear each other until it is equal")
+
+    # Clients
+
+    def _place_client(self, client: Address, endpoint: int, largest: int) -> None:
+        """Record a client's endpoint and its `largest` datagram, in bytes, if the client has moved or takes only small datagrams.
+
+        With keys, clients prove where they are (`Sealing.place`), and nothing else is believed.
+        """
+        host, clients = self._host, self._clients
+        if host.sealing is not None and host.endpoints.get(client) != endpoint:
+            return
+        self._forget_client(client)
+        if (host.sealing is None and endpoint != client) or largest < host.largest_datagram:
+            if len(clients) >= _MOST_CLIENTS:
+                self._forget_client(next(iter(clients)))
+            clients[client] = host.endpoints[client] = endpoint
+            self._largest[endpoint] = largest + self._overhead
+        host.wire.pass_on = self._pass_on_by_size if clients else self._pass_on
+
+    def _forget_client(self, client: Address) -> None:
+        endpoint = self._clients.pop(client, None)
+        if endpoint is not None:
+            self._largest.pop(endpoint, None)
+            if self._host.sealing is None:
+                del self._host.endpoints[client]
+
+    def _pass_on_by_size(self, sock: socket.socket, datagrams: list[Datagram]) -> int:
+        """Replaces `pass_on` while such clients are known: a datagram that is too large for its client goes over a stream."""
+        passed, largest = [], self._largest
+        for endpoint, frame in datagrams:
+            if len(frame) > largest.get(endpoint, len(frame)):
+                if self._host.streams.takes(endpoint, frame):
+                    self._host.streams.send(endpoint, frame, frame)
+            else:
+                passed.append((endpoint, frame))
+        return len(datagrams) - len(passed) + self._pass_on(sock, passed)

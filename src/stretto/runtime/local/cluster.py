@@ -1,0 +1,624 @@
+"""A cluster whose replicas and sequencers are processes on this machine. One directory holds the configuration and the files of each.
+
+    DIR/cluster.toml    DIR/replica-0.log    DIR/replica-0.pid    DIR/replica-0.data/ ...    DIR/sequencer-0.log    DIR/sequencer-0.pid
+
+A pid file means that the process was started and not stopped. If the process has ended nevertheless, it has died.
+
+A replica's directory holds its data, or with durability "memory" its identity alone. It says whether the replica has been in service. If a
+majority has, a replica restarts from its data, or recovers from the others. If not, `start` begins a cluster, as `stretto begin` does.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from secrets import token_hex
+from typing import IO, Any, NamedTuple
+
+from stretto.core.atomic_write import replace_file
+from stretto.core.config import FILE_NAME, KEYS_VARIABLE, ClusterConfig, Durability, Limits, Member, Multicast, load_config
+from stretto.core.config_http import Http
+from stretto.core.errors import ConfigurationError, StrettoError
+from stretto.core.text_files import read_text
+from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none, spoken_name
+from stretto.runtime.admin.status import DOING
+from stretto.runtime.datadir.disk import has_records, is_damaged
+from stretto.runtime.datadir.epoch_file import EPOCH
+from stretto.runtime.datadir.identity_file import IDENTITY
+from stretto.runtime.local.members import any_member_runs, file_names, is_of_removed_member, outdated, with_latest_members
+from stretto.runtime.net.addresses import endpoint_of, member_endpoint
+from stretto.runtime.net.message_versions import is_version_mismatch
+from stretto.runtime.net.ports import free_ports, user_of
+from stretto.runtime.server import final_checkpoint
+from stretto.runtime.system.permissions import open_private
+from stretto.runtime.system.pid_file import PidFile
+
+LOOPBACK = "127.0.0.1"
+LOOPBACK_DATAGRAM_BYTES = 16_384
+"""The datagram limit on the loopback interface, in bytes. Loopback carries 65,536 bytes per packet, Ethernet only 1,500, so larger
+datagrams save work. The limit stays lower because a socket's receive buffer must hold many datagrams.
+"""
+
+_LOST_STATE = "lost state"
+_RESTORING = "restoring"
+"""The name of a file with the path of the backup, from the start of a restore until all replicas serve."""
+
+MOST_REPLICAS = 99
+TELL_SECONDS = 5.0
+STOP_SECONDS = 5.0
+PROBE_SECONDS = 0.5
+PAUSE_SECONDS = 0.02
+REPLACE_SECONDS = 60.0
+
+
+class ClusterFailure(StrettoError):
+    """A replica or sequencer could not be started, or has died."""
+
+
+def loopback_config(
+    replicas: int,
+    protocol: str,
+    service: str,
+    *,
+    sequencers: int = 0,
+    multicast: bool = True,
+    durability: Durability = "memory",
+    http: bool = False,
+    **limits: int,
+) -> ClusterConfig:
+    """A configuration for this many replicas and sequencers on this machine, on ports that are free now. `http`: each answers over
+    HTTP at the next port.
+
+    It has keys if the environment variable STRETTO_KEYS names a ring.
+
+    Raises ConfigurationError if the values are invalid.
+    """
+    if replicas > MOST_REPLICAS:  # before ports are looked for: that would take them from all other programs meanwhile
+        raise ConfigurationError(f"{replicas} are too many for one machine; at most {MOST_REPLICAS} can be set up here", key="replicas")
+    count = max(replicas, 0) + sequencers
+    group_port, *ports = free_ports(LOOPBACK, 1 + count)
+    members = tuple(Member(LOOPBACK, port) for port in ports)
+    return ClusterConfig(
+        members[: len(members) - sequencers],
+        protocol=protocol,
+        service=service,
+        durability=durability,
+        sequencers=members[len(members) - sequencers :],
+        multicast=Multicast("239.83.84.1", group_port, LOOPBACK) if multicast else None,
+        http=Http(f"{LOOPBACK}:+1") if http else None,
+        limits=Limits(**({"max_datagram_bytes": LOOPBACK_DATAGRAM_BYTES} | limits)),
+        name=f"local-{token_hex(4)}",  # the ports may have been another cluster's, whose clients still live
+        keys=os.path.abspath(keys) if (keys := os.environ.get(KEYS_VARIABLE)) else "",
+    ).validate()
+
+
+def in_service(metrics: dict[str, Any] | None) -> bool:
+    """Whether a replica or sequencer with these metrics takes part in the protocol. None means that it did not answer."""
+    return metrics is not None and bool(metrics.get("in_service", True))
+
+
+def _await_exit(process: PidFile, signalled_s: float) -> None:
+    """Wait for a process that got SIGTERM at this monotonic time, and kill it if it hangs. A final checkpoint gets more time."""
+
+    def exits_within(seconds: float) -> bool:
+        return process.wait(max(0.0, signalled_s + seconds - time.monotonic()))
+
+    if exits_within(STOP_SECONDS):
+        return
+    if final_checkpoint.is_being_written(process.path.with_suffix(".log")) and exits_within(final_checkpoint.TIMEOUT_S):
+        return
+    process.signal(signal.SIGKILL)
+    process.wait(STOP_SECONDS)
+
+
+def _holds_state(data: Path) -> bool:
+    """Whether a replica with durability "disk" has written into this directory."""
+    return any(data.glob("log-*.seg"))
+
+
+def _refuse_if_lost_while_running(directory: Path) -> None:
+    """Raise ConfigurationError if the processes of a cluster still run in this directory, whose configuration is gone."""
+    pids = {path.stem: PidFile(path).pid() for path in sorted(directory.glob("*-*.pid"))}
+    if running := [f"{name} (process {pid})" for name, pid in pids.items() if pid is not None]:
+        reason = f"is gone, but {', '.join(running)} still run with it: put it back, or end them first"
+        raise ConfigurationError(reason, file=directory / FILE_NAME)
+
+
+class Start(NamedTuple):
+    """A process that was just started, and the byte at which its output in the log file begins. `has_run`: it had files before."""
+
+    process: subprocess.Popen[bytes]
+    log_start: int
+    has_run: bool = False
+
+
+class LocalCluster:
+    """The processes of the configuration in `directory`. Raises ConfigurationError if it has no configuration.
+
+    Addresses identify replicas and sequencers, and are the indices of `pid_files` and `logs`. A replica's address is its index.
+
+    `prefix(address)` is put before the command that starts a process, to run it somewhere else (`ip netns exec ...`).
+    """
+
+    def __init__(self, directory: Path, prefix: Callable[[int], Sequence[str]] = lambda address: ()) -> None:
+        self.directory = directory
+        self.file = directory / FILE_NAME
+        if not self.file.is_file():
+            _refuse_if_lost_while_running(directory)
+            raise ConfigurationError(f"there is none; make one with: stretto cluster init {directory}", file=self.file)
+        self._prefix = prefix
+        self._read()
+        self._changing = threading.Lock()
+        self._former: dict[int, Path] = {}  # by member, the file from before the members changed
+
+    def _read(self) -> None:
+        self.config = load_config(self.file)
+        names = file_names(self.directory, self.config)
+        self.pid_files = [PidFile(self.directory / f"{name}.pid") for name in names]
+        self.logs = [self.directory / f"{name}.log" for name in names]
+        self.data = [self.directory / f"{name}.data" for name in names[: self.config.n]]
+
+    @classmethod
+    def create(cls, directory: Path, config: ClusterConfig, prefix: Callable[[int], Sequence[str]] = lambda address: ()) -> LocalCluster:
+        """Write the configuration into a directory that has none."""
+        file = directory / FILE_NAME
+        if not file.exists():
+            _refuse_if_lost_while_running(directory)
+        try:
+            directory.mkdir(parents=True, exist_ok=True)
+            replace_file(file, config.to_toml().encode(), is_new=True)
+        except FileExistsError:
+            raise ConfigurationError("exists already and is left as it is; name another directory", file=file) from None
+        except OSError as error:
+            raise ConfigurationError(f"cannot be written: {error.strerror}", file=file) from None
+        return cls(directory, prefix)
+
+    def name(self, address: int) -> str:
+        """The name of a replica or sequencer in messages."""
+        return spoken_name(self.config, address)
+
+    def start(self, tell: Callable[[str], None] = lambda line: None, *, repair: bool = False, restore: Path | None = None) -> list[int]:
+        """Start every process that does not run, and wait until it is in service. Returns their addresses.
+
+        `tell(line)` is called with the members that are up, and now and then with the others. There is no time limit, because a large
+        state takes long to load. `repair`: replicas whose data is damaged set it aside and recover from the others. `restore`: the backup
+        with which a new cluster begins.
+
+        Raises ConfigurationError, before anything is started, if a port is taken. If a process ends instead of serving, raises
+        ConfigurationError or ClusterFailure once the others serve. Whatever was started in vain is ended: if too few are left to serve, or
+        at an interrupt. A new cluster in memory runs on if it may have answered calls, so call `stop` also after an error.
+        Also raises ClusterFailure if more than f of 2f+1 replicas have lost their state, or would by a repair; or if a running
+        process uses another message version.
+        """
+        with self._locked():
+            self._refuse_other_versions()
+            members = range(len(self.config.members))
+            addresses = [address for address in members if self.state(address) != "running" and self._metrics_of_joined(address) is None]
+            dead = [address for address in addresses if address < self.config.n]
+            answers = (metrics_or_none(self.config, index, PROBE_SECONDS) or {} for index in range(self.config.n) if index not in dead)
+            present = with_latest_members(self.config, self.data, answers)
+            self._refuse_if_replaced(dead, present)
+            self._refuse_taken_ports(addresses)
+            self._refuse_to_ignore_data(dead)
+            self._refuse_if_lost(dead, present)
+            damaged = self._damaged(addresses) if repair and self._on_disk else []
+            is_first = self._is_first_start
+            is_new = is_first and len(addresses) == len(self.config.members)
+            if restore is not None and (not (is_new or restore.absolute() == self._restoring()) or self._has_begun()):
+                reason = (
+                    "this cluster has been in service, and only a new one begins with a backup; to restore, or after a first start that"
+                    f" failed, run stretto cluster down and move {self.directory}/replica-*.data away"
+                )
+                raise ConfigurationError(reason, file=self.file)
+            restore = self._to_restore(restore, tell)
+            starts: dict[int, Start] = {}
+            waiting: list[int] = []
+            refusals: dict[int, ConfigurationError] = {}
+            spare = 0 if is_first else self.config.n // 2
+            try:
+                for address in addresses:
+                    if address in dead and self.config.epoch is not None and not self._has_data(address):
+                        tell(f"{self.name(address)} has no data here; from now on its directory is {self.data[address]}, and no other")
+                    waiting.append(address)
+                    try:
+                        starts[address] = self._start(address, repair=address in damaged, restore=restore)
+                    except ConfigurationError as error:
+                        refusals[waiting.pop()] = error
+                ended = self._wait_until_in_service(starts, waiting, spare - len(refusals.keys() & dead), tell)
+            finally:
+                self._end_started_in_vain(waiting, is_first, tell)
+            if ended or refusals:
+                raise refusals[min(refusals)] if refusals else self._failure(starts, ended)
+            if addresses:  # they serve, so the cluster has begun
+                (self.directory / _RESTORING).unlink(missing_ok=True)
+            return addresses
+
+    def _end_started_in_vain(self, waiting: list[int], is_first: bool, tell: Callable[[str], None]) -> None:
+        """End those that still do not serve. A replica in memory writes its identity before it answers a call."""
+        if waiting and is_first and not self._on_disk and any(map(self._has_data, range(self.config.n))):
+            tell(f"the replicas run on, since they may have answered calls; to end them: stretto cluster down {self.directory}")
+        elif idle := sorted(address for address in waiting if address >= self.config.n or not in_service(self._metrics(address))):
+            self._end([self.pid_files[address] for address in idle])
+            tell(f"ending {', '.join(map(self.name, idle))}, started in vain")
+
+    def _restoring(self) -> Path | None:
+        """The backup of a restore that has not ended; None if there is none."""
+        note = self.directory / _RESTORING
+        return Path(os.fsdecode(note.read_bytes())) if note.exists() else None
+
+    def _has_begun(self) -> bool:
+        """Whether a replica serves, or has records from which it would start. It would ignore a backup."""
+        return any(
+            in_service(self._metrics(index)) if self.state(index) == "running" else self._may_have_state(index)
+            for index in range(self.config.n)
+        )
+
+    def _to_restore(self, backup: Path | None, tell: Callable[[str], None]) -> Path | None:
+        """Note this backup and return it; without one, return that of a restore that has not ended, if there is one."""
+        note = self.directory / _RESTORING
+        if backup is not None:
+            try:
+                replace_file(note, bytes(backup.absolute()))
+            except OSError as error:
+                raise ConfigurationError(f"cannot be written: {error.strerror}", file=note) from None
+        elif (backup := self._restoring()) is not None and not self._has_begun():  # else only a replica that still loads it reads it
+            tell(f"the restore of {backup} has not ended, and goes on; to give it up, remove {note}")
+        return backup
+
+    def await_running(self, tell: Callable[[str], None] = lambda line: None) -> None:
+        """Wait some seconds for processes that run and do not serve. Raises ClusterFailure if some still do not.
+
+        If the command that started them was killed before it began their cluster, this begins it.
+        """
+        deadline = time.monotonic() + 2 * TELL_SECONDS  # a single replica listens for later members first
+        members = range(len(self.config.members))
+        idle = [address for address in members if self.state(address) == "running" or self._metrics_of_joined(address)]
+        while idle := [address for address in idle if not in_service(self._metrics_of_joined(address) or self._metrics(address))]:
+            if time.monotonic() > deadline:
+                which = ", ".join(map(self.name, idle))
+                raise ClusterFailure(f"started, but not in service: {which}. To see why: stretto cluster status {self.directory}")
+            with self._locked():
+                self._begin_if_new(tell, has_run=True)
+            time.sleep(PAUSE_SECONDS)
+        (self.directory / _RESTORING).unlink(missing_ok=True)
+
+    def restart(self, address: int) -> None:
+        """Start a process that has died, and do not wait for it. A replica restarts from its data, or with lost state."""
+        self._start(address)
+
+    def replace(self, index: int) -> None:
+        """Let a new replica, at another port of the same machine, take the place of one that has ended. Its data must be gone.
+
+        Several threads may call this: each change begins with the members that the one before has left. Returns when the new one is a
+        member. Raises ClusterFailure if it does not become one.
+        """
+        with self._changing:
+            self._replace(index)
+
+    def _replace(self, index: int) -> None:
+        member, prefix = self.config.replicas[index], self._prefix(index)
+        port = member.port ^ 1 if prefix else free_ports(member.host, 1)[0]  # a separate machine has no other programs
+        former, new = f"{member.host}:{member.port}", f"{member.host}:{port}"
+        command = [sys.executable, "-m", "stretto"]
+        with self._log(index) as log:
+            line = [*prefix, *command, "replica", "--config", str(self.file), "--at", new, "--data", str(self.data[index])]
+            line += ["--log", str(self.logs[index])]
+            self.pid_files[index].start(line, log)
+        copy = self.directory / f"before-{new}.toml"
+        shutil.copy(self.file, copy)
+        self._former = {other: self._former.get(other, copy) for other in range(self.config.n) if other != index}
+        change = [*command, "member", "replace", former, new, "--config", str(self.file)]
+        deadline = time.monotonic() + REPLACE_SECONDS
+        while (done := subprocess.run(change, capture_output=True, text=True, check=False)).returncode:  # the new one is not ready
+            if time.monotonic() > deadline:
+                raise ClusterFailure(f"{new} has not become a member in place of {former}: {done.stderr.strip()}")
+            time.sleep(PAUSE_SECONDS)
+        self.config = load_config(self.file)
+
+    def restore(self, backup: Path) -> None:
+        """Begin a new cluster of the present members with this backup. They must have ended, and their data must be gone."""
+        self._former = {}
+        self._forget_epochs()
+        self.start(restore=backup)
+
+    def stop(self) -> int:
+        """End all running processes, with SIGKILL if needed. Data on disk stays. Returns how many replicas ran."""
+        with self._locked():
+            return self._stop()
+
+    def kill(self, address: int) -> None:
+        """Kill a process, as a crash would."""
+        self.pid_files[address].signal(signal.SIGKILL)
+
+    def end(self, address: int) -> None:
+        """End a process in an orderly way, and wait until it has ended."""
+        self.pid_files[address].signal(signal.SIGTERM)
+        _await_exit(self.pid_files[address], time.monotonic())
+
+    def state(self, address: int) -> str:
+        """`running`, `died`, or `stopped`."""
+        pid_file = self.pid_files[address]
+        if pid_file.pid() is not None:
+            return "running"
+        return "died" if pid_file.is_written else "stopped"
+
+    def status(self) -> list[dict[str, Any]]:
+        """The state of each replica, with its metrics if it answers. A replica that runs and does not answer is `silent`."""
+        return [self._status(index) for index in range(self.config.n)]
+
+    def sequencer_status(self) -> list[dict[str, Any]]:
+        """The state of each sequencer, as in `status`."""
+        return [self._status(address) for address in range(self.config.n, len(self.config.members))]
+
+    def with_another_durability(self) -> list[int]:
+        """The replicas that run with another durability than the configuration has now."""
+        found = enumerate(map(self._metrics, range(self.config.n)))
+        return [index for index, metrics in found if metrics is not None and ("fsyncs" in metrics) != self._on_disk]
+
+    def last_line(self, address: int, start: int = 0) -> str:
+        """The last line of a process's log after the byte `start`, and the path of the log."""
+        lines = []
+        with suppress(OSError), self.logs[address].open("rb") as log:  # it may have been moved away
+            log.seek(start)
+            lines = log.read().decode(errors="replace").strip().splitlines()
+        line = lines[-1].removeprefix("stretto: ") if lines else "nothing was logged"
+        return f"{line} ({self.logs[address]})"
+
+    def _status(self, address: int) -> dict[str, Any]:
+        member = self.config.members[address]
+        state = self.state(address)
+        metrics, problem = None, {}
+        if state == "running":
+            metrics = self._metrics(address)
+            state = state if metrics is not None else "silent"
+            if metrics is None and (mismatch := self._version_mismatch(address)):
+                problem = {"problem": mismatch}
+        elif (metrics := self._metrics_of_joined(address)) is not None:
+            state = "running"
+        elif state == "stopped" and (metrics := metrics_or_none(self.config, address, PROBE_SECONDS)) is not None:
+            problem = {"problem": f"{self.name(address)} answers, but stretto cluster up did not start it here; see stretto status"}
+        return {
+            "index": address if address < self.config.n else address - self.config.n,
+            "address": f"{member.host}:{member.port}",
+            "state": state,
+            "pid": self.pid_files[address].pid(),
+            "log": str(self.logs[address]),
+            "metrics": metrics,
+            **problem,
+        }
+
+    def _metrics(self, address: int) -> dict[str, Any] | None:
+        """The metrics of the process started here. A process of another cluster at the same address does not count."""
+        metrics = metrics_or_none(self.config, address, PROBE_SECONDS)
+        return metrics if metrics is not None and metrics.get("pid") == self.pid_files[address].pid() else None
+
+    def _version_mismatch(self, address: int) -> str | None:
+        """The error text if a process uses another message version; else None."""
+        try:
+            fetch_metrics(self.config, address, PROBE_SECONDS)
+        except StrettoError as error:
+            if is_version_mismatch(str(error)):
+                return str(error)
+        return None
+
+    def _metrics_of_joined(self, address: int) -> dict[str, Any] | None:
+        """The metrics of a member that joined the cluster later, and was not started here; None if there is none."""
+        return None if self.config.epoch is None else metrics_or_none(self.config, address, PROBE_SECONDS)
+
+    @property
+    def _on_disk(self) -> bool:
+        return self.config.durability == "disk"
+
+    def _has_data(self, index: int) -> bool:
+        return self.data[index].is_dir() and any(self.data[index].iterdir())
+
+    @property
+    def _is_first_start(self) -> bool:
+        """Whether no majority has been in service. (If one has nevertheless, and its directories are lost, it refuses a first start.)"""
+        return self.config.epoch is None and sum(map(self._has_data, range(self.config.n))) <= self.config.n // 2
+
+    def _start(self, address: int, *, repair: bool = False, restore: Path | None = None) -> Start:
+        kind, index = self.name(address).split()
+        former = self._former.get(address)
+        # A replica that was down while the members changed needs its former file, to find a member that can tell it.
+        file = self.file if former is None or not self._has_data(address) else former
+        command = [*self._prefix(address), sys.executable, "-m", "stretto", kind, "--config", str(file), "--index", index]
+        command += ["--log", str(self.logs[address])]  # the process itself, so that it goes on in a new file if this one is moved away
+        if address < self.config.n:
+            command += ["--data", str(self.data[address]), *(["--repair"] if repair else [])]
+            command += [] if restore is None else ["--restore", str(restore)]
+        has_run = self.pid_files[address].is_written or any(self.directory.glob(f"{self.logs[address].name}*"))  # also a rotated log
+        with self._log(address) as log:
+            position = log.tell()
+            return Start(self.pid_files[address].start(command, log), position, has_run)
+
+    @contextmanager
+    def _log(self, address: int) -> Iterator[IO[bytes]]:
+        try:
+            with open(self.logs[address], "ab", opener=open_private) as log:
+                yield log
+        except OSError as error:
+            raise ConfigurationError(f"cannot be written: {error.strerror}", file=self.logs[address]) from None
+
+    def _wait_until_in_service(self, starts: dict[int, Start], waiting: list[int], spare: int, tell: Callable[[str], None]) -> list[int]:
+        """Wait until each started process is in service or has ended, and remove it from `waiting`. Returns those that have ended.
+
+        If more than `spare` replicas end, returns early, with the processes started in vain in `waiting`.
+        """
+        ended: list[int] = []
+        replicas = [index for index in range(self.config.n) if index in starts or self.state(index) == "running"]
+        next_line = time.monotonic() + TELL_SECONDS
+        while waiting:
+            awaited, without_state = [], False
+            for address in tuple(waiting):
+                if starts[address].process.poll() is not None:
+                    waiting.remove(address)
+                    ended.append(address)
+                    tell(f"{self.name(address)} has ended; its log is {self.logs[address]}")
+                elif in_service(metrics := self._metrics(address)):
+                    waiting.remove(address)
+                    tell(f"{self.name(address)} is up")
+                else:
+                    without_state |= metrics is not None and metrics["status"] == _LOST_STATE
+                    has_state = address < self.config.n and _holds_state(self.data[address])
+                    silent = "loads its data" if has_state else "is starting"
+                    awaited.append(f"{self.name(address)}, which {DOING.get(metrics['status'], metrics['status']) if metrics else silent}")
+            if spare < 0 or (ended and sum(self.state(index) != "running" for index in replicas) > spare):
+                waiting += [address for address in starts.keys() - ended - set(waiting) if address >= self.config.n]  # sequencers
+                break
+            if without_state:
+                self._begin_if_new(tell, has_run=any(start.has_run for start in starts.values()))
+            if waiting and time.monotonic() > next_line:
+                next_line += TELL_SECONDS
+                tell(f"waiting for {'; '.join(awaited)}")
+            time.sleep(PAUSE_SECONDS if waiting else 0)
+        return ended
+
+    def _begin_if_new(self, tell: Callable[[str], None], *, has_run: bool) -> None:
+        """Begin a cluster if all replicas run and a majority has no state. Raises ClusterFailure if that would lose anything."""
+        from stretto.runtime.host.bootstrap import LISTEN_S, begin  # commands that start nothing do without a host
+
+        answers = [self._metrics(index) or {} for index in range(self.config.n)]
+        if has_run and self.config.n == 1 and answers[0].get("uptime_s", 0) < LISTEN_S:
+            return  # the cluster may have grown by another copy of the file; then its members speak up
+        statuses = [None if metrics.get("epoch") else metrics.get("status") for metrics in answers]  # only the first epoch can be begun
+        if all(statuses) and statuses.count(_LOST_STATE) > self.config.n // 2 and self.config.epoch is None:
+            try:
+                backup = begin(self.config)
+            except StrettoError as error:
+                raise ClusterFailure(f"a majority of the replicas has no state, and {error}") from None
+            tell(f"no replica has state: a new cluster begins {f'with {backup}' if backup else 'empty'}")
+
+    def _failure(self, starts: dict[int, Start], ended: list[int]) -> StrettoError:
+        """Why processes did not start, and what runs nevertheless."""
+        first, *others = ended
+        reasons = [f"{self.name(first)} did not start: {self.last_line(first, starts[first].log_start)}"]
+        reasons += [f"nor did {self.name(address)} ({self.logs[address]})" for address in others]
+        running = [self.name(address) for address in range(len(self.config.members)) if self.state(address) == "running"]
+        reasons += [f"running: {', '.join(running)}"] if running else []
+        is_wrong = starts[first].process.returncode == 2
+        return (ConfigurationError if is_wrong else ClusterFailure)("; ".join(reasons))
+
+    def _refuse_other_versions(self) -> None:
+        """Raise ClusterFailure if a running process uses another message version. New replicas would wait for it for ever."""
+        for address in range(len(self.config.members)):
+            if self.state(address) == "running" and (mismatch := self._version_mismatch(address)):
+                raise ClusterFailure(mismatch)
+
+    def _refuse_if_replaced(self, dead: list[int], present: ClusterConfig) -> None:
+        """Raise ConfigurationError or ClusterFailure if replicas would wait for ever, because others are the members now."""
+        if any(self.config.places[index] not in present.places for index in dead):
+            raise outdated(self.file, present)
+        elsewhere = [index for index in dead if not self._has_data(index) or is_of_removed_member(self.data[index])]
+        if self.config.epoch is not None and len(elsewhere) > self.config.n // 2:
+            places = ", ".join(f"{host}:{port}" for host, port in (self.config.places[index] for index in elsewhere))
+            what = "became a member elsewhere, and does" if len(elsewhere) == 1 else "became members elsewhere, and do"
+            raise ClusterFailure(f"{places} {what} not answer; start it where the data is")
+
+    def _refuse_taken_ports(self, addresses: list[int]) -> None:
+        """Raise ConfigurationError with the holder if a port is taken. If this directory is a copy, that may be the original's replica."""
+        taken = []
+        for address in addresses:
+            host, port = endpoint_of(member_endpoint(self.config, address))
+            if not self._prefix(address) and (user := user_of(host, port)) is not None:
+                taken.append(f"port {port} of {self.name(address)} is in use by {user}")
+        if taken:
+            answers = any(metrics_or_none(self.config, address, PROBE_SECONDS) for address in addresses)
+            advice = "members answer there, which this command did not start here; see stretto status"
+            advice = advice if answers else "end what uses them, or configure other ports"
+            raise ConfigurationError(f"{'; '.join(taken)}; {advice}", file=self.file)
+
+    def _refuse_to_ignore_data(self, addresses: list[int]) -> None:
+        """Raise ConfigurationError if replicas would run in memory, and have the state on disk."""
+        if not self._on_disk and (data := [self.data[index] for index in addresses if _holds_state(self.data[index])]):
+            reason = f'is "memory", but {data[0]} holds the data of a replica with "disk": set that again, or give it up and move it away'
+            raise ConfigurationError(reason, key="durability", file=self.file)
+
+    def _refuse_if_lost(self, dead: list[int], present: ClusterConfig) -> None:
+        """Raise ClusterFailure if no majority is left that a replica with lost state could recover from."""
+        if self._on_disk or self._is_first_start or len(dead) <= self.config.n // 2:
+            return
+        if present is not self.config:
+            if sum(in_service(metrics_or_none(present, index, PROBE_SECONDS)) for index in range(present.n)) > present.n // 2:
+                return
+            raise outdated(self.file, present)
+        who = f"replica {dead[0]} has" if len(dead) == 1 else f"replicas {', '.join(map(str, dead))} have"
+        down = f"stretto cluster down {self.directory}, then up"
+        advice = f"the stored data is lost, unless stretto backup rescue copies it from an observer. To start again empty: {down}"
+        if left := [f"{host}:{port}" for index, (host, port) in enumerate(self.config.places) if index not in dead]:
+            rescue = f"stretto backup rescue {' '.join(left)} FILE --config {self.file}"
+            advice = f"first save the state of what still runs, and name any observer too: {rescue}. Then {down} --restore FILE"
+        raise ClusterFailure(
+            f'{who} died, and no majority is left to recover from: {advice}. With durability "disk" the data would survive. '
+            f"The log of replica {dead[0]} ends: {self.last_line(dead[0])}"
+        )
+
+    def _damaged(self, addresses: list[int]) -> list[int]:
+        """Those of the replicas that have damaged data. Raises ClusterFailure if no majority would keep its state without them."""
+        n = self.config.n
+        damaged = [index for index in addresses if index < n and self._has_data(index) and is_damaged(self.data[index])]
+        left = [index for index in range(n) if damaged and index not in damaged and self._may_have_state(index)]
+        if damaged and len(left) <= n // 2:
+            which = f"replica{'s' * (len(damaged) > 1)} {', '.join(map(str, damaged))}"
+            places = [f"{host}:{port}" for host, port in self.config.places]
+            intact = " ".join(places[index] if self.state(index) == "running" else str(self.data[index]) for index in left)
+            advice = f"To save what is intact: stretto backup rescue {intact} FILE" if left else "Only a backup can begin a new cluster"
+            raise ClusterFailure(
+                f"the data of {which} is damaged, and no majority would be left to recover from: nothing was set aside. To see the damage: "
+                f"stretto log verify {self.data[damaged[0]]}. {advice}"
+            )
+        return damaged
+
+    def _may_have_state(self, index: int) -> bool:
+        """Whether a replica runs, or has records. One that has only waited for the others leaves files without any."""
+        return self.state(index) == "running" or (self._has_data(index) and has_records(self.data[index]))
+
+    def _stop(self) -> int:
+        if self._restoring() is not None and all(in_service(self._metrics(index)) for index in range(self.config.n)):
+            (self.directory / _RESTORING).unlink()  # `stretto begin` has finished it
+        kinds = ("replica", "sequencer")  # also those that a changed configuration no longer has
+        ended = self._end([PidFile(path) for kind in kinds for path in self.directory.glob(f"{kind}-*.pid")])
+        for identity in self.directory.glob(f"replica-*.data/{IDENTITY}"):
+            identity.unlink()  # its replica's state is gone, as is that of all others: the next start is a first one
+        has_state = self._on_disk or any(map(_holds_state, self.data))
+        if not has_state and self.config.epoch and not any_member_runs(self.config, self.data, PROBE_SECONDS):
+            self._forget_epochs()
+        return sum(pid_file.path.name.startswith("replica") for pid_file in ended)
+
+    def _forget_epochs(self) -> None:
+        """Reset the cluster to its first epoch with the present members, since no replica has state any more."""
+        for epoch in self.directory.glob(f"replica-*.data/{EPOCH}"):
+            epoch.unlink()
+        text = re.sub(r"^\[epoch\].*?(?=^\[|\Z)", "", read_text(self.file), flags=re.MULTILINE | re.DOTALL)
+        replace_file(self.file, text.encode())
+        self._read()
+
+    def _end(self, pid_files: list[PidFile]) -> list[PidFile]:
+        """End these processes, with SIGKILL if needed, and remove their files. Returns those that ran."""
+        running = [pid_file for pid_file in pid_files if pid_file.signal(signal.SIGTERM)]
+        signalled_s = time.monotonic()
+        for pid_file in running:
+            _await_exit(pid_file, signalled_s)
+        for pid_file in pid_files:
+            pid_file.remove()
+        return running
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Lock the cluster against other commands that start or stop it."""
+        with self.file.open("rb") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise ClusterFailure(f"another command is starting or stopping the cluster in {self.directory}") from None
+            yield

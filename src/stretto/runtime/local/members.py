@@ -1,0 +1,62 @@
+"""The members of a local cluster after they have changed. Its file may be outdated, and some members may run elsewhere."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ConfigurationError
+from stretto.core.membership import Place
+from stretto.runtime.admin.discovery import later_members, members_in
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.datadir.epoch_file import read_epoch
+from stretto.runtime.net.addresses import endpoint_of, member_endpoint
+from stretto.runtime.net.ports import user_of
+
+
+def file_names(directory: Path, config: ClusterConfig) -> list[str]:
+    """The stem of each member's files. A replica keeps its files when a change of members gives it another index, or when it leaves."""
+    kept: dict[Place | None, str] = {}
+    for data in directory.glob("replica-*.data") if config.epoch is not None else ():
+        with suppress(ConfigurationError):  # it is damaged: the replica says so
+            if (epoch := read_epoch(data)) is not None:
+                present = dict(zip(epoch.membership.replicas, config.with_members(epoch.membership).places, strict=True))
+                kept[present.get(epoch.place, epoch.place) if epoch.place else None] = data.stem
+    others = (name for number in count() if (name := f"replica-{number}") not in kept.values())
+    names = [kept.get(place) or next(others) for place in config.places]
+    return names + [f"sequencer-{index}" for index in range(len(config.sequencers))]
+
+
+def is_of_removed_member(data: Path) -> bool:
+    """Whether the replica of this directory has left the cluster. Raises ConfigurationError for damage."""
+    epoch = read_epoch(data)
+    return epoch is not None and epoch.place is not None and epoch.place not in epoch.membership.replicas
+
+
+def with_latest_members(config: ClusterConfig, data: Iterable[Path], answers: Iterable[dict[str, Any]] = ()) -> ClusterConfig:
+    """The configuration with the latest members that these directories or metrics name. Raises ConfigurationError for damage."""
+    recorded = (epoch.membership for epoch in map(read_epoch, data) if epoch is not None)
+    later = later_members(config, [*map(members_in, answers), *recorded])
+    return config if later is None else config.with_members(later)
+
+
+def outdated(file: Path, present: ClusterConfig) -> ConfigurationError:
+    """The error for a file that lacks the `present` members."""
+    members = ", ".join(f"{host}:{port}" for host, port in present.places)
+    reason = f"is from before the members changed; they are {members}. Use the file that stretto member has written"
+    return ConfigurationError(reason, file=file)
+
+
+def any_member_runs(config: ClusterConfig, data: Iterable[Path], timeout_s: float) -> bool:
+    """Whether one of the latest members answers, or still has its port on this machine, as a paused one does."""
+    with suppress(ConfigurationError):  # the next start names the damage
+        config = with_latest_members(config, data)
+    for index in range(config.n):
+        with suppress(ConfigurationError):  # its name is not known
+            if metrics_or_none(config, index, timeout_s) or user_of(*endpoint_of(member_endpoint(config, index))):
+                return True
+    return False

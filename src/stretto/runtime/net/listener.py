@@ -1,0 +1,165 @@
+"""Accepting connections despite errors: a connection may be reset already, and the table of open files may be full."""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from stretto.runtime.system.error_policy import Failures
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+_OTHER_FILES = 64
+"""The number of files that a process may open besides its connections."""
+_AT_ONCE = 64
+"""The number of connections that are accepted before the loop does other work."""
+_AGAIN_S = 0.01
+"""The delay before accepting again after a failure, in seconds. While the system lacks resources, an immediate retry would fail too."""
+_SILENT_S = 30
+"""The idle time of a connection before the kernel sends TCP keepalive probes, in seconds."""
+_QUESTIONS = 3
+"""The number of unanswered keepalive probes, spread over another `_SILENT_S`, after which the kernel closes the connection."""
+
+
+def allow_connections(wanted: int) -> int:
+    """Raise the limit of open files to allow `wanted` connections, if possible. Returns how many connections are allowed."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = wanted + _OTHER_FILES
+    if soft < needed:
+        soft = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+    return allowed_connections(wanted)
+
+
+def allowed_connections(wanted: int) -> int:
+    """How many connections this process may have now, up to `wanted`: at least a quarter of its files, however low the limit is."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return wanted if soft == resource.RLIM_INFINITY else max(1, min(wanted, max(soft - _OTHER_FILES, soft // 4)))
+
+
+def keep_alive(sock: socket.socket) -> None:
+    """Let the kernel close the connection if the other machine has vanished, even while the connection is idle."""
+    with suppress(OSError):  # the connection has ended already, or is not TCP
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _SILENT_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _SILENT_S // _QUESTIONS)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _QUESTIONS)
+
+
+class Accepting:
+    """Accepts the connections to `listener` in `loop`, and gives them to `take`, until it is closed. The listener is the caller's.
+
+    `make_room` is called when accepting has failed, as when the table of files is full.
+
+    (asyncio's own server stops listening for good if the system lacks resources both at an accept and at its retry.)
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        listener: socket.socket,
+        take: Callable[[socket.socket], object],
+        failures: Failures,
+        make_room: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._loop = loop
+        self._make_room = make_room
+        self._listener = listener
+        self._take = take
+        self._failures = failures
+        self._timer: asyncio.TimerHandle | None = None
+        self._begin()
+
+    def _begin(self) -> None:
+        try:
+            self._loop.add_reader(self._listener, self._accept)
+        except OSError as error:
+            self._begin_later(error)
+
+    def _begin_later(self, error: OSError) -> None:
+        self._failures.bear("accepting connections", error)
+        self._make_room()
+        self._timer = self._loop.call_later(_AGAIN_S, self._begin)
+
+    def _accept(self) -> None:
+        for _ in range(_AT_ONCE):
+            try:
+                connection, _ = self._listener.accept()
+            except (BlockingIOError, InterruptedError):
+                return None
+            except OSError as error:
+                self._loop.remove_reader(self._listener)
+                return self._begin_later(error)
+            try:
+                connection.setblocking(False)
+                self._take(connection)
+            except OSError as error:
+                connection.close()
+                self._failures.bear("a connection", error)
+        return None
+
+    def close(self) -> None:
+        """Accept no more."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._loop.remove_reader(self._listener)
+
+
+class Server:
+    """Gives each connection to one of `listeners` a new `protocol()`, over TLS if `tls` is given. It owns the listeners.
+
+    At the limit of files, asyncio's own server logs a traceback for each connection that waits, and starves those that it has.
+    """
+
+    def __init__(
+        self, listeners: list[socket.socket], protocol: Callable[[], asyncio.Protocol], tls: SSLContext | None, failures: Failures
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._listeners = listeners
+        self._protocol = protocol
+        self._tls = tls
+        self._opening: dict[asyncio.Task[None], None] = {}  # the oldest first
+        self._accepting = [Accepting(self._loop, listener, self._take, failures, self._make_room) for listener in listeners]
+
+    def _take(self, connection: socket.socket) -> None:
+        task = self._loop.create_task(self._open(connection))
+        self._opening[task] = None
+        task.add_done_callback(self._opening.pop)
+
+    def _make_room(self) -> None:
+        """Give up the oldest handshake: a port probe that never closes would keep its file for a minute."""
+        for task in islice(self._opening, 1):
+            task.cancel()
+
+    async def _open(self, connection: socket.socket) -> None:
+        try:
+            await self._loop.connect_accepted_socket(self._protocol, connection, ssl=self._tls)
+        except OSError:  # the connection was reset, or the peer does not speak TLS
+            connection.close()
+
+    def close(self) -> None:
+        """Accept no more, and give up the handshakes that are under way."""
+        for accepting, listener in zip(self._accepting, self._listeners, strict=True):
+            accepting.close()
+            listener.close()
+        for task in self._opening:
+            task.cancel()
+
+
+async def listeners_at(host: str, port: int, backlog: int) -> list[socket.socket]:
+    """A listening socket for each address of `host`. Raises OSError."""
+    bound = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, start_serving=False)
+    try:
+        listeners = [sock.dup() for sock in bound.sockets]
+    finally:
+        bound.close()
+    for listener in listeners:
+        listener.setblocking(False)
+        listener.listen(backlog)
+    return listeners

@@ -1,0 +1,96 @@
+"""Addresses that an operator has edited since the members last changed.
+
+The log names the members of an epoch by the addresses that they had when it began. A configuration file of that epoch may have newer ones,
+as in the first epoch; `ClusterConfig.with_members` keeps them. A member's index never changes within an epoch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from stretto.core.config import ClusterConfig, is_ipv4
+from stretto.core.errors import ConfigurationError
+from stretto.core.membership import Membership, Place
+from stretto.runtime.admin.discovery import members_in, served_life
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.admin.status import ask_members
+from stretto.runtime.datadir.epoch_file import LastEpoch
+from stretto.runtime.net.addresses import member_endpoint, text_of
+from stretto.runtime.system.threads import side_by_side
+
+_PATIENCE_S = 0.5
+"""The longest time for which a silent member delays the start of an empty one, in seconds."""
+_AGAIN_S = 1.0
+"""The time between two questions whether the members know this process's address, in seconds."""
+
+
+def has_left_former_life(config: ClusterConfig, place: Place, known: LastEpoch) -> bool:
+    """Whether the directory is of a removed member, and the replicas of `config` serve another life, as after a restore. Asks them.
+
+    The members that the directory names may all be gone then, and only those of `config` can hear that this process waits.
+    """
+    if place in config.places or place in known.membership.replicas:
+        return False
+    return ask_life(config) not in ("", known.membership.life.hex())
+
+
+def ask_life(config: ClusterConfig) -> str:
+    """The `served_life` of the replicas of `config`."""
+    return served_life(config, [member["metrics"] or {} for member in ask_members(config)])
+
+
+def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: Path | None) -> ClusterConfig:
+    """The configuration of the replica at `place` in the epoch that its directory knows.
+
+    Edited addresses count, unless they leave out this member. Raises ConfigurationError if the directory is that of another member.
+    """
+    named = known.membership.replicas
+    is_left_out = place in named and place not in config.places
+    config = (msgspec.structs.replace(config, epoch=None) if is_left_out else config).with_members(known.membership)
+    if place in config.places and known.place in named and (index := config.places.index(place)) != (owner := named.index(known.place)):
+        host, port = config.places[owner]
+        raise ConfigurationError(f"has the data of replica {owner}, at {host}:{port}, and this is replica {index}", file=data)
+    return config
+
+
+def refuse_former_address(config: ClusterConfig, place: Place, membership: Membership) -> None:
+    """Raise ConfigurationError if the log names a member at `place`, and another member's file has moved it elsewhere. Asks them.
+
+    With keys, a process that starts empty there would be heard as that member, and take its vote.
+    """
+    if not config.keys or place not in membership.replicas:
+        return
+    index, own = config.places.index(place), f"{place[0]}:{place[1]}"
+    others = [other for other in range(config.n) if other != index]
+    for metrics in side_by_side(lambda other: metrics_or_none(config, other, _PATIENCE_S), others):
+        if metrics is None or "places" not in metrics or members_in(metrics) != membership:
+            continue
+        if not is_ipv4(place[0]) and metrics["places"][index] == own:  # a name may resolve to a former address for a while
+            continue
+        listed = metrics["listed_endpoints"].get(str(index))
+        if listed not in (None, text_of(member_endpoint(config, index))):
+            raise ConfigurationError(
+                f"{own} is a former address of replica {index}, which another member's file has at {listed}; give all the present file",
+                key="--at",
+            )
+
+
+async def confirmed(config: ClusterConfig, place: Place, endpoint: str) -> Membership:
+    """Wait until the files of a majority of the members list `endpoint` as the new address of the member that `config` has at `place`.
+
+    A process without data learns only so that it is that member, and no stranger whom somebody has written into one file. The members may
+    still send to the former address; they follow when this process speaks as the member.
+    """
+    index = str(config.places.index(place))
+    while True:
+        with suppress(RuntimeError, OSError):  # there is no thread or file now
+            answers = [member["metrics"] or {} for member in await asyncio.to_thread(ask_members, config)]
+            known = [members_in(metrics) for metrics in answers if metrics.get("listed_endpoints", {}).get(index) == endpoint]
+            moved = [each for each in known if each is not None and place not in each.replicas and config.with_members(each) == config]
+            if len(moved) > config.n // 2:
+                return moved[0]
+        await asyncio.sleep(_AGAIN_S)

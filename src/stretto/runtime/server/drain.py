@@ -1,0 +1,60 @@
+"""The orderly end of a member: it tells the replicas that it is leaving, and serves on until they do without it.
+
+The replicas react as to a crash, but the member still answers and votes. So no call waits for a timeout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import cast
+
+from stretto.core.node import Ended, Replica
+from stretto.runtime.host.node_host import NodeHost
+
+_LEAST_S = 0.005
+"""The least time for which a leaving member keeps serving, in seconds: enough for the leader to stop waiting for it."""
+_AFTER_LEADING_S = 0.02
+"""The time for which a former leader keeps serving, in seconds. It completes the majority while a follower still enters the new view."""
+
+
+class Leaving:
+    """Calls `end(signal)` when the member of `host` may end. `signal`: the name of the signal that asked for the end, or None."""
+
+    def __init__(self, host: NodeHost, end: Callable[[str], None]) -> None:
+        self.signal: str | None = None
+        self._host = host
+        self._end = end
+
+    def begin(self, signal: str) -> None:
+        """Begin to leave, because of a signal. A second signal ends the wait for a successor."""
+        if self.signal is not None:
+            return self._end(signal)
+        self.signal = signal
+        self._task = self._host.loop.create_task(_take_leave(self._host))
+        return self._task.add_done_callback(lambda task: self._end(signal))
+
+
+async def _take_leave(host: NodeHost) -> None:
+    """Send the notice, and return when the process may end: a leader, when another one has taken over or `leader_timeout_ms` has passed."""
+    if not host.other_replicas:
+        return
+    for replica in host.other_replicas:
+        host.send(replica, Ended(is_leaving=True))
+    until_s = host.loop.time() + host.config.timeouts.leader_timeout_ms / 1e3
+    has_led = _awaits_successor(host)
+    await asyncio.sleep(_LEAST_S)
+    while _awaits_successor(host) and host.loop.time() < until_s:
+        await asyncio.sleep(_LEAST_S)
+    if has_led:
+        await asyncio.sleep(max(0, min(_AFTER_LEADING_S, until_s - host.loop.time())))
+
+
+def _awaits_successor(host: NodeHost) -> bool:
+    """Whether this member still leads, and enough others are left to elect one of them."""
+    n = host.config.n
+    if host.address >= n:
+        return False
+    replica = cast(Replica, host.node)
+    standing = replica.standing
+    return standing is not None and standing.led and len(replica.metrics().get("unresponsive", ())) < n // 2

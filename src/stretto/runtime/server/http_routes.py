@@ -1,0 +1,221 @@
+"""What a member answers over HTTP: `/metrics`, `/livez`, `/readyz` and `/status`.
+
+A thread of its own serves these pages. It asks the node as `stretto status` does, over the member's own port. So it gets an answer also
+while the node is busy, and never reads what the node is changing. Under any load, the node gets at most four questions a second.
+
+No member knows the health of the whole cluster. So while these pages are being read, another thread polls all members each second.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from http import HTTPStatus
+from pathlib import Path
+from threading import Event, Lock, Thread
+from time import monotonic, sleep
+from typing import Any
+
+import msgspec
+
+from stretto.core.config import ClusterConfig, Member
+from stretto.core.errors import ClusterUnavailable, ConfigurationError
+from stretto.runtime.admin.health import Warned, completes_calls, warned
+from stretto.runtime.admin.metrics import ask, spoken_name
+from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
+from stretto.runtime.admin.status import DOING, ask_present_members, role_of
+from stretto.runtime.host.node_host import NodeHost
+from stretto.runtime.net.addresses import endpoint_of
+from stretto.runtime.net.http_server import JSON, Page, WebServer
+from stretto.runtime.net.tls import tls_context
+
+_FRESH_SECONDS = 0.25
+"""The longest time, in seconds, for which an answer of the node is used again."""
+
+_ANSWER_SECONDS = 2.0
+"""The longest wait for an answer of the node, in seconds."""
+
+_LOOK_SECONDS = 1.0
+"""The pause between two polls of all members, in seconds, and the longest wait for each answer."""
+
+_READ_SECONDS = 60.0
+"""The time after the last request for a page at which polling stops, in seconds."""
+
+
+class Pages:
+    """The HTTP server of the member with this port, from the start of its process to the end.
+
+    It serves while there is no node: the process reads its data, waits for room or for the network, or is between two epochs. So a
+    liveness probe restarts nothing, and a change of members needs neither the port nor the certificate again.
+    """
+
+    def __init__(self, config: ClusterConfig, port: int) -> None:
+        self._config = config
+        self._port = port
+        self._shown: _NodePages | None = None
+        self._problems: list[str] = []  # why a renewed certificate cannot be used
+        self._is_listening = False
+        self._opened = ExitStack()
+        self._last = _LastWarning(logging.WARNING)
+        logging.getLogger("stretto.replica").addHandler(self._last)
+        self._opened.callback(logging.getLogger("stretto.replica").removeHandler, self._last)
+        with suppress(ConfigurationError, RuntimeError):  # `showing` reports the reason, if it still holds
+            self._listen()
+
+    @contextmanager
+    def showing(self, host: NodeHost, config: ClusterConfig) -> Iterator[None]:
+        """Show the node of `host` while the context lasts. Raises ConfigurationError if the server has not begun yet, and cannot."""
+        if not self._is_listening:
+            self._listen()
+        self._last.line = ""
+        self._shown, host.upkeep.other_problems = _NodePages(host, config), self._problems
+        try:
+            yield
+        finally:
+            self._shown, self._last.line = None, ""
+
+    def close(self) -> None:
+        """Stop serving."""
+        self._opened.close()
+
+    def _listen(self) -> None:
+        http = self._config.http
+        assert http is not None
+        place = http.place(self._port)
+        files = (Path(file) if file else None for file in (http.certificate, http.key))
+        try:
+            tls = tls_context(place[0], *files, has_secret=bool(http.token), insecure=http.insecure, problems=self._problems)
+        except ConfigurationError as error:
+            raise ConfigurationError(error.reason, key="http", file=error.file) from None
+        log = logging.getLogger("stretto.replica.http")
+        self._opened.enter_context(WebServer(place, self._answer, log, key="http.listen", token=http.token, tls=tls))
+        self._is_listening = True
+
+    def _answer(self, path: str) -> Page:
+        page, shown = path.partition("?")[0], self._shown
+        if page == "/livez":
+            return Page(b"alive\n")  # a replica that is busy, or loads much data, must not be restarted for that
+        if shown is not None and shown.has_node:
+            return shown.answer(page)
+        text = f"not ready: the process starts, and loads its data\n{self._last.line}"
+        return Page(text.encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
+
+
+class _LastWarning(logging.Handler):
+    """Keeps the last warning of the log, which says what a start waits for."""
+
+    line = ""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.line = f"the last warning in its log: {record.getMessage()}\n"
+
+
+class _Lookout:
+    """Polls all members each second while the pages are being read, so that a health check never waits for a dead member."""
+
+    def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
+        self._host = host
+        self._config = config
+        self._seen: tuple[ClusterConfig, list[dict[str, Any]]] = (config, [])
+        self._read = 0.0
+        self._thread: Thread | None = None
+        self._has_looked = Event()
+
+    def warned(self) -> list[Warned]:
+        """The warnings from the last poll. Waits for the first poll. Only one thread at a time may call this."""
+        self._read = monotonic()
+        if self._thread is None or not self._thread.is_alive():
+            self._has_looked.clear()
+            self._thread = Thread(target=self._run, name="stretto lookout", daemon=True)
+            try:
+                self._thread.start()
+            except RuntimeError:  # the system gives no thread; an error would take a working member out of its load balancer
+                self._look()
+        self._has_looked.wait(_ANSWER_SECONDS)
+        return warned(*self._seen)
+
+    def _run(self) -> None:
+        while monotonic() - self._read < _READ_SECONDS and not self._has_ended():
+            self._look()
+            sleep(_LOOK_SECONDS)
+
+    def _look(self) -> None:
+        try:
+            self._seen = ask_present_members(self._where_members_are(), _LOOK_SECONDS)
+        except Exception as error:
+            if not self._has_ended():
+                self._host.failures.bear("a look at the members", error)
+        self._has_looked.set()
+
+    def _has_ended(self) -> bool:
+        return self._host.sockets.datagrams.fileno() < 0
+
+    def _where_members_are(self) -> ClusterConfig:
+        """The configuration with the addresses that the node uses now."""
+        config, endpoints = self._config, self._host.endpoints | {self._host.address: self._host.sockets.endpoint}
+        members = tuple(
+            Member(*endpoint_of(endpoints[address])) if address in endpoints else member for address, member in enumerate(config.members)
+        )
+        return msgspec.structs.replace(config, replicas=members[: config.n], sequencers=members[config.n :])
+
+
+class _NodePages:
+    def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
+        self._host = host
+        self._config = config
+        self._name = spoken_name(config, host.address)
+        self._exposition = Exposition()
+        self._lookout = _Lookout(host, config)
+        self._asking = Lock()
+        self._metrics: dict[str, Any] = {}
+        self._asked = -_FRESH_SECONDS
+
+    @property
+    def has_node(self) -> bool:
+        """Whether the node has loaded its state."""
+        return self._host.node is not None
+
+    def answer(self, page: str) -> Page:
+        """The page with this path."""
+        make = {"/readyz": self._ready, "/metrics": self._exposed, "/status": self._status}.get(page)
+        if make is None:
+            return Page(b"there are /metrics, /livez, /readyz and /status\n", status=HTTPStatus.NOT_FOUND)
+        with self._asking:
+            try:
+                if monotonic() - self._asked >= _FRESH_SECONDS:
+                    self._metrics = ask(self._config, self._name, endpoint_of(self._host.sockets.endpoint), _ANSWER_SECONDS)
+                    self._asked = monotonic()
+            except ClusterUnavailable as error:
+                return Page(f"{error}\n".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
+            return make(self._metrics, self._lookout.warned())
+
+    def _ready(self, metrics: dict[str, Any], found: list[Warned]) -> Page:
+        """The page `/readyz`. A member is ready if it serves in a cluster in which calls complete. All warnings follow the first line."""
+        role = role_of(self._config, self._host.address, metrics)
+        texts = [text for _, text in found]
+        if role == "observer" and metrics.get("busy"):
+            first, is_ready = f"{self._name} is not ready: it is {metrics['busy']['with']}", False
+        elif role == "observer" and self._host.awaits_membership:
+            reason = "its file names it as a member, but the members do not yet, or --at spells its address differently"
+            first, is_ready = f"{self._name} is not ready: {reason}", False
+        elif role not in ("leader", "follower", "sequencer") and not (role == "observer" and metrics["in_service"]):
+            first, is_ready = f"{self._name} is not ready: {DOING.get(metrics['status'], metrics['status'])}", False
+        else:
+            is_ready = completes_calls(found) and all(kind.name != "observer_behind" for kind, _ in found)
+            first = "ready" if is_ready else "not ready"
+        status = HTTPStatus.OK if is_ready else HTTPStatus.SERVICE_UNAVAILABLE
+        return Page("".join(f"{line}\n" for line in (first, *texts)).encode(), status=status)
+
+    def _exposed(self, metrics: dict[str, Any], found: list[Warned]) -> Page:
+        return Page(self._exposition.text(metrics, found).encode(), CONTENT_TYPE)
+
+    def _status(self, metrics: dict[str, Any], found: list[Warned]) -> Page:
+        shown = {
+            "name": self._name,
+            "role": role_of(self._config, self._host.address, metrics),
+            "calls_complete": completes_calls(found),
+            "warnings": [text for _, text in found],
+            "metrics": metrics,
+        }
+        return Page(msgspec.json.encode(shown), JSON)

@@ -1,0 +1,151 @@
+"""The process of a replica while it is no member: it observes the cluster, and answers at its own place, until it becomes one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import TypeAlias
+
+import msgspec
+
+from stretto.core.config import ClusterConfig, Epoch, Member
+from stretto.core.errors import ConfigurationError
+from stretto.core.membership import Membership, Place
+from stretto.core.protocol import ObservingNode, ProtocolDefinition, Start
+from stretto.core.state_machine import StateMachine
+from stretto.runtime.admin.discovery import Inquiry
+from stretto.runtime.datadir.disk import Disk
+from stretto.runtime.host.client_host import ClientHost
+from stretto.runtime.host.node_host import NodeHost
+from stretto.runtime.net.addresses import text_of
+from stretto.runtime.net.sockets import await_network, open_client_sockets, open_member_sockets
+from stretto.runtime.server.address_edits import confirmed
+from stretto.runtime.server.busy_responder import answering_on_a_full_disk
+from stretto.runtime.server.exit_detector import Tripwires
+from stretto.runtime.server.lifecycle import Show, ended_by_signals, fail, report, resolve, stop, tell_of_waiting
+from stretto.runtime.system.error_policy import Failures
+from stretto.runtime.system.gc_policy import collected_between_turns
+from stretto.runtime.system.loop import DatagramLoop
+from stretto.runtime.system.sd_notify import tell_once_recovered
+from stretto.security.keys import read_ring
+
+_Joined: TypeAlias = tuple[Membership, int | None] | None
+"""The members that include this process, and its incarnation, if it has joined them as a new one. None after a signal."""
+
+
+@dataclass(frozen=True)
+class Observer:
+    """The observer at `place`. It shares `failures`, `tripwires` and its pages with the member that it may become."""
+
+    definition: ProtocolDefinition
+    machine_factory: Callable[[], StateMachine]
+    place: Place
+    failures: Failures
+    tripwires: Tripwires
+    show: Show
+
+    def join(self, runner: asyncio.Runner, config: ClusterConfig, start: Start, disk: Disk | None) -> tuple[ClusterConfig, Start | None]:
+        """Observe the cluster until this process is a member, and knows how its epoch began. `disk`: an empty one, for the observed state.
+
+        Returns the configuration of that epoch, and how the replica starts there; None if a signal has ended the process before.
+        """
+        await_network(partial(_check_member, config, self.place), tell_of_waiting)
+        name, has_observed = (None, False) if disk is None else disk.begin_observing()
+        joined, node = runner.run(self._observe(config, disk, name))
+        if joined is None:
+            return config, None
+        membership, incarnation = joined
+        # An earlier start had this incarnation. If this is a snapshot of a machine that became a member later, the others know that.
+        member = Start(membership=membership, incarnation=incarnation or 0, written=0 if has_observed else None)
+        if incarnation not in membership.incarnations:  # it recovers
+            member = replace(member, records=start.records, written=None)
+        elif node.state.committed > 0:  # a new member has only what it has observed: its records may be of a former life
+            member = replace(member, observed=node.state)
+        if self.place not in config.places:  # our directory may know an epoch of this number from a former life of the cluster
+            config = msgspec.structs.replace(config, epoch=None)
+        return config.with_members(membership), member
+
+    async def _observe(self, config: ClusterConfig, disk: Disk | None, name: int | None) -> tuple[_Joined, ObservingNode]:
+        """Run the observer's nodes until they end. Returns how they did, and the node that has the state."""
+        loop = asyncio.get_running_loop()
+        assert isinstance(loop, DatagramLoop)
+        ended: asyncio.Future[_Joined] = loop.create_future()
+
+        def end(number: int) -> None:
+            if disk is not None:
+                disk.ballast.end()
+            loop.call_soon_threadsafe(resolve, ended, None)
+
+        async def recover_if_moved(endpoint: str) -> None:
+            resolve(ended, (await confirmed(config, self.place, endpoint), None))
+
+        def status() -> str:
+            """A process that its file names as a member has lost its state. Any other is an observer once a member has replied."""
+            return "observer" if self.place not in config.places and host.wire.messages_received else "lost state"
+
+        with ExitStack() as opened, ended_by_signals(end) as signals:
+            node, host, answering = self._start_nodes(self._to_ask(config), disk, name, ended, opened)
+            if self.place in config.places:
+                opened.callback(loop.create_task(recover_if_moved(text_of(answering.sockets.endpoint))).cancel)
+            opened.enter_context(self.show(answering, answering.config))
+            if disk is not None:
+                opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
+            opened.enter_context(collected_between_turns(loop))
+            report("waits to become a member", {"place": f"{self.place[0]}:{self.place[1]}"})
+            opened.callback(loop.create_task(tell_once_recovered(status, host.version_guard)).cancel)
+            joined = await ended
+        return None if signals else joined, node
+
+    def _to_ask(self, config: ClusterConfig) -> ClusterConfig:
+        """The configuration with which to observe. A file that names us may have been edited by hand, so a member must name its epoch."""
+        if config.epoch is None or self.place not in config.places:
+            return config
+        return msgspec.structs.replace(config, epoch=Epoch(config.epoch.number - 1, config.epoch.cluster))
+
+    def _start_nodes(
+        self, config: ClusterConfig, disk: Disk | None, name: int | None, ended: asyncio.Future[_Joined], opened: ExitStack
+    ) -> tuple[ObservingNode, NodeHost, NodeHost]:
+        """Start the node that follows the members, its client, and the node that answers.
+
+        Returns the first node, its host, and the host of the last.
+        """
+        definition, observer = self.definition, self.definition.observer
+        if observer is None:
+            raise ConfigurationError(f"the members of a cluster with the protocol {config.protocol} cannot change", key="protocol")
+        loop, own, failed = ended.get_loop(), config.observed_at(self.place), partial(fail, ended)
+        new_host = partial(NodeHost, loop, report=report, stopped=partial(stop, ended), failed=failed, failures=self.failures)
+        host = opened.enter_context(
+            closing(new_host(config, definition.message_types, open_client_sockets(config), member=None, disk=disk))
+        )
+        answering = opened.enter_context(closing(new_host(own, observer.message_types, open_member_sockets(own, 0), member=0)))
+        answering.disk_metrics = host.disk_metrics
+        answering.awaits_membership = self.place in config.places or answering.sockets.endpoint in host.sockets.names.known().values()
+        # Members that the file does not name may count this place as theirs. Their probes arrive there.
+        warn = partial(answering.upkeep.warn, "unconfirmed members")
+        answering.upkeep.inquiry = Inquiry(loop, config, host.succeed, lambda life: None, self.place, warn=warn)
+        client = opened.enter_context(closing(ClientHost(definition, config, loop, failed=failed)))
+        self.failures.take_from(loop)
+        node, answers = observer.observe(
+            host, answering, config, self.place, self.machine_factory(), client.node, lambda *joined: resolve(ended, joined), name
+        )
+        answering.start(answers)
+        host.start(node)
+        self.tripwires.follow(host)
+        return node, host, answering
+
+
+def _check_member(config: ClusterConfig, place: Place) -> None:
+    """Raise ConfigurationError if no replica could run here. This must be known before the process becomes a member."""
+    if config.keys:
+        read_ring(Path(config.keys))
+    own = msgspec.structs.replace(config, replicas=(Member(*place),), sequencers=())
+    try:
+        open_member_sockets(own, 0).close()
+    except ConfigurationError as error:
+        if place in config.places or not (error.key or "").startswith("replicas"):
+            raise
+        raise type(error)(error.reason, key="--at") from None

@@ -1,0 +1,108 @@
+"""Warnings of service classes that are valid, but hardly do what their authors expect.
+
+None is corrected or refused: a cluster may have run such a class, and its log must replay alike.
+"""
+
+from __future__ import annotations
+
+import gc
+import inspect
+import warnings
+from collections.abc import Iterator
+from itertools import pairwise
+from types import FunctionType, ModuleType
+from typing import Any
+
+from stretto.core.state_machine import mutable_attribute_warning
+from stretto.services.signatures import restored_of
+from stretto.services.undo_log import Container
+from stretto.services.versions import code_version
+
+_COMBINING = "stretto.services.combine"
+"""The module whose `restored` calls that of every part."""
+
+_DEPTH = 5
+"""The longest path from a constant to a container that is searched, in references."""
+
+
+def warn_of_definition(service: Any) -> None:
+    """Warn of the pitfalls that show when the class is made."""
+    for find in (_hidden_restored, _hidden_errors, _early_version):
+        for text in find(service):
+            warnings.warn(f"{service.__name__}.{text}", stacklevel=1)
+
+
+def warn_of_instance(service: Any, mutable_attributes: list[str]) -> None:
+    """Warn of the pitfalls that show after `__init__`."""
+    for attribute in mutable_attributes:
+        warnings.warn(mutable_attribute_warning(attribute), stacklevel=1)
+    _warn_of_replaced_methods(type(service))
+    context = service.__stretto_context__
+    for container in context.containers.values():
+        _warn_of_hidden_storage(type(container))
+    if "version" in vars(service).keys() - context.containers.keys() and type(type(service).version) is int:
+        warnings.warn(f"{type(service).__name__}.version is assigned, but operations read the active version; rename it", stacklevel=1)
+    own = {id(each) for each in (service, context, *context.containers.values())}
+    for name, value in vars(service).items():
+        if id(value) not in own and _leads_to_container(value, set(own)):
+            reason = "which is not stored: it is of another service, or its attribute was assigned again, as by a second call of __init__"
+            warnings.warn(f"{type(service).__name__}.{name} refers to a container {reason}", stacklevel=1)
+
+
+def _warn_of_hidden_storage(kind: type[Container]) -> None:
+    """Warn if a subclass of one of Stretto's containers has taken the name of a method that checkpoints or undoing use."""
+    base = next(each for each in kind.__mro__ if each.__module__.startswith("stretto."))
+    for name in dir(base) if base is not Container else ():
+        is_internal = type(getattr(base, name, None)) is FunctionType if name.startswith("_") else name in vars(Container)
+        if is_internal and not name.startswith("__") and getattr(kind, name) is not getattr(base, name):
+            warnings.warn(f"{kind.__name__}.{name} hides {base.__name__}.{name}, so data may be lost; rename it", stacklevel=1)
+
+
+def _leads_to_container(constant: object, seen: set[int]) -> bool:
+    """Whether a container is near, by way of objects whose ids are not in `seen`."""
+    level = [constant]
+    for _ in range(_DEPTH):
+        objects = (each for each in level if not issubclass(type(each), type | ModuleType))  # `isinstance` would wake a lazy proxy
+        parts = (each.__closure__ if type(each) is FunctionType else each for each in objects)
+        found = {id(each): each for each in gc.get_referents(*parts) if gc.is_tracked(each) and id(each) not in seen}
+        seen |= found.keys()
+        level = list(found.values())
+        if any(issubclass(type(each), Container) for each in level):
+            return True
+    return False
+
+
+def _warn_of_replaced_methods(service: Any) -> None:
+    """Warn of methods that were replaced after the class was made. Calls run the former ones."""
+    for name, method in service.__stretto_methods__.items():
+        if getattr(getattr(service, name, None), "__code__", None) is not method.code:
+            reason = "as by a class decorator, and replicas ignore that; decorate the method itself"
+            warnings.warn(f"{service.__name__}.{name} was replaced after its class was made, {reason}", stacklevel=1)
+
+
+def _hidden_restored(service: Any) -> Iterator[str]:
+    """A base may depend on its `restored`, which a subclass or an earlier base can hide."""
+    for owner, base in pairwise(each for each in service.__mro__ if "restored" in vars(each)):
+        own = restored_of(owner)
+        if restored_of(base) is None or getattr(own, "__module__", "") == _COMBINING:
+            return
+        names = () if own is None else inspect.unwrap(own).__code__.co_names
+        if "restored" not in names:
+            advice = "rename" if own is None else "call super().restored() in"
+            yield f"restored hides that of {base.__name__}; {advice} {owner.__name__}.restored"
+        if "super" not in names:  # it names its bases itself, if any
+            return
+
+
+def _hidden_errors(service: Any) -> Iterator[str]:
+    """The clients of a base may depend on the classes of its errors."""
+    for base in service.__bases__:
+        if hasattr(base, "__stretto_methods__") and not set(base.errors) <= set(service.errors):
+            yield f"errors hides those of {base.__name__}, which arrive as ApplicationError; add *{base.__name__}.errors"
+
+
+def _early_version(service: Any) -> Iterator[str]:
+    """What `__init__` derives from the version would hold for older calls too."""
+    code = getattr(service.__init__, "__code__", None)
+    if code is not None and "version" in code.co_names and code_version(service) > 1:
+        yield "__init__ seems to use the version: there it is that of the code, not the active one; read self.version in the operations"

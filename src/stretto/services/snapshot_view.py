@@ -1,0 +1,211 @@
+"""What the containers of a service held at an earlier moment, read while they change.
+
+Nothing is copied at that moment. The journals of later operations hold the values that their changes replaced. A reader takes changed
+values from there, and all others from the containers as they are now.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Annotated, Any
+
+import msgspec
+
+from stretto.core.state_machine import encode
+from stretto.services.sharded_dict import LARGE, PartedDict, values_of
+from stretto.services.sorted_keys import OrderedKeys, in_order
+from stretto.services.undo_log import Step, insert
+
+
+class _Missing:
+    """Stands for the value of a key that was not there. A class, since each copy of an object would be another one."""
+
+
+class _Unchanged:
+    """Stands for the former value of a key that has not changed since."""
+
+
+_MISSING: Any = _Missing
+_UNCHANGED: Any = _Unchanged
+_decode_index = msgspec.msgpack.Decoder(Annotated[int, msgspec.Meta(ge=0)]).decode
+
+_AT_ONCE = 64
+"""The number of keys that are looked up at a time."""
+
+_STEP = 4 * _AT_ONCE
+"""The number of keys after which a call of `read_step` ends, so that requests wait for a few tenths of a millisecond at most."""
+
+
+def array(items: list[bytes]) -> bytes:
+    """Encoded items as a MessagePack array."""
+    return b"\xdd" + len(items).to_bytes(4) + b"".join(items)
+
+
+class ContainerPast:
+    """A container at an earlier moment."""
+
+    def note(self, step: Step) -> None:
+        """Note a later change, which `step` undoes. All changes are noted, in their order, before the next `read`."""
+        raise NotImplementedError
+
+    def forget(self) -> None:
+        """Forget the change that was noted last, because it has been undone."""
+
+    def prepare(self) -> bool:
+        """Do one step of the work that must precede the first `read`. Returns whether that work is finished."""
+        return True
+
+    def read(self, after: bytes, room: int) -> tuple[bytes, bytes | None]:
+        """An encoded part of the container's `state`, which ends with the item that fills `room` bytes.
+
+        Also returns `after` for the next part; None if this is the last.
+        """
+        raise NotImplementedError
+
+    def read_step(self, after: bytes, room: int, begun: list[bytes]) -> tuple[bytes, bytes | None]:
+        """Do one step of `read`. An unfinished part is returned empty, with `after` for the next step; `begun` collects its items."""
+        return self.read(after, room)
+
+    def copy(self) -> ContainerPast | None:
+        """Return another reader of the same moment, if this one keeps a copy of the contents; None if it relies on noted changes."""
+        return None
+
+    def free(self) -> bool:
+        """Free some of the noted changes, after the last read. Returns whether more remain."""
+        return False
+
+
+class SortedPast(ContainerPast):
+    """A container with sorted keys at an earlier moment. `decode` decodes a key; `with_values`: whether it is a mapping, and no set."""
+
+    def __init__(self, container: Any, decode: Callable[[bytes], Any], *, with_values: bool = True) -> None:
+        self._container = container
+        self._decode = decode
+        self._with_values = with_values
+        self._former: Any = {}
+        """The values of the keys that have changed since; _MISSING if there was none."""
+        self._gone = OrderedKeys()
+        """The keys that had a value then and have been removed since, so that the container's index may lack them."""
+
+    def note(self, step: Step) -> None:
+        """See ContainerPast."""
+        key, former = step[2], self._former
+        if key not in former:
+            if type(former) is dict and len(former) >= LARGE:
+                former = self._former = PartedDict(former)
+            former[key] = step[3] if len(step) > 3 else _MISSING
+        if step[0] is insert and former[key] is not _MISSING and key not in self._gone:
+            self._gone.add(key)
+
+    def free(self) -> bool:
+        """See ContainerPast."""
+        return type(self._former) is PartedDict and self._former.pop_part()
+
+    def _present(self) -> OrderedKeys:
+        """All keys that have not changed since, and maybe others."""
+        order: OrderedKeys = self._container._order
+        return order
+
+    def read_step(self, after: bytes, room: int, begun: list[bytes]) -> tuple[bytes, bytes | None]:
+        """See ContainerPast."""
+        former, items, with_values = self._former, self._container._items, self._with_values
+        key = self._decode(after) if after else None
+        state: list[bytes] = []  # `begun` stays as it is if this raises
+        room -= sum(map(len, begun))
+        for _ in range(0, _STEP, _AT_ONCE):
+            keys = self._present().after(key, _AT_ONCE)
+            gone = self._gone.after(key, _AT_ONCE)
+            if gone:
+                keys = sorted({*keys, *gone})[:_AT_ONCE]
+            values = values_of(items, keys, _MISSING)
+            if former:
+                then = values_of(former, keys, _UNCHANGED)
+                values = [now if value is _UNCHANGED else value for value, now in zip(then, values, strict=True)]
+            for pair in zip(keys, values, strict=True):
+                if pair[1] is _MISSING:
+                    continue
+                state.append(encode(pair if with_values else pair[0]))
+                room -= len(state[-1])
+                if room <= 0:
+                    return array(begun + state), encode(pair[0])
+            if len(keys) < _AT_ONCE:
+                return array(begun + state), None
+            key = keys[-1]
+        begun += state
+        return b"", encode(key)
+
+
+class UnsortedPast(SortedPast):
+    """A mapping without order at an earlier moment. It is read in the order of its keys, too, so these are sorted first."""
+
+    def __init__(self, container: Any, decode: Callable[[bytes], Any]) -> None:
+        super().__init__(container, decode)
+        self._order = OrderedKeys()
+        self._sorting: Iterator[list[Any]] | None = None
+
+    def prepare(self) -> bool:
+        """See ContainerPast."""
+        if self._sorting is None:
+            items = self._container._items
+            if type(items) is dict:
+                self._order.extend(items)
+            self._sorting = iter(()) if type(items) is dict else in_order(items.parts())
+        keys = next(self._sorting, None)
+        if keys is None:
+            return True
+        self._order.extend(keys)
+        return False
+
+    def _present(self) -> OrderedKeys:
+        return self._order
+
+
+class ListPast(ContainerPast):
+    """A list at an earlier moment. The references to its items are copied at the first `read`, which takes 10 ms for a million."""
+
+    def __init__(self, container: Any) -> None:
+        self._container = container
+        self._steps: list[Step] = []
+        self._items: list[Any] = []
+
+    def note(self, step: Step) -> None:
+        """See ContainerPast."""
+        if self._container is not None:
+            self._steps.append(step)
+
+    def forget(self) -> None:
+        """See ContainerPast."""
+        if self._container is not None:
+            self._steps.pop()
+
+    def read(self, after: bytes, room: int) -> tuple[bytes, bytes | None]:
+        """See ContainerPast."""
+        if self._container is not None:
+            self._items = list(self._container._items)
+            for function, _, *arguments in reversed(self._steps):
+                function(self, *arguments)
+            self._container = None
+        end = _decode_index(after) if after else 0
+        state: list[bytes] = []
+        while room > 0 and end < len(self._items):
+            state.append(encode(self._items[end]))
+            room -= len(state[-1])
+            end += 1
+        return array(state), encode(end) if end < len(self._items) else None
+
+
+class CellPast(ContainerPast):
+    """A single value at an earlier moment."""
+
+    def __init__(self, container: Any) -> None:
+        self._container = container
+        self._value: Any = _MISSING
+
+    def note(self, step: Step) -> None:
+        """See ContainerPast."""
+        if self._value is _MISSING:
+            self._value = step[3]
+
+    def read(self, after: bytes, room: int) -> tuple[bytes, bytes | None]:
+        """See ContainerPast."""
+        return encode(self._container._value if self._value is _MISSING else self._value), None

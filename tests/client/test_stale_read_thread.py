@@ -1,0 +1,36 @@
+"""A program whose main thread returns before another thread connects."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
+
+PROGRAM = """
+import sys, threading
+import stretto
+from stretto.apps.kv import KeyValueStore
+
+def work():
+    threading.main_thread().join()
+    with stretto.connect(sys.argv[1]) as cluster:
+        cluster.call(KeyValueStore.put, b"key", b"value")
+        print(cluster.call(KeyValueStore.get, b"key"))
+
+threading.Thread(target=work).start()
+"""
+
+
+@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="early releases of 3.12 start no thread after the main thread has returned")
+@pytest.mark.thorough
+def test_a_thread_connects_after_the_main_thread_has_returned(tmp_path):
+    cluster = LocalCluster.create(tmp_path / "cluster", loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"))
+    try:
+        cluster.start()
+        ended = subprocess.run([sys.executable, "-c", PROGRAM, cluster.file], capture_output=True, text=True, check=True)
+    finally:
+        cluster.stop()
+    assert ended.stdout == "b'value'\n", ended.stderr

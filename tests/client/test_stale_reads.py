@@ -1,0 +1,305 @@
+"""Programs ask an observer: their answers are as new as they want, and say how old they are."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, cast
+from unittest.mock import Mock
+
+import pytest
+
+import stretto
+from hosting import local_config
+from stretto.apps.kv import KeyValueStore
+from stretto.batteries import Counters, Records
+from stretto.catalog import protocol
+from stretto.client.stale_reads import Observers
+from stretto.core.config import Timeouts, load_config
+from stretto.core.errors import ClusterClosed, ClusterUnavailable
+from stretto.core.membership import short_life
+from stretto.replication.clients.stale_reader import OnLate
+from stretto.replication.messages import LateReply
+from stretto.runtime.admin.discovery import present_members
+from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.net.ports import free_ports
+from waiting import wait_for
+
+COMMAND = [sys.executable, "-m", "stretto"]
+WITH_SERVICES = {**os.environ, "PYTHONPATH": str(Path(__file__).parent.parent)}
+
+
+class Machines:
+    """Three members and observers on this machine."""
+
+    def __init__(self, folder: Path, durability: str, sealed: bool) -> None:
+        self.folder = folder
+        self.ports = free_ports("127.0.0.1", 6)
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        keys = 'keys = "cluster.keys"\n' if sealed else ""
+        text = f'name = "{folder}"\nservice = "combined_services:Everything"\ndurability = "{durability}"\n{keys}\n'
+        text += "".join(f'[[replicas]]\nhost = "127.0.0.1"\nport = {port}\n' for port in self.ports[:3])
+        self.file = folder / "cluster.toml"
+        if sealed:
+            self.run("keys", "new", "cluster.keys")
+        self.file.write_text(text)
+        self.config = load_config(self.file)
+
+    def place(self, number: int) -> str:
+        return f"127.0.0.1:{self.ports[number]}"
+
+    def run(self, *arguments: str, status: int = 0) -> str:
+        done = subprocess.run(
+            [*COMMAND, *arguments], cwd=self.folder, env=WITH_SERVICES, capture_output=True, text=True, timeout=60, check=False
+        )
+        assert done.returncode == status, (arguments, done.stdout, done.stderr)
+        return done.stdout
+
+    def start(self, number: int, *more: str) -> None:
+        line = [*COMMAND, "replica", "--at", self.place(number), "--data", str(number), "--log", f"{number}.log", *more]
+        self.processes[number] = subprocess.Popen(line, cwd=self.folder, env=WITH_SERVICES)
+
+    def end(self, number: int) -> None:
+        self.processes[number].kill()
+        self.processes[number].wait()
+
+    def observes(self, number: int) -> bool:
+        """Whether the process is an observer that knows how old its state is."""
+        own = self.config.observed_at(("127.0.0.1", self.ports[number]))
+        return bool((metrics_or_none(own, 0) or {}).get("in_service"))
+
+
+@pytest.fixture(params=[pytest.param(("memory", False), marks=pytest.mark.thorough), ("disk", True)])
+def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machines]:
+    made = Machines(tmp_path, *request.param)
+    for number in range(3):
+        made.start(number, "--bootstrap")
+    made.start(3)
+    try:
+        wait_for(lambda: made.observes(3), "the observer has no state")
+        yield made
+    finally:
+        for process in made.processes.values():
+            process.kill()
+            process.wait()
+
+
+@pytest.mark.thorough
+def test_an_observer_answers_through_all_that_happens_to_its_cluster(machines: Machines) -> None:
+    with stretto.connect(machines.file) as cluster:
+
+        def count_to(number: int) -> None:
+            assert cluster.call(Counters.add_to_counter, "calls", 1) == number
+            late = cluster.late(max_age_s=0).call(Counters.read_counter, "calls")
+            assert late.value == number
+            assert 0 <= late.age_s < 5
+
+        for number in range(1, 10):
+            count_to(number)
+        with pytest.raises(stretto.NotPermitted):
+            cluster.late().call(Counters.add_to_counter, "calls", 1)
+        assert cluster.late(max_age_s=60).call(Counters.read_counter, "calls").value == 9
+        with cluster.subscribe(observer=machines.place(3)) as events:
+            for key in "abc":
+                cluster.call(Records.write_record, key, b"")
+            topics = [next(events).topic for _ in "abc"]
+        assert [topic[-1] for topic in topics] == [*"abc"]
+        machines.end(0)
+        count_to(10)
+        machines.run("backup", "make", "saved", "--from", machines.place(3))
+        assert "position" in machines.run("backup", "verify", "saved")
+        machines.start(4)
+        wait_for(lambda: machines.observes(4), "the other observer has no state")
+        observers = json.loads(machines.run("status", "--json", status=1))["observers"]
+        assert {observer["address"]: observer["role"] for observer in observers} == dict.fromkeys(map(machines.place, (3, 4)), "observer")
+        machines.run("member", "replace", machines.place(0), machines.place(3))  # what was an observer is a member now
+        count_to(11)
+        machines.start(5)
+        wait_for(lambda: machines.observes(5), "the third observer has no state")
+        machines.end(4)
+        count_to(12)
+
+
+@pytest.mark.thorough
+def test_a_late_read_is_of_the_life_that_the_client_knows(machines):
+    with stretto.connect(machines.file) as cluster:
+        cluster.call(Counters.add_to_counter, "calls", 1)
+        assert cluster.late(max_age_s=0).call(Counters.read_counter, "calls").value == 1
+        life = cluster.life
+        for number in range(4):
+            machines.end(number)
+            shutil.rmtree(machines.folder / str(number))
+        for number in range(3):
+            machines.start(number, "--bootstrap")
+        machines.start(3)
+        wait_for(lambda: machines.observes(3), "the observer has no state")
+        with pytest.raises(stretto.ClusterReset):
+            cluster.late().call(Counters.read_counter, "calls")
+        assert cluster.life != life
+        assert cluster.late().call(Counters.read_counter, "calls").value == 0
+
+
+class TwoLives:
+    """A client of the life `PRESENT`, and an observer and its host, which answer from these lives in turn."""
+
+    PRESENT, FORMER = b"\1" * 16, b"\2" * 16
+    life, timeout_ns = short_life(PRESENT), 60 * 10**9
+
+    def __init__(self, *lives):
+        self.lives, self.calls = list(lives), []
+        self.observers = Observers(asyncio.get_running_loop(), protocol("adaptive"), self, list)
+        self.observers._find = self.find
+
+    async def find(self):
+        return ("127.0.0.1", 1), self, self
+
+    def read(self, operation, max_age_ns, timeout_ns, on_end):
+        on_end(LateReply(1, 1, 0, b"", self.lives.pop(0)))
+
+    def call(self, operation, done, timeout_ns, reads):
+        self.calls.append(done)
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_an_observer_of_a_former_life_does_not_count(is_closed):
+    async def run():
+        both = TwoLives(TwoLives.FORMER, TwoLives.PRESENT)
+        read = asyncio.create_task(both.observers.read(b"", 60))
+        await asyncio.sleep(0)
+        [done] = both.calls
+        if is_closed:
+            both.observers.close()
+            with pytest.raises(ClusterClosed):
+                await read
+        else:
+            done(b"")
+            assert (await read).life == TwoLives.PRESENT
+
+    asyncio.run(run())
+
+
+@pytest.mark.thorough
+def test_late_reads_for_asyncio(machines: Machines) -> None:
+    async def run() -> None:
+        async with stretto.connect_async(machines.file) as cluster:
+            for number in range(1, 10):
+                await cluster.call(Counters.add_to_counter, "calls", 1)
+                late = cluster.late(max_age_s=0)
+                answers = await asyncio.gather(*(late.call(Counters.read_counter, "calls") for _ in range(100)))
+                assert {answer.value for answer in answers} == {number}
+
+    asyncio.run(run())
+
+
+def test_an_observer_that_is_slow_is_given_more_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Once, nobody ever got an answer whose observer was busy for more than a second at a time."""
+
+    class Slow:
+        """An observer that takes 2 seconds for each answer, and its host."""
+
+        asked = 0
+
+        def read(self, operation: bytes, max_age_ns: int, timeout_ns: int, on_end: OnLate) -> None:
+            self.asked += 1
+            on_end(LateReply(1, 1, 0, b"\xc0") if timeout_ns >= 2_000_000_000 else ClusterUnavailable("not in time"))
+
+        def give_up(self) -> None:
+            """Nothing waits."""
+
+        def close(self) -> None:
+            """It has no sockets."""
+
+    async def run() -> None:
+        observers, slow = Observers(asyncio.get_running_loop(), protocol("adaptive"), Mock(life=0), list), Slow()
+
+        async def find() -> Any:
+            observers._asked = cast(Any, (("127.0.0.1", 1), slow, slow))
+            return observers._asked
+
+        monkeypatch.setattr(observers, "_find", find)
+        assert (await observers.read(b"", 0, timeout_ns=60_000_000_000)).result == b"\xc0"
+        assert slow.asked == 2
+
+    asyncio.run(run())
+
+
+def test_who_closes_the_cluster_while_an_observer_is_looked_up_leaves_no_socket_open() -> None:
+    async def run() -> None:
+        observers, (ours, theirs) = Observers(asyncio.get_running_loop(), protocol("adaptive"), cast(Any, None), list), socket.socketpair()
+
+        def look_up() -> Any:
+            observers.close()
+            return ("127.0.0.1", 1), ours
+
+        observers._look_up = look_up  # type: ignore[method-assign]
+        with theirs, pytest.raises(ClusterClosed, match="connect again"):
+            await observers.read(b"", 0, timeout_ns=60_000_000_000)
+        assert ours.fileno() == -1
+
+    asyncio.run(run())
+
+
+@pytest.mark.thorough
+def test_a_cluster_without_observers_says_so(machines: Machines) -> None:
+    machines.end(3)
+    with stretto.connect(machines.file, request_timeout_ms=2_000) as cluster:
+        wait_for(lambda: not present_members(machines.config)[1], "the members do not forget the observer")
+        with pytest.raises(stretto.ClusterUnavailable, match="no observer"):
+            cluster.late().call(Counters.read_counter, "calls")
+        with pytest.raises(ValueError, match="no age"):
+            cluster.late(max_age_s=-1)
+
+
+def test_late_reads_keep_to_the_timeout_of_their_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The configuration would let them wait for an hour."""
+    looked = []
+
+    def look_up(self: Observers) -> None:
+        looked.append(self)
+        if len(looked) > 2:
+            raise ClusterClosed("it has waited for too long")
+        raise ClusterUnavailable("no observer")
+
+    monkeypatch.setattr(Observers, "_look_up", look_up)
+    config = local_config(3, timeouts=Timeouts(request_timeout_ms=3_600_000))
+    with stretto.connect(config, request_timeout_ms=50) as cluster, pytest.raises(ClusterUnavailable):
+        cluster.late().call(KeyValueStore.get, b"key")
+
+
+def test_a_late_read_ends_in_a_thread_that_outlives_the_main_one() -> None:
+    """Executors take no work any more then."""
+    program = """if True:
+        import threading, stretto
+        from hosting import local_config
+        from stretto.apps.kv import KeyValueStore
+
+        def work():
+            threading.main_thread().join()
+            try:
+                cluster.late().call(KeyValueStore.get, b"key")
+            except stretto.ClusterUnavailable:
+                print("ended")
+
+        cluster = stretto.connect(local_config(1), request_timeout_ms=50)
+        threading.Thread(target=work).start()
+    """
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    assert subprocess.check_output([sys.executable, "-c", program], env=environment, timeout=60) == b"ended\n"
+
+
+def test_a_read_ends_if_the_system_refuses_its_sockets(monkeypatch):
+    def refuse(_):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr("stretto.client.stale_reads.present_members", lambda *_: (None, [("127.0.0.1", 1)]))
+    monkeypatch.setattr("stretto.client.stale_reads.open_client_sockets", refuse)
+    with stretto.connect(local_config(1)) as cluster, pytest.raises(OSError, match="open files"):
+        cluster.late().call(KeyValueStore.get, b"key")

@@ -1,0 +1,124 @@
+"""The models of the ready-made services: they agree with the services, and the checker finds what was given twice."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from random import Random
+from typing import Any
+
+import pytest
+
+from stretto import catalog
+from stretto.batteries import Counters
+from stretto.cli.main import run
+from stretto.core.model import UNKNOWN
+from stretto.lab.models.counters_model import model as counters_model
+from stretto.lab.verify.history import Operation
+from stretto.lab.verify.linearizability import NOT_LINEARIZABLE, OK, check
+from stretto.services.service import Service, ServiceCodec, ServiceMachine
+
+HOUR_MS = 3_600_000
+SERVICES = ["counters:Counters", "locks:Locks", "queues:Queues", "rates:RateLimits", "records:Records"]
+EDGES: dict[str, list[tuple[str, Any]]] = {
+    "Counters": [("add_to_counter", ("large", 2**62))] * 3 + [("take_ids", ("large", 1_000_001))],
+    "Locks": [
+        ("acquire_lock", ("lock 0", 25 * HOUR_MS)),
+        ("acquire_lock", ("lock 0", HOUR_MS, 0)),
+        ("acquire_lock", ("lock 0", HOUR_MS, 1, "x" * 201)),
+        ("renew_lock", ("lock 0", 1, 25 * HOUR_MS)),
+    ],
+    "Queues": [
+        ("put_job", ("queue 0", b"", 1_000_000_001)),
+        ("take_job", ("queue 0", 25 * HOUR_MS)),
+        ("put_job", ("queue 0", b"hard")),
+        *[call for attempt in range(1, 12) for call in [("take_job", ("queue 0", HOUR_MS)), ("return_job", (1, attempt))]],
+        ("take_job", ("queue 0/dead", HOUR_MS)),
+    ],
+    "RateLimits": [("take_tokens", ("bucket 0", 6, 24 * HOUR_MS, count)) for count in (0, 7)],
+    "Records": [("list_records", ("", 0)), ("list_records", ("", 1_001))],
+}
+
+
+def _service(name: str) -> tuple[str, type[Service]]:
+    place = f"stretto.batteries.{name}"
+    return place, catalog.service_class(place)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", SERVICES)
+def test_it_does_what_the_service_does(name: str) -> None:
+    place, service = _service(name)
+    machine, model, draw, random = ServiceMachine(service), catalog.model_beside(place), catalog.workload_beside(place), Random(1)
+    assert model is not None
+    assert draw is not None
+    encode = ServiceCodec(service).encode
+    edges = [encode(method, arguments) for method, arguments in EDGES[service.__name__]]
+    states: dict[Any, Any] = {}
+    changes = Counter[str]()
+    for encoded in [*edges, *(draw(random, 30) for _ in range(3_000))]:
+        operation, result = model.decode(encoded, machine.execute(encoded, 1, 1)[0])
+        key = model.key(operation)
+        before = states.get(key, model.initial())
+        expected, states[key] = model.step(before, operation)
+        assert result == expected, model.describe(operation, result)
+        assert states[key] == before or not model.is_query(operation, result)
+        assert states[key] == before or not model.is_query(operation, UNKNOWN)
+        changes[operation[0]] += states[key] != before
+    assert all(changes[method] >= 20 for method, count in changes.items() if count), "the workload hardly changes anything"
+
+
+def test_a_number_that_was_given_twice_is_found() -> None:
+    codec = ServiceCodec(Counters)
+    machine = ServiceMachine(Counters)
+    taken = codec.encode("take_ids", ("orders",))
+    first, second = (machine.execute(taken, 1, 1)[0] for _ in range(2))
+    assert check([Operation(0, taken, 1, 3, second), Operation(1, taken, 2, 4, first)], counters_model()).verdict == OK
+    assert check([Operation(0, taken, 1, 3, first), Operation(1, taken, 2, 4, first)], counters_model()).verdict == NOT_LINEARIZABLE
+
+
+@pytest.mark.parametrize(
+    ("name", "method", "arguments"),
+    [
+        ("locks:Locks", "acquire_lock", ("report", HOUR_MS)),
+        ("queues:Queues", "take_job", ("mail", HOUR_MS)),
+        ("rates:RateLimits", "take_tokens", ("api", 1, HOUR_MS)),
+        ("records:Records", "write_record", ("color", b"red", 0)),
+    ],
+)
+def test_what_two_clients_got_at_once_is_found(name: str, method: str, arguments: tuple[Any, ...]) -> None:
+    place, service = _service(name)
+    model, machine, encode = catalog.model_beside(place), ServiceMachine(service), ServiceCodec(service).encode
+    assert model is not None
+    history = []
+    if service.__name__ == "Queues":
+        put = encode("put_job", ("mail", b""))
+        history.append(Operation(0, put, 1, 2, machine.execute(put, 1, 1)[0]))
+    call = encode(method, arguments)
+    first, second = (machine.execute(call, 1, 1)[0] for _ in range(2))
+    assert check([*history, Operation(0, call, 3, 5, second), Operation(1, call, 4, 6, first)], model).verdict == OK
+    assert check([*history, Operation(0, call, 3, 5, first), Operation(1, call, 4, 6, first)], model).verdict == NOT_LINEARIZABLE
+
+
+def test_operations_of_texts_and_those_without_a_model() -> None:
+    counters = counters_model()
+    assert counters.operation("add_to_counter", ["visitors"]) == ("add_to_counter", "visitors", 1)
+    assert counters.describe(("read_counter", "visitors"), UNKNOWN) == "read_counter(visitors)"
+    with pytest.raises(ValueError, match="take_timestamps depends on the time"):
+        counters.operation("take_timestamps", [])
+    with pytest.raises(ValueError, match="has no operation 'count'"):
+        counters.operation("count", [])
+    with pytest.raises(ValueError, match="no operation of Counters"):
+        counters.decode(b"\xc1", None)
+    locks = catalog.model_beside("stretto.batteries.locks:Locks")
+    assert locks is not None
+    with pytest.raises(ValueError, match="acquire_lock depends on the time"):
+        locks.operation("acquire_lock", ["report", 10_000])
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", SERVICES)
+def test_simulations_check_them(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    options = ["--service", _service(name)[0], "--operations", "2000", "--set", "keys=20", "--seed", "3", "--json"]
+    assert run(["simulate", *options, "--faults", "loss,restart"]) == 0
+    assert json.loads(capsys.readouterr().out)["history"] == "ok"

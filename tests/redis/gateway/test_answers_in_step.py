@@ -1,0 +1,117 @@
+"""A client gets an answer for each command that wants one, and nothing that it cannot tell from an answer."""
+
+import asyncio
+from contextlib import closing
+
+import pytest
+from oracle import Connection
+
+from stretto.cli.redis import gateway
+from stretto.core.errors import StrettoError
+from stretto.redis.gateway.connection import Client
+from stretto.redis.gateway.pause import Pause
+
+pytestmark = pytest.mark.xdist_group("redis answers in step")
+
+OK = ("+", b"OK")
+
+
+@pytest.fixture
+def connection(server):
+    with closing(Connection(server.port)) as made:
+        yield made
+
+
+def answers(connection, commands):
+    """What comes for these commands, up to the answer to a last one."""
+    for command in [*commands.split(" | "), "ECHO padding", "ECHO end"]:
+        connection.send(command.encode().split())
+    found = list(iter(connection.answer, ("$", b"end")))
+    assert found.pop() == ("$", b"padding")
+    return found
+
+
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        ("CLIENT REPLY SKIP | CLIENT REPLY ON", [OK]),
+        ("CLIENT REPLY SKIP | CLIENT REPLY OFF | CLIENT REPLY ON", [OK]),
+        ("CLIENT REPLY OFF | CLIENT REPLY SKIP | CLIENT REPLY ON", [OK]),
+        ("CLIENT REPLY OFF | CLIENT REPLY SKIP | RESET", [("+", b"RESET")]),
+        ("CLIENT REPLY SKIP | UNSUBSCRIBE", [("*", [("$", b"unsubscribe"), ("$", None), (":", b"0")])]),
+    ],
+)
+def test_only_the_next_command_is_skipped(connection, commands, expected):
+    assert answers(connection, commands) == expected
+
+
+@pytest.mark.parametrize("mode", ["OFF", "SKIP"])
+def test_a_transaction_cannot_leave_out_answers(connection, mode):
+    found = answers(connection, f"MULTI | CLIENT REPLY {mode} | INCR count | EXEC | EXISTS count")
+    assert [kind for kind, _ in found] == ["+", "-", "+", "-", ":"]
+    assert found[-1] == (":", b"0")
+
+
+def test_a_client_of_resp2_hears_of_keys_only_as_a_subscriber(server, connection):
+    with closing(Connection(server.port)) as other:
+        connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
+        connection.call([b"GET", b"key"])
+        assert other.call([b"PING"]) == ("+", b"PONG")
+
+
+@pytest.mark.parametrize("commands", ["MULTI | CLIENT ID | XLEN s | EXEC", "XREAD BLOCK 1 STREAMS s 0"])
+def test_a_cache_forgets_whatever_was_read(connection, commands):
+    answers(connection, "HELLO 3 | XADD s * field value | CLIENT TRACKING ON")
+    *_, answer = (connection.call(command.encode().split()) for command in commands.split(" | "))
+    assert answer[0] != ">"
+    assert connection.answer() == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])
+
+
+def test_a_cache_that_stores_an_answer_after_its_notice_is_told_again(server, connection):
+    with closing(Connection(server.port)) as other:
+        connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
+        other.call([b"SUBSCRIBE", b"__redis__:invalidate"])
+        connection.call([b"GET", b"key"])
+        assert [other.answer()[1][-1] for _ in range(3)] == [("*", [("$", b"key")])] * 3
+
+
+@pytest.mark.parametrize("options", ["BCAST", "PREFIX a bcast NOLOOP"])
+def test_a_cache_cannot_ask_for_the_writes_of_others(connection, options):
+    refused, redirect, off = answers(connection, f"CLIENT TRACKING ON {options} | CLIENT GETREDIR | CLIENT TRACKING OFF {options}")
+    assert refused[1].startswith(b"ERR BCAST is not supported")
+    assert (redirect, off) == ((":", b"-1"), OK)
+
+
+def test_no_answer_overtakes_that_of_unpause(connection):
+    connection._socket.sendall(b"CLIENT PAUSE 60000\r\nCLIENT UNPAUSE\r\nCLIENT GETNAME\r\n")
+    assert [connection.answer() for _ in range(3)] == [OK, OK, ("$", None)]
+
+
+def test_a_transaction_may_have_many_commands_that_are_answered_by_messages(connection):
+    *_, confirmed = answers(connection, " | ".join(["MULTI", *["UNSUBSCRIBE"] * 1_000, "EXEC"]))
+    assert confirmed == ("*", [("*", [("$", b"unsubscribe"), ("$", None), (":", b"0")])] * 1_000)
+
+
+def test_a_gateway_that_cannot_pass_an_answer_on_gives_no_later_one(server, monkeypatch):
+    def refuse(*_):
+        raise MemoryError
+
+    async def story():
+        async with asyncio.timeout(10), gateway(server.cluster.config, "127.0.0.1", 0) as made:
+            monkeypatch.setattr(Client, "_on_answer", refuse)
+            reader, writer = await asyncio.open_connection("127.0.0.1", made.port)
+            writer.write(b"GET large\r\nCLIENT ID\r\n")
+            with closing(writer):
+                assert await reader.readline() == b""
+
+    with pytest.raises(StrettoError, match="MemoryError"):
+        asyncio.run(story())
+
+
+def test_a_pause_of_writes_holds_messages_too():
+    async def held():
+        pause = Pause(lambda: None)
+        pause.begin(60, only_writes=True)
+        return [name for name in (b"GET", b"SET", b"PUBLISH", b"SPUBLISH", b"SUBSCRIBE", b"PUBSUB") if pause.holds([name])]
+
+    assert asyncio.run(held()) == [b"SET", b"PUBLISH", b"SPUBLISH"]

@@ -1,0 +1,116 @@
+"""The gateway's queue keeps an overloaded cluster working for clients that still wait."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+from test_gateway_started_anew import Transport
+
+from stretto.core.config import ClusterConfig
+from stretto.redis.gateway.backlog import INITIAL_WINDOW, Backlog
+from stretto.redis.gateway.connection import Client
+from stretto.redis.gateway.server import Gateway
+from stretto.redis.gateway.users import with_password
+
+STEPS_PER_S = 200
+
+
+def latencies(arrivals, steps, timeout_steps):
+    """Offer `arrivals` calls in each step to a cluster that executes one. Returns the latency of each executed call, in steps."""
+    step, sent, executed = 0, deque(), {}
+    backlog = Backlog(lambda: step / STEPS_PER_S)
+
+    def send(number):
+        sent.append((number, step))
+
+    for step in range(steps):
+        for number in range(step * arrivals, (step + 1) * arrivals):
+            if backlog.try_acquire():
+                send(number)
+            else:
+                backlog.add(number, partial(send, number))
+            if (expired := number - timeout_steps * arrivals) in backlog:
+                backlog.abandon(expired)
+        number, sent_at = sent.popleft()
+        executed[number] = step - number // arrivals
+        backlog.release((step - sent_at) / STEPS_PER_S)
+    return executed
+
+
+@pytest.mark.parametrize("times", [2, 10])
+@pytest.mark.parametrize("timeout_s", [2, 5])
+def test_goodput_under_overload(times, timeout_s):
+    steps, timeout = 20 * STEPS_PER_S, timeout_s * STEPS_PER_S
+    assert sum(latency < timeout for latency in latencies(times, steps, timeout).values()) > 0.85 * steps
+
+
+def test_a_short_backlog_is_first_in_first_out():
+    assert list(latencies(2, 3 * STEPS_PER_S, 10**6)) == list(range(3 * STEPS_PER_S))
+
+
+def test_clients_without_a_timeout_do_not_starve():
+    assert set(range(1_500)) <= latencies(2, 60 * STEPS_PER_S, 10**6).keys()
+
+
+def test_calls_that_end_at_once_do_not_recurse():
+    backlog = Backlog()
+    assert all(backlog.try_acquire() for _ in range(INITIAL_WINDOW))
+    for number in range(5_000):
+        backlog.add(number, partial(backlog.release, 0))
+    backlog.release(0)
+    assert 4_999 not in backlog
+
+
+@pytest.mark.parametrize(
+    ("backlog_s", "waited_s", "is_sent"), [(0, 0.6, True), (0, 2, False), (2, 0, True)], ids=["short backlog", "timeout", "half-close"]
+)
+def test_the_queued_write_of_a_client_that_leaves_is_sent_at_once_or_never(backlog_s, waited_s, is_sent, monkeypatch):
+    async def scenario():
+        now_s, sent = 0, []
+        host = SimpleNamespace(call=lambda operation, done, reads: sent.append(operation))
+        gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
+        gateway.write_backlog = Backlog(lambda: now_s)
+        assert all(gateway.write_backlog.try_acquire() for _ in range(INITIAL_WINDOW))
+        monkeypatch.setattr("stretto.redis.gateway.connection.monotonic", lambda: now_s)
+        gateway.write_backlog.add(-1, Mock())
+        now_s += backlog_s
+        writer, reader = Client(gateway), Client(gateway)
+        for client, command in ((writer, b"SET key 1\r\n"), (reader, b"GET key\r\n")):
+            client.connection_made(Mock(get_extra_info=Transport().get_extra_info))
+            client.data_received(command)
+        await asyncio.sleep(0)
+        assert [b"GET" in operation for operation in sent] == [True]
+        now_s += waited_s
+        writer.eof_received()
+        await asyncio.sleep(0)
+        assert writer.number not in gateway.write_backlog
+        assert (b"SET" in sent[-1]) == is_sent
+
+    asyncio.run(scenario())
+
+
+def test_a_half_closed_client_in_the_backlog_outlasts_the_slow_write_of_another(monkeypatch):
+    async def scenario():
+        now_s, sent = 1, []
+        for module in ("connection", "unanswered"):
+            monkeypatch.setattr(f"stretto.redis.{module}.monotonic", lambda: now_s)
+        host = SimpleNamespace(call=lambda operation, done, reads: sent.append(operation))
+        gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
+        assert all(gateway.write_backlog.try_acquire() for _ in range(INITIAL_WINDOW - 1))
+        first, second = Client(gateway), Client(gateway)
+        for client, command in ((first, b"SET first 1\r\n"), (second, b"SET second 1\r\n")):
+            client.connection_made(Mock(get_extra_info=Transport().get_extra_info))
+            client.data_received(command)
+        first.eof_received()
+        second.eof_received()
+        now_s += 2
+        first.note_answered()
+        await asyncio.sleep(0)
+        assert b"second" in sent[-1]
+
+    asyncio.run(scenario())

@@ -1,0 +1,91 @@
+"""A gateway whose cluster has lost everything and was started anew, empty."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any, cast
+
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ClusterReset
+from stretto.core.state_machine import encode
+from stretto.redis.gateway.connection import Client
+from stretto.redis.gateway.server import Gateway
+from stretto.redis.gateway.users import with_password
+from stretto.redis.store import Answer, News
+
+
+class Transport:
+    """Knows whether it is open, and what was written to it."""
+
+    is_open = True
+    written = b""
+
+    def set_write_buffer_limits(self, high: int) -> None: ...
+
+    def get_write_buffer_size(self):
+        return 0
+
+    def get_extra_info(self, name: str) -> Any:
+        return SimpleNamespace(setsockopt=lambda *option: None) if name == "socket" else None
+
+    def write(self, data: bytes) -> None:
+        self.written += data
+
+    def abort(self) -> None:
+        self.is_open = False
+
+
+def test_all_connections_end_with_the_state_of_the_cluster() -> None:
+    """Who watches a key, or has subscribed, makes no call by which it would learn of that."""
+
+    async def scenario() -> list[bool]:
+        calls: list[Callable[[Any], None]] = []
+        host = SimpleNamespace(call=lambda operation, done, reads: calls.append(done))
+        gateway = Gateway(cast(Any, host), cast(Any, None), ClusterConfig(()), with_password(None))
+        clients = [(Client(gateway), Transport()) for _ in range(2)]
+        for client, transport in clients:
+            client.connection_made(cast(Any, transport))
+        clients[0][0].data_received(b"GET key\r\n")
+        while not calls:
+            await asyncio.sleep(0)
+        calls[0](ClusterReset("the cluster was started anew"))
+        return [transport.is_open for _, transport in clients]
+
+    assert asyncio.run(scenario()) == [False, False]
+
+
+def test_a_publish_that_waited_for_the_former_cluster_keeps_no_message_from_new_subscribers():
+    async def scenario():
+        calls = []
+        host = SimpleNamespace(call=lambda operation, done, reads: calls.append(done))
+        gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
+        gateway.events._subscribe = lambda *_: None
+
+        async def settle():
+            for _ in range(5):
+                await asyncio.sleep(0)
+
+        async def connect(commands, *answers):
+            client, transport = Client(gateway), Transport()
+            client.connection_made(transport)
+            client.data_received(commands)
+            for answer in answers:
+                await settle()
+                calls.pop()(encode(answer))
+            await settle()
+            return transport
+
+        await connect(b"SUBSCRIBE news\r\n", 98, News(98, False, False, [], []))
+        gateway.clients[1].data_received(b"PING\r\n")
+        await connect(b"PUBLISH news old\r\n", [Answer(1, 0, 99, b":0\r\n")])
+        calls.pop()(ClusterReset("the cluster was started anew"))
+        await settle()
+        reader = await connect(b"SUBSCRIBE news\r\n", 0, News(0, False, False, [], []))
+        gateway.events.note(1)
+        calls.pop()(encode(News(1, False, False, [], [(1, b"news", b"fresh")])))
+        await settle()
+        return reader.written
+
+    assert b"fresh" in asyncio.run(scenario())

@@ -1,0 +1,154 @@
+"""A backup: the state of a running cluster, from one replica after another."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from stretto.apps.kv import KeyValueStore
+from stretto.core.config import Limits
+from stretto.core.node import Message
+from stretto.protocols.multipaxos import MULTIPAXOS
+from stretto.replication.clients.backup import Copying
+from stretto.replication.messages import CheckpointChunk, Entries, FetchCheckpoint, GetTime, Request, StoredChunk
+from stretto.replication.replica import Replica
+from stretto.replication.rsm.state import ReplicatedState
+from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.testing.stage import InFlight, Stage
+
+MS = 1_000_000
+BACKUP = 1 << 21
+CODEC = ServiceCodec(KeyValueStore)
+
+
+class Backup:
+    """Copies what a cluster of three has committed. `records`: what has come of it; `begun`: how often it has begun with a checkpoint."""
+
+    def __init__(self) -> None:
+        self.stage = Stage(MULTIPAXOS, 3, self.machine, limits=Limits(checkpoint_operations=10, max_transfer_bytes=100))
+        self.client = self.stage.client()
+        self.put(25)
+        self.records: list[Message] = []
+        self.begun = 0
+        self.is_done = False
+
+    def machine(self) -> ServiceMachine:
+        return ServiceMachine(KeyValueStore)
+
+    def put(self, count: int) -> None:
+        for number in range(count):
+            self.stage.call(self.client, CODEC.encode("put", (b"%d" % (number % 7), b"%d" % len(self.stage.results) * 20)))
+            self.stage.run(20 * MS)
+
+    def begin(self) -> None:
+        self.records.clear()
+        self.begun += 1
+
+    def done(self) -> None:
+        assert not self.is_done
+        self.is_done = True
+
+    def copy(self, source: int) -> Replica:
+        """Begin to copy what is committed now. Returns a replica that has it."""
+        leader = self.stage.replicas[0]
+        assert isinstance(leader, Replica)
+        port = self.stage._port(BACKUP)
+        self.stage.nodes[BACKUP] = Copying(
+            port, self.stage.config, source, leader.state.committed, self.begin, self.records.append, self.done, life=leader.group.life
+        )
+        return leader
+
+    def finish(self, keep: Callable[[InFlight], bool] = lambda flight: True) -> object:
+        """Let it come to its end. Returns the state that its records give."""
+        self.stage.run(10_000 * MS, keep)
+        assert self.is_done
+        assert "ask" not in self.stage.ports[BACKUP].timers
+        state = ReplicatedState(self.machine(), 10, 10)
+        leader = self.stage.replicas[0]
+        assert isinstance(leader, Replica)
+        state.begin_life(leader.group.life)
+        for record in self.records:
+            state.replay(record)
+        return state.snapshot()
+
+
+def test_a_backup_is_the_state_at_its_position() -> None:
+    """The replica that is asked first is down."""
+    backup = Backup()
+    backup.stage.crash(2)
+    wanted = backup.copy(2).state.snapshot()
+    assert backup.finish() == wanted
+    assert {type(record) for record in backup.records} == {StoredChunk}
+
+
+def test_a_backup_begins_again_if_its_checkpoint_is_gone() -> None:
+    """Nothing has come for long, and the cluster has gone on. So the copy has more than was committed when it began."""
+    backup = Backup()
+    leader = backup.copy(0)
+    backup.stage.deliver(to=0)
+    backup.stage.deliver(CheckpointChunk)
+    assert len(backup.records) == 1
+    backup.stage.lose()
+    backup.put(25)
+    leader.state.checkpoints.release(BACKUP)
+    later = ReplicatedState(backup.machine(), 10, 10)
+    for piece in leader.state.pieces():
+        later.replay(piece)
+    assert backup.finish() == later.snapshot()
+    assert backup.begun == 2
+
+
+def test_a_backup_takes_no_piece_that_was_damaged_on_its_way() -> None:
+    backup = Backup()
+    wanted = backup.copy(0).state.snapshot()
+    backup.stage.deliver(to=0)
+    (flight,) = backup.stage.waiting(CheckpointChunk, to=BACKUP)
+    assert isinstance(flight.message, CheckpointChunk)
+    data = bytearray(flight.message.data)
+    data[-1] ^= 1
+    backup.stage.lose()
+    backup.stage.nodes[BACKUP].on_message(0, msgspec.structs.replace(flight.message, data=bytes(data)))
+    assert not backup.records
+    assert backup.finish() == wanted
+
+
+def test_a_backup_takes_only_what_follows() -> None:
+    """Each answer comes again after all later ones, and so does what was never asked for. Nothing is lost, so no time passes."""
+    backup = Backup()
+    wanted = backup.copy(0).state.snapshot()
+    node = backup.stage.nodes[BACKUP]
+    life = backup.stage.replicas[0].state.life
+    node.on_message(0, Entries(1, [], life))
+    assert len(backup.stage.waiting(FetchCheckpoint, source=BACKUP)) == 1
+    entry = Request(1, 1, 1, 0, 0, (b"?",))
+    others: list[Message] = [GetTime(0), Entries(1, [entry], life), CheckpointChunk(1_000, b"?", 0, b"later piece", None, 0, b"", life)]
+
+    def keep(flight: InFlight) -> bool:
+        if flight.destination == BACKUP and backup.records:
+            for message in others:
+                node.on_message(0, message)
+        if flight.destination == BACKUP:
+            others.append(flight.message)
+        return True
+
+    backup.stage.settle(keep)
+    assert backup.is_done
+    assert len(others) > 5
+    assert backup.finish() == wanted
+    assert (backup.begun, entry in backup.records) == (1, False)
+
+
+def test_a_backup_that_is_complete_takes_nothing_more():
+    """A replica that was asked before answers late, with the first piece of a newer checkpoint. The file is about to be closed."""
+    backup = Backup()
+    leader = backup.copy(0)
+    wanted = leader.state.snapshot()
+    assert backup.finish() == wanted
+    backup.put(25)
+    piece = leader.state.read("late", leader.state.checkpoint, b"", 50)
+    assert piece.following is not None
+    backup.stage.nodes[BACKUP].on_message(1, msgspec.structs.replace(piece, life=leader.state.life))
+    backup.stage.lose()
+    assert backup.begun == 1
+    assert backup.finish() == wanted

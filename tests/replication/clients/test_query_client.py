@@ -1,0 +1,204 @@
+"""The queries of a client: how many travel together, and when they become operations."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import pytest
+
+from stretto.core.config import ClusterConfig, Limits, Member
+from stretto.replication.clients.calls import Call
+from stretto.replication.clients.fanout import Fanout
+from stretto.replication.clients.query_client import QueryCalls
+from stretto.replication.messages import Query, QueryReply
+from stretto.testing import RecordingPort
+
+MS = 1_000_000
+
+
+class Reader:
+    """A client of `n` replicas. So many `needed` must agree, r0 among them, which leads; by default all.
+
+    `placed`: what needs a place in the log, and since when that is known.
+    """
+
+    def __init__(self, n: int = 3, needed: int = 3, began_ns: int = 0, **limits: int) -> None:
+        self.port = RecordingPort(1 << 20)
+        self.port.advance(began_ns)
+        config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)), limits=Limits(**limits))
+        self.patience_ns = config.timeouts.ns("client_retransmit")
+        self.placed: list[tuple[bytes, int]] = []
+        self.results: list[object] = []
+        self.lives: list[int] = []
+        self.needed = needed
+        self.queries = QueryCalls(
+            self.port,
+            config,
+            Fanout(self.port, config),
+            lambda votes, has_leader: has_leader and votes >= self.needed,
+            self.place,
+            self.lives.append,
+        )
+
+    def place(self, calls: Sequence[Call]) -> None:
+        self.placed += [(call.operation, self.port.now_ns) for call in calls]
+
+    def read(self, *operations: bytes, timeout_ns: int = 1_000 * MS) -> list[Query]:
+        """Make these calls in one burst. Returns the queries that are sent for them."""
+        now_ns = self.port.now_ns
+        for operation in operations:
+            call = Call(operation, self.results.append, now_ns + timeout_ns)
+            if not self.queries.take(call, now_ns):
+                self.place([call])
+        self.port.take_sent()
+        if self.port.timers.pop("queries", None) is not None:
+            self.queries.timers["queries"]()
+        return [message for replica, message in self.port.take_sent() if replica == 0 and isinstance(message, Query)]
+
+    def answer(self, query: Query, *results: bytes) -> None:
+        """Each replica gives one of these results."""
+        for replica, result in enumerate(results):
+            self.queries.on_reply(replica, QueryReply(0, query.number, 5, b"hash", (result,) * len(query.operations)))
+
+
+@pytest.mark.parametrize(("known", "lives"), [(0, [7]), (8, [])])
+def test_a_client_that_knows_no_life_learns_it_from_a_complete_query(known, lives):
+    reader = Reader()
+    (query,) = reader.read(b"")
+    reader.queries.life = known
+    for replica in range(3):
+        assert reader.lives == []
+        reader.queries.on_reply(replica, QueryReply(0, query.number, 5, b"hash", (b"",), 7))
+    assert reader.lives == lives
+
+
+def test_as_many_queries_travel_together_as_fit_a_datagram() -> None:
+    """One that is larger travels alone."""
+    reader = Reader(client_sessions=9, max_datagram_bytes=1_000)
+    operations = [*(b"%d" % number + bytes(300) for number in range(5)), bytes(2_000), b"last"]
+    sent = [query.operations for query in reader.read(*operations)]
+    assert [operation for together in sent for operation in together] == operations
+    assert len(sent[0]) > 1
+    assert all(len(together) == 1 or sum(map(len, together)) < 1_000 for together in sent)
+
+
+def test_only_replicas_answer_queries() -> None:
+    """An answer has a result for each operation."""
+    reader = Reader()
+    (query,) = reader.read(b"x")
+    for source in range(3):
+        assert not reader.queries.on_reply(source, QueryReply(0, query.number, 5, b"hash", ()))
+    ended = []
+    for source in (3, 4, 5, 0, 1, 2):
+        reader.queries.on_reply(source, QueryReply(0, query.number, 5, b"hash", (b"1",)))
+        ended.append(len(reader.results))
+    assert ended == [0, 0, 0, 0, 0, 1]
+
+
+def test_after_a_disagreement_all_calls_are_operations_for_a_while() -> None:
+    """For twice as long after each further one, until replicas agree again."""
+    reader, breaks = Reader(), []
+    for agrees in (False, False, True, False):
+        (query,) = reader.read(b"x")
+        reader.answer(query, b"1", b"1", b"1" if agrees else b"2")
+        began_ns = reader.port.now_ns
+        while not agrees and not (queries := reader.read(b"y")):
+            reader.port.advance(MS // 2)
+        if not agrees:
+            breaks.append((reader.port.now_ns - began_ns) // MS)
+            reader.answer(queries[0], b"1", b"1", b"1") if len(breaks) == 3 else reader.queries._sent.clear()
+    assert breaks == [1, 2, 1]
+
+
+def test_a_call_that_ends_soon_is_an_operation_at_once() -> None:
+    """There is no time to wait for all replicas, and then to begin anew."""
+    reader = Reader()
+    assert reader.read(b"hasty", timeout_ns=2 * reader.patience_ns - 1) == []
+    assert reader.placed == [(b"hasty", 0)]
+    assert len(reader.read(b"patient", timeout_ns=2 * reader.patience_ns)) == 1
+
+
+def test_each_query_that_is_not_answered_becomes_an_operation_in_time() -> None:
+    reader = Reader()
+    for number in range(3):
+        assert reader.read(b"%d" % number)
+        reader.port.advance(MS)
+    while "late queries" in reader.port.timers:
+        reader.port.advance(reader.port.timers.pop("late queries") - reader.port.now_ns)
+        reader.queries.timers["late queries"]()
+    assert reader.placed == [(b"%d" % number, number * MS + reader.patience_ns) for number in range(3)]
+
+
+@pytest.mark.parametrize(
+    ("answers", "completes"),
+    [
+        ({4: b"old", 0: b"1", 1: b"1", 2: b"1", 3: b"1"}, True),
+        ({0: b"1", 1: b"2", 2: b"2"}, False),
+        ({4: b"1", 3: b"2", 2: b"1", 1: b"2"}, False),
+    ],
+)
+def test_a_query_becomes_an_operation_as_soon_as_it_cannot_complete_and_not_before(answers: dict[int, bytes], completes: bool) -> None:
+    """Four of five replicas must agree, with the leader."""
+    reader = Reader(5, needed=4)
+    (query,) = reader.read(b"x")
+    for count, (replica, result) in enumerate(answers.items(), 1):
+        assert (reader.results, reader.placed) == ([], []), count
+        reader.queries.on_reply(replica, QueryReply(0, query.number, 5, b"hash", (result,)))
+    assert (reader.results, reader.placed) == (([b"1"], []) if completes else ([], [(b"x", 0)]))
+
+
+def test_queries_wait_for_those_under_way_and_have_no_more_operations_than_requests() -> None:
+    reader = Reader(client_sessions=2, operations_per_request=2)
+    queries = reader.read(*(b"%d" % number for number in range(7)))
+    assert [query.operations for query in queries] == [(b"0", b"1"), (b"2", b"3")]
+    reader.answer(queries[0], b"a", b"a", b"a")
+    assert [query.operations for query in reader.read()] == [(b"4", b"5")]
+    assert reader.results == [b"a", b"a"]
+    assert (reader.queries.completed, reader.queries.outstanding) == (2, 5)
+
+
+def test_large_results_make_small_queries() -> None:
+    """Replicas answer no more than fits a datagram. The rest would need a place in the log."""
+    reader = Reader(max_datagram_bytes=1_000)
+    reader.answer(reader.read(b"x")[0], *[bytes(300)] * 3)
+    assert [len(query.operations) for query in reader.read(*[b"x"] * 6)] == [2, 2, 2]
+
+
+def test_after_a_disagreement_what_waits_becomes_operations_too() -> None:
+    reader = Reader(client_sessions=1)
+    (query,) = reader.read(b"a")
+    assert reader.read(b"b") == []
+    reader.answer(query, b"1", b"1", b"2")
+    assert reader.placed == [(b"a", 0), (b"b", 0)]
+
+
+def test_one_in_many_reads_is_an_operation(monkeypatch: pytest.MonkeyPatch) -> None:
+    """So the session of a client that only reads is in use."""
+    monkeypatch.setattr("stretto.replication.clients.query_client.IN_A_ROW", 3)
+    reader = Reader()
+    for number in range(9):
+        for query in reader.read(b"%d" % number):
+            reader.answer(query, b"1", b"1", b"1")
+    assert [operation for operation, _ in reader.placed] == [b"3", b"7"]
+
+
+def test_when_the_members_change_queries_become_operations_and_later_ones_are_answered_by_the_new_members() -> None:
+    reader = Reader()
+    (query,) = reader.read(b"x")
+    reader.queries.follow(5)
+    reader.needed = 5
+    assert reader.placed == [(b"x", 0)]
+    reader.port.advance(MS)
+    (query,) = reader.read(b"y")
+    reader.answer(query, *[b"1"] * 5)
+    assert reader.results == [b"1"]
+
+
+def test_answers_to_a_former_client_of_the_address_are_not_taken() -> None:
+    """That client ended while the replicas were paused, and the kernel gave its port to this one."""
+    (former,) = Reader().read(b"get a")
+    reader = Reader(began_ns=MS)
+    (query,) = reader.read(b"get b")
+    reader.answer(former, b"a", b"a", b"a")
+    reader.answer(query, b"b", b"b", b"b")
+    assert reader.results == [b"b"]

@@ -1,0 +1,198 @@
+"""How a subscriber asks: whom, how long, and when it gives up."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import pytest
+
+from stretto.core.config import ClusterConfig, Member, Timeouts
+from stretto.core.errors import ClusterUnavailable, EventsMissed, StrettoError
+from stretto.replication.clients.subscriber import Subscriber
+from stretto.replication.messages import MadeEvents, Published, Subscribe
+from stretto.testing import RecordingPort
+
+TEA: MadeEvents = ((0, "orders", b"\xc0"),)
+
+
+class Subscription:
+    """A subscriber that wants what comes after position 5, and what it has told.
+
+    `source`, `number`, `after`: whom it has asked last, and that question; `takes`: whether it takes more after each answer.
+    """
+
+    def __init__(self, n: int, request_timeout_ms: int = 5_000, began_ns: int = 0, life: bytes = b"life") -> None:
+        members = tuple(Member("127.0.0.1", 1 + index) for index in range(n))
+        config = ClusterConfig(members, timeouts=Timeouts(request_timeout_ms=request_timeout_ms))
+        self.port = RecordingPort(99)
+        self.port.advance(began_ns)
+        self.takes = True
+        self.begun = 0
+        self.heard = list[int]()
+        self.ends = list[type[StrettoError]]()
+        self.node = Subscriber(self.port, config, (), 5, life, self._begin, self._take, lambda error: self.ends.append(type(error)))
+        self.look()
+
+    def _begin(self) -> None:
+        self.begun += 1
+
+    def _take(self, events: Sequence[tuple[int, MadeEvents]]) -> bool:
+        self.heard += [position for position, _ in events]
+        return self.takes
+
+    def look(self) -> int:
+        """Look at what it has asked since the last time. Returns how much that is."""
+        asked = self.port.take_sent()
+        for self.source, question in asked:
+            assert isinstance(question, Subscribe)
+            self.number, self.after = question.number, question.after
+        return len(asked)
+
+    def answer(self, last: int | None, *events: int, number: int | None = None) -> None:
+        """The replica that was asked last answers, as the leader."""
+        made = tuple((position, TEA) for position in events)
+        self.node.on_message(self.source, Published(number or self.number, b"life", self.source, last, made))
+        self.look()
+
+    def wait(self) -> int:
+        """Let time pass until its timer fires. Returns how many questions it asks then."""
+        self.port.advance(self.port.timers.pop("ask") - self.port.now_ns)
+        self.node.on_timer("ask")
+        return self.look()
+
+
+def test_it_has_begun_with_the_first_answer_that_has_what_it_wants() -> None:
+    subscription = Subscription(3)
+    begun = list[int]()
+    for last in (None, 6, 6):
+        subscription.answer(last)
+        begun.append(subscription.begun)
+        subscription.wait()
+    assert begun == [0, 1, 1]
+
+
+def test_it_takes_each_event_once() -> None:
+    """An answer may come twice while nobody takes more, and that to an earlier question after the last one."""
+    subscription = Subscription(1)
+    subscription.takes = False
+    subscription.answer(7, 7)
+    subscription.answer(7, 7)
+    assert subscription.heard == [7]
+    subscription.takes = True
+    subscription.node.go_on()
+    subscription.look()
+    former = subscription.number
+    subscription.wait()
+    subscription.answer(9, 9)
+    subscription.answer(9, 9, number=former)
+    assert subscription.heard == [7, 9]
+
+
+def test_it_stays_with_a_replica_that_answers() -> None:
+    subscription = Subscription(3)
+    first = subscription.source
+    for _ in range(5):
+        subscription.answer(5)
+        subscription.wait()
+        assert subscription.source == first
+    subscription.wait()
+    assert subscription.source != first
+
+
+@pytest.mark.parametrize("request_timeout_ms", [400, 5_000])
+def test_it_has_missed_events_only_if_no_replica_has_them(request_timeout_ms: int) -> None:
+    """One has forgotten them, one is down, and the third has them."""
+    subscription = Subscription(3, request_timeout_ms)
+    subscription.answer(None)
+    subscription.wait()
+    assert subscription.ends == []
+    subscription.answer(7, 7)
+    assert subscription.heard == [7]
+
+
+@pytest.mark.parametrize("has_others", [False, True])
+def test_it_asks_no_more_when_it_has_ended(has_others: bool) -> None:
+    """If the only replica that answers has forgotten the events, they are missed. That it had forgotten earlier ones says nothing."""
+    subscription = Subscription(3)
+    subscription.answer(None)
+    if has_others:
+        subscription.answer(7, 7)
+    questions = 1
+    while not subscription.ends:
+        questions = subscription.wait()
+    assert questions == 0
+    assert subscription.ends == [ClusterUnavailable if has_others else EventsMissed]
+
+
+def test_answers_to_a_former_subscriber_of_the_address_are_not_taken() -> None:
+    former, subscription = Subscription(1), Subscription(1, began_ns=1_000_000)
+    subscription.answer(9, 9, number=former.number)
+    subscription.answer(7, 7)
+    assert subscription.heard == [7]
+
+
+def test_it_gets_events_though_its_replica_is_cut_off_from_the_others() -> None:
+    """That replica still takes itself for the leader, and has no news. Of the others, one is down."""
+    subscription = Subscription(5)
+    node, port, cut_off = subscription.node, subscription.port, subscription.source
+    subscription.answer(5)
+    for _ in range(10):
+        node.on_timer("ask")
+        for replica, question in port.take_sent():
+            assert isinstance(question, Subscribe)
+            if replica == cut_off:
+                node.on_message(replica, Published(question.number, b"life", cut_off, question.after, ()))
+            elif replica != (cut_off + 1) % 5 and question.after == 5:
+                node.on_message(replica, Published(question.number, b"life", replica, 7, ((7, TEA),)))
+    assert subscription.heard == [7]
+
+
+def test_a_position_beyond_the_end_of_the_log_is_refused() -> None:
+    """It is from before a restore. The events up to it would be skipped."""
+    subscription = Subscription(3, life=b"")
+    for _ in range(50):
+        subscription.answer(subscription.after or 2)
+        subscription.wait()
+        if subscription.ends:
+            break
+    assert (subscription.begun, subscription.ends) == (0, [EventsMissed])
+
+
+def test_a_position_that_only_some_replicas_have_reached_is_taken() -> None:
+    subscription = Subscription(3, life=b"")
+    first = subscription.source
+    subscription.answer(4)
+    subscription.wait()
+    assert subscription.source != first
+    subscription.answer(9, 9)
+    assert (subscription.begun, subscription.after) == (0, 5)
+    subscription.answer(9, 7, 9)
+    assert (subscription.begun, subscription.heard) == (1, [7, 9])
+
+
+def test_an_interrupted_delivery_ends_the_subscription():
+    class Interrupted(Subscription):
+        def _take(self, events):
+            raise KeyboardInterrupt
+
+    subscriber = Interrupted(3)
+    with pytest.raises(KeyboardInterrupt):
+        subscriber.answer(7, 7)
+    assert subscriber.ends == [EventsMissed]
+
+
+@pytest.mark.parametrize(("last", "ends"), [(5, [EventsMissed]), (9, [])])
+def test_it_leaves_a_cut_off_replica_when_the_others_have_dropped_what_follows(last, ends):
+    """Replica 0 believes that it leads, and has committed up to `last`. The others keep only the events after position 8."""
+    subscription = Subscription(3)
+    port, node = subscription.port, subscription.node
+    node.on_message(subscription.source, Published(subscription.number, b"life", 0, 5, ()))
+    for _ in range(20):
+        while asked := port.take_sent():
+            for replica, question in asked:
+                told = last if replica == 0 else None if question.after < 8 else 9
+                node.on_message(replica, Published(question.number, b"life", 0, told, ()))
+        if "ask" in port.timers:
+            port.advance(port.timers.pop("ask") - port.now_ns)
+            node.on_timer("ask")
+    assert subscription.ends == ends

@@ -1,0 +1,546 @@
+"""Events in the replicated state: told when their entry is committed, and never if it is rolled back."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import cast
+
+import msgspec
+import pytest
+
+from publishing_services import Shop
+from stretto.catalog import protocol
+from stretto.core.config import ClusterConfig, Member, Timeouts
+from stretto.core.errors import ClusterReset, EventsMissed, StrettoError
+from stretto.core.membership import Membership
+from stretto.replication.clients.subscriber import Subscriber
+from stretto.replication.group import Group
+from stretto.replication.messages import CONFIGURATION, Configuration, MadeEvents, NewEpoch, Published, Request, Subscribe
+from stretto.replication.part import Shared, ignore_event
+from stretto.replication.pending import PendingRequests
+from stretto.replication.reads.events import Events
+from stretto.replication.replica import Replica
+from stretto.replication.rsm.state import ReplicatedState
+from stretto.services.service import ServiceCodec, ServiceMachine
+from stretto.testing import RecordingPort
+from stretto.testing.stage import Stage
+
+CLIENT = 99
+FIRST_CLIENT = 1 << 21
+LIFE = b"life"
+CODEC = ServiceCodec(Shop)
+TEA: MadeEvents = ((0, "orders", b"\xc0"),)
+
+
+class Log:
+    """A replicated state with one session, and what it has told."""
+
+    def __init__(self, service: type[Shop] = Shop) -> None:
+        self.state = ReplicatedState(ServiceMachine(service), 10, 1_000)
+        self.told: list[tuple[int, MadeEvents]] = []
+        self.state.keeps_events = True
+        results = self.state.append(Request(CLIENT, 0, 7, 0, 0, ()))
+        assert results is not None
+        self.session = next(iter(self.state.sessions.records))
+        self.number = 0
+
+    def order(self, *what: str) -> None:
+        self.number += 1
+        operations = tuple(CODEC.encode("order", (one,)) for one in what)
+        self.state.append(Request(CLIENT, self.session, self.number, 0, 0, operations))
+
+    def commit(self, position: int) -> None:
+        self.state.commit_up_to(position)
+
+    def heard(self) -> list[tuple[int, int, str]]:
+        self.told += self.state.take_news().events
+        return [(position, number, msgspec.msgpack.decode(value)["what"]) for position, made in self.told for number, _, value in made]
+
+
+def test_what_is_rolled_back_is_not_told() -> None:
+    log = Log()
+    log.order("tea")
+    log.order("milk", "sugar")
+    log.state.roll_back_to(2)
+    log.number = 1
+    log.order("salt")
+    assert log.heard() == []
+    log.commit(2)
+    assert log.heard() == [(2, 0, "tea")]
+    log.commit(3)
+    assert log.heard() == [(2, 0, "tea"), (3, 0, "salt")]
+
+
+class NewShop(Shop):
+    """Its upgrade tells of itself."""
+
+    version = 2
+
+    def upgrade(self, old: int) -> None:
+        """Tell of it."""
+        self.order("new shelves", 2)
+
+
+def test_a_program_that_takes_no_news_need_not_keep_events():
+    log = Log()
+    log.state.keeps_events = False
+    log.order("tea")
+    log.commit(2)
+    assert (log.state.events, log.heard()) == ([], [])
+
+
+def test_what_an_upgrade_publishes_is_told_at_its_place() -> None:
+    """Once, it was told with the next operation, or not at all if that was rolled back."""
+    log = Log(NewShop)
+    log.state.append(Request(0, CONFIGURATION, 1, 0, 0, (msgspec.msgpack.encode(Configuration(2, 10)),)))
+    log.commit(2)
+    assert log.heard() == [(2, 0, "new shelves"), (2, 1, "new shelves")]
+    log.order("tea")
+    log.state.roll_back_to(2)
+    log.number = 0
+    log.order("milk")
+    log.commit(3)
+    assert log.heard()[2:] == [(3, 0, "milk")]
+
+
+def test_a_subscriber_asks_others_when_one_is_silent_or_has_forgotten() -> None:
+    config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(3)), timeouts=Timeouts(client_retransmit_ms=10))
+    port = RecordingPort(CLIENT)
+    heard: list[int] = []
+    ends: list[StrettoError] = []
+
+    def take(events: Sequence[tuple[int, MadeEvents]]) -> bool:
+        heard.extend(place for place, _ in events)
+        return True
+
+    subscriber = Subscriber(port, config, (), 5, LIFE, lambda: None, take, ends.append)
+
+    def asked() -> tuple[int, Subscribe]:
+        [(replica, question)] = port.take_sent()
+        assert isinstance(question, Subscribe)
+        return replica, question
+
+    first, _ = asked()
+    subscriber.on_timer("ask")
+    second, question = asked()
+    assert second == (first + 1) % 3
+    subscriber.on_message(first, Published(question.number, LIFE, 0, 9, ()))  # not the one that was asked last
+    subscriber.on_message(second, Published(question.number, LIFE, 0, 7, ((7, TEA),)))
+    assert heard == [7]
+    third, question = asked()
+    assert question.after == 7
+    replicas = {third}
+    for _ in range(2):
+        subscriber.on_message(third, Published(question.number, LIFE, 0, None, ()))
+        third, question = asked()
+        replicas.add(third)
+    assert replicas == {0, 1, 2}
+    subscriber.on_message(third, Published(question.number, LIFE, 0, None, ()))
+    assert "the events after position 7 are not kept any more" in str(ends)
+    assert port.take_sent() == []
+
+
+@pytest.mark.parametrize("known", [b"", b"former"])
+def test_a_subscription_ends_if_the_cluster_is_started_anew(known: bytes) -> None:
+    """Positions of another life say nothing. A subscriber may know its life from its last event, or from an earlier answer."""
+    config = ClusterConfig((Member("127.0.0.1", 1),))
+    port = RecordingPort(CLIENT)
+    ends, heard = list[StrettoError](), list[object]()
+
+    def take(events: Sequence[tuple[int, MadeEvents]]) -> bool:
+        heard.extend(events)
+        return True
+
+    subscriber = Subscriber(port, config, (), 900, known, lambda: None, take, ends.append)
+    if not known:
+        subscriber.on_message(0, Published(1, b"former", 0, 900, ()))
+        subscriber.on_timer("ask")
+    [*_, (_, question)] = port.take_sent()
+    assert isinstance(question, Subscribe)
+    subscriber.on_message(0, Published(question.number, LIFE, 0, 3, ((3, TEA),)))
+    assert [type(end) for end in ends] == [ClusterReset]
+    assert heard == []
+
+
+class Teller(Log):
+    """The same, with the part of a replica that tells subscribers."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        config = ClusterConfig((Member("127.0.0.1", 1),))
+        self.port = RecordingPort(0)
+        self.shared = Shared(self.port, config, Group(self.port, config, 0, None, self.state), self.state, PendingRequests(0, ignore_event))
+        self.events = Events(self.shared, lambda: None, lambda: 0)
+        self.state.commit_up_to(1)
+
+    def order(self, *what: str) -> None:
+        super().order(*what)
+        self.events.tell(self.state.take_news())
+
+    def commit(self, position: int) -> None:
+        super().commit(position)
+        self.events.tell(self.state.take_news())
+
+    def ask(self, after: int, *topics: str) -> Published:
+        """The answer to a subscriber."""
+        self.port.take_sent()
+        self.events.on_subscribe(CLIENT, Subscribe(1, after, topics))
+        return self.heard_by_subscriber()
+
+    def heard_by_subscriber(self) -> Published:
+        [(_, answer)] = self.port.take_sent()
+        assert isinstance(answer, Published)
+        return answer
+
+
+def test_who_waits_for_a_rare_event_misses_nothing_by_all_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("stretto.replication.reads.events._KEPT_BYTES", 4_000)
+    log = Teller()
+    after = 1
+    for _ in range(10):
+        for _ in range(8):
+            log.order("tea")
+            log.commit(log.state.log.last)
+        answer = log.ask(after, "never")
+        assert (answer.last, answer.events) == (log.state.committed, ())
+        after = log.state.committed
+        assert log.events.subscribers[CLIENT, 0].after == after, "what has been searched is searched again"
+    assert log.events.start > 1
+
+
+def test_more_events_at_once_than_are_kept_are_told_or_said_to_be_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("stretto.replication.reads.events._KEPT_BYTES", 4_000)
+    monkeypatch.setattr("stretto.replication.reads.events._MESSAGE_BYTES", 500)
+    log = Teller()
+    log.ask(1)
+    for _ in range(100):
+        log.order("tea")
+    log.commit(101)
+    answer = log.heard_by_subscriber()
+    assert answer.last is not None
+    assert [position for position, _ in answer.events] == list(range(2, answer.last + 1))
+    assert log.ask(answer.last).last is None
+
+
+def test_as_many_events_are_kept_as_have_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Who asks for the first of them gets all, and who asks for the one before it is told that it is gone."""
+    monkeypatch.setattr("stretto.replication.reads.events._KEPT_BYTES", 4_000)
+    log = Teller()
+    for _ in range(100):
+        log.order("tea")
+        log.commit(log.state.log.last)
+        events = log.events
+        assert sum(200 + len(topic) + len(value) for _, made in events.history for _, topic, value in made) <= 4_000
+    assert [position for position, _ in log.ask(events.start).events] == list(range(events.start + 1, 102))
+    assert log.ask(events.start - 1).last is None
+    log.order(*["milk"] * 30)
+    log.commit(102)
+    assert (events.start, events.history) == (102, [])
+
+
+def test_who_asks_in_the_next_epoch_misses_nothing_of_the_last() -> None:
+    log = Teller()
+    log.order("tea")
+    log.commit(2)
+    former = log.events
+    log.events = Events(log.shared, lambda: None, lambda: 0)
+    log.events.take_over(former)
+    log.order("milk")
+    log.commit(3)
+    assert [position for position, _ in log.ask(1).events] == [2, 3]
+
+
+def test_what_somebody_waits_for_is_hastened_after_the_first_event() -> None:
+    """Those that follow do not put it off."""
+    log = Teller()
+    log.order("tea")
+    assert log.port.timers == {}
+    log.ask(2)
+    log.order("milk")
+    due = dict(log.port.timers)
+    log.port.advance(1)
+    log.order("salt")
+    assert "events" in due
+    assert log.port.timers == due
+
+
+def test_a_subscriber_that_stood_still_asks_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its process did not run for a minute, in which it could hear nobody."""
+    config = ClusterConfig((Member("127.0.0.1", 1),), timeouts=Timeouts(request_timeout_ms=1_000))
+    port = RecordingPort(CLIENT)
+    ends: list[StrettoError] = []
+    subscriber = Subscriber(port, config, (), None, b"", lambda: None, lambda events: True, ends.append)
+    port.take_sent()
+    port.advance(60_000_000_000)
+    monkeypatch.setattr(RecordingPort, "late_ns", 59_900_000_000)
+    subscriber.on_timer("ask")
+    assert ends == []
+    assert len(port.take_sent()) == 1
+
+
+@pytest.mark.parametrize("name", ["adaptive", "speculative", "nopaxos"])
+def test_what_somebody_waits_for_is_committed_soon(name: str) -> None:
+    """The leader hastens it; nobody else does, nor a leader that has left its view."""
+    stage = Stage(protocol(name), 3, lambda: ServiceMachine(Shop))
+    client = stage.client()
+    stage.call(client, CODEC.encode("order", ("tea",)))
+    stage.run(200_000_000)
+    replicas = cast(list[Replica], stage.replicas)
+
+    def order() -> int:
+        """Two replicas have a subscriber, and something is ordered. Returns how many of them have not told it then."""
+        for replica in replicas[:2]:
+            replica.on_message(FIRST_CLIENT, Subscribe(1, None, ()))
+        stage.lose()
+        stage.call(client, CODEC.encode("order", ("milk",)))
+        stage.settle()
+        stage.fire(1, "events")
+        assert not stage.in_flight
+        return sum(len(replica.events.subscribers) for replica in replicas)
+
+    assert order() == 2
+    stage.fire(0, "events")
+    stage.settle()
+    assert not replicas[0].events.subscribers
+    order()
+    replicas[0].view_change.start(3, "scenario")
+    stage.lose()
+    stage.fire(0, "events")
+    assert not stage.in_flight
+
+
+@pytest.mark.parametrize("count", [2, 20, 200])
+def test_what_came_as_a_checkpoint_has_no_events(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever asks for earlier ones is told that it has missed some, however many there have been since."""
+    monkeypatch.setattr("stretto.replication.reads.events._KEPT_BYTES", 4_000)
+    log = Teller()
+    for _ in range(30):
+        log.order("tea")
+    log.commit(31)
+    log.events.forget(31)
+    assert log.events.metrics()["event_bytes"] == 0
+    for _ in range(count):
+        log.order("milk")
+        log.commit(log.state.log.last)
+    assert log.events.start >= 31
+    assert log.ask(30).last is None
+    assert log.ask(log.events.start).events
+
+
+def test_who_waits_where_a_checkpoint_arrives_is_sent_elsewhere() -> None:
+    """Else the next event would be told as if there had been none before it."""
+    log = Teller()
+    log.ask(1)
+    log.events.forget(5)
+    assert log.heard_by_subscriber().last is None
+    assert not log.events.subscribers
+
+
+def test_who_waits_beyond_a_checkpoint_gets_the_events_that_are_committed_with_its_arrival():
+    """The replica ends a repair, and at once takes over the entries that it has kept meanwhile."""
+    ahead, behind = Log(), Teller()
+    ahead.order("tea")
+    ahead.state.take_checkpoint()
+    ahead.order("milk")
+    ahead.commit(3)
+    assert behind.ask(2).last == 2
+    for record in ahead.state.records():
+        behind.state.replay(record)
+    behind.events.tell(behind.state.take_news())
+    assert [position for position, _ in behind.heard_by_subscriber().events] == [3]
+
+
+def subscriber_of(n: int, after: int | None) -> tuple[Subscriber, RecordingPort, list[StrettoError]]:
+    """A subscriber that wants no more than one answer at a time, its port, and how it has ended."""
+    config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)), timeouts=Timeouts(request_timeout_ms=1_000))
+    port, ends = RecordingPort(CLIENT), list[StrettoError]()
+    return Subscriber(port, config, (), after, LIFE, lambda: None, lambda events: False, ends.append), port, ends
+
+
+def asked_of(port: RecordingPort) -> list[tuple[int, int | None]]:
+    """The replicas that were asked since, and after which position."""
+    return [(replica, question.after) for replica, question in port.take_sent() if isinstance(question, Subscribe)]
+
+
+def test_a_subscriber_asks_for_more_when_it_is_told_to() -> None:
+    subscriber, port, ends = subscriber_of(1, 5)
+    subscriber.on_message(0, Published(1, LIFE, 0, 7, ((7, TEA),)))
+    assert asked_of(port) == [(0, 5)]
+    port.advance(60_000_000_000)
+    subscriber.on_timer("ask")
+    subscriber.follow(members(1))
+    assert (asked_of(port), ends) == ([], [])
+    subscriber.go_on()
+    subscriber.go_on()
+    assert asked_of(port) == [(0, 7)]
+    subscriber.on_timer("ask")
+    assert ends == []
+
+
+def test_a_subscriber_asks_the_leader_who_knows_first_what_is_committed() -> None:
+    subscriber, port, _ = subscriber_of(3, None)
+    ((source, _),) = asked_of(port)
+    leader = (source + 1) % 3
+    subscriber.on_message(source, Published(1, LIFE, 3, 9, ()))
+    assert asked_of(port) == [(source, 9)], "there is no replica 3"
+    subscriber.on_message(source, Published(2, LIFE, leader, 9, ()))
+    assert asked_of(port) == [(leader, 9)]
+
+
+@pytest.mark.parametrize("dead", range(3))
+def test_events_are_missed_if_no_replica_that_answers_has_them(dead: int) -> None:
+    """Once, a subscriber asked the one that was down for ever."""
+    subscriber, port, ends = subscriber_of(3, 5)
+    for _ in range(20):
+        while asked := port.take_sent():
+            ((replica, question),) = asked
+            assert isinstance(question, Subscribe)
+            if replica != dead:
+                subscriber.on_message(replica, Published(question.number, LIFE, 0, None, ()))
+        port.advance(200_000_000)
+        subscriber.on_timer("ask")
+    assert [type(end) for end in ends] == [EventsMissed]
+
+
+def test_a_subscriber_goes_on_with_other_members() -> None:
+    subscriber, port, ends = subscriber_of(3, 5)
+    for number in (1, 2):  # two have forgotten what comes after 5
+        ((source, _),) = asked_of(port)
+        subscriber.on_message(source, Published(number, LIFE, 0, None, ()))
+    told = []
+    for source in (3, 0):
+        subscriber.on_message(source, NewEpoch(members(5)))
+        told.append(port.successor)
+    assert told == [None, members(5)]
+    port.take_sent()
+    subscriber.follow(members(5))
+    for number in range(4, 8):
+        ((source, _),) = asked_of(port)
+        subscriber.on_message(source, Published(number, LIFE, 0, None, ()))
+    assert ends == []
+    subscriber.follow(members(1))
+    assert asked_of(port)[-1] == (0, 5)
+
+
+def members(count: int) -> Membership:
+    """The next members, so many of them."""
+    return Membership(1, bytes(8), LIFE, tuple(("127.0.0.1", 1 + index) for index in range(count)), (1,) * count, 0, 0, bytes(16))
+
+
+def test_a_subscriber_hears_of_its_topics_only() -> None:
+    log = Teller()
+    log.order("tea")
+    log.commit(2)
+    assert [len(log.ask(1, *topics).events) for topics in ((), ("orders",), ("remarks",), ("remarks", "orders"))] == [1, 1, 0, 1]
+
+
+def test_who_subscribes_when_an_epoch_is_over_is_sent_to_the_next() -> None:
+    log = Teller()
+    log.state.membership = members(3)
+    log.events.on_subscribe(CLIENT, Subscribe(1, 0, ()))
+    assert log.port.take_sent() == [(CLIENT, NewEpoch(members(3)))]
+
+
+def test_the_oldest_subscriber_is_forgotten_when_there_are_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It asks again."""
+    monkeypatch.setattr("stretto.replication.reads.events._MOST_SUBSCRIBERS", 2)
+    log = Teller()
+    for subscriber in (1, 2, 3):
+        log.events.on_subscribe(subscriber, Subscribe(1, None, ()))
+    assert list(log.events.subscribers) == [2, 3]
+
+
+def test_a_subscription_lasts_as_long_as_there_are_answers() -> None:
+    """Also if nothing is published for long."""
+    subscriber, port, ends = subscriber_of(1, 5)
+    for number in range(1, 30):
+        subscriber.on_message(0, Published(number, LIFE, 0, 5, ()))
+        port.advance(100_000_000)
+        subscriber.on_timer("ask")
+    assert ends == []
+
+
+def test_a_late_copy_of_the_first_question_makes_no_subscriber_skip_events() -> None:
+    """That question names no position, so its second answer names a later one. The events between the two are lost on their way."""
+    port = RecordingPort(CLIENT)
+    subscriber = Subscriber(port, ClusterConfig((Member("127.0.0.1", 1),)), (), None, b"", lambda: None, lambda events: True, pytest.fail)
+    ((_, first),) = port.take_sent()
+    for committed in (5, 7):
+        subscriber.on_message(0, Published(first.number, LIFE, 0, committed, ()))
+    subscriber.on_timer("ask")
+    assert port.take_sent()[-1][1].after == 5
+
+
+@pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
+@pytest.mark.parametrize("replica", [0, 2])
+def test_a_replica_that_is_cut_off_stops_saying_that_there_is_no_news(name, replica):
+    stage = Stage(protocol(name), 3, lambda: ServiceMachine(Shop))
+    for cut_off in (None, replica, None):
+        stage.run(7_000_000_000, lambda flight, lone=cut_off: lone not in (flight.source, flight.destination))
+        for index, node in enumerate(stage.replicas):
+            node.on_message(FIRST_CLIENT, Subscribe(1, None, ()))
+            assert stage.lose(Published) == (index != cut_off)
+
+
+@pytest.mark.parametrize("name", ["adaptive", "speculative", "multipaxos", "fastpaxos", "nopaxos"])
+def test_a_follower_that_hears_the_leader_but_cannot_catch_up_stops_saying_that_there_is_no_news(name):
+    stage = Stage(protocol(name), 3, lambda: ServiceMachine(Shop))
+    client = stage.client()
+
+    def answers_after(calls, keep):
+        for _ in range(calls):
+            stage.call(client, CODEC.encode("order", ("tea",)))
+            stage.run(500_000_000, keep)
+        stage.replicas[2].on_message(FIRST_CLIENT, Subscribe(1, None, ()))
+        return stage.lose(Published)
+
+    assert answers_after(2, lambda flight: True)
+    assert answers_after(1, lambda flight: 2 not in (flight.source, flight.destination))
+    assert not answers_after(14, lambda flight: flight.source != 2)
+    assert answers_after(4, lambda flight: True)
+
+
+class Unsearchable(list):
+    def __getitem__(self, index):
+        pytest.fail("the history was searched")
+
+
+def test_a_subscriber_of_another_topic_causes_no_search_and_no_early_commit() -> None:
+    log = Teller()
+    log.ask(1, "remarks")
+    log.events.history = Unsearchable()
+    log.order("tea")
+    log.commit(2)
+    assert "events" not in log.port.timers
+    assert log.ask(1, "remarks").last == 2
+
+
+def test_subscribing_hastens_the_commit_of_events_that_were_published_before() -> None:
+    log = Teller()
+    log.ask(1, "remarks")
+    log.order("tea")
+    log.ask(1, "orders")
+    assert "events" in log.port.timers
+
+
+def test_each_subscriber_of_a_topic_gets_its_events_once() -> None:
+    log = Teller()
+    for subscriber, topics in enumerate([("orders",), (), ("remarks",), ("orders", "remarks", "orders")]):
+        log.events.on_subscribe(subscriber, Subscribe(1, 1, topics))
+    log.port.take_sent()
+    for position in (2, 3):
+        log.order("tea")
+        log.commit(position)
+    assert sorted((subscriber, reply.last) for subscriber, reply in log.port.take_sent()) == [(0, 2), (1, 2), (3, 2)]
+
+
+def test_a_replica_forgets_subscribers_that_stop_asking() -> None:
+    stage = Stage(protocol("adaptive"), 3, lambda: ServiceMachine(Shop))
+    for address in (FIRST_CLIENT, FIRST_CLIENT + 1):
+        stage.nodes[address] = Subscriber(stage._port(address), stage.config, ("remarks",), None, b"", list, bool, pytest.fail)
+    stage.run(1_000_000_000)
+    for leaving, left in ((FIRST_CLIENT, [FIRST_CLIENT + 1]), (FIRST_CLIENT + 1, [])):
+        stage.crash(leaving)
+        stage.run(4_100_000_000)
+        assert [list(replica.events.subscribers) for replica in stage.replicas] == [left] * 3
+    assert "subscribers" not in stage.ports[0].timers

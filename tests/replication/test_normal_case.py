@@ -1,0 +1,267 @@
+"""A replica does the same in its normal case as on the general way."""
+
+from __future__ import annotations
+
+import os
+import pickle
+from collections import Counter
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from kinds import all_if_thorough
+from stretto import catalog
+from stretto.core.config import Limits
+from stretto.core.results import LARGE
+from stretto.core.roles import FIRST_READER
+from stretto.core.state_machine import Interrupted, encode
+from stretto.replication import normal_case
+from stretto.replication.messages import Request
+from stretto.replication.normal_case import NeverOpen, NormalCase
+from stretto.replication.rsm.log import encode_entry
+from stretto.testing import Stage, stage
+from stretto.testing.stage import InFlight
+
+SEED = int(os.environ.get("STRETTO_SEED", "1"))
+
+pytestmark = pytest.mark.skipif(NormalCase is NeverOpen, reason="the C extension is not built")
+
+
+class Machine:
+    """Keeps each operation with its time and randomness. Some operations do what the normal case has to notice."""
+
+    def __init__(self):
+        self.done, self.events, self.interrupts = [], [], set()
+
+    def execute(self, operation, time_ns, entropy):
+        if operation.startswith(b"interrupted") and operation not in self.interrupts:
+            self.interrupts.add(operation)
+            raise Interrupted
+        if operation.startswith(b"reads"):
+            return encode(len(self.done)), None
+        if operation.startswith(b"publishes"):
+            self.events.append(("topic", operation))
+        self.done.append((operation, time_ns, entropy))
+        return encode(bytes(2_000 if operation.startswith(b"large") else 9_000 if operation.startswith(b"too large") else 1)), True
+
+    def undo(self, undo):
+        self.done.pop()
+
+    def snapshot(self):
+        return encode(self.done)
+
+    def restore(self, snapshot):
+        raise AssertionError("no replica falls so far behind")
+
+
+@pytest.fixture(autouse=True)
+def unwatched(monkeypatch):
+    monkeypatch.setattr(stage, "WatchedMachine", lambda machine, tell: machine)
+
+
+def odd(rng, source, request):
+    """A request that misses one term of the normal case, or nearly does; and its source."""
+    return rng.choice(
+        [
+            (source, replace(request, time_ns=rng.randrange(-5, 1_000))),
+            (source, replace(request, time_ns=rng.choice((1 << 63, -(1 << 63))) if request.number % 50 == 0 else 7)),
+            (source, replace(request, number=request.number - 1)),
+            (source, replace(request, session=request.session + 1)),
+            (source, replace(request, operations=request.operations * rng.choice((0, 2)))),
+            (source ^ 1, request),
+            (source ^ 1, replace(request, client=source ^ 1)),
+            (1, replace(request, client=1)),
+        ]
+    )
+
+
+def history(protocol, seed, kind, monkeypatch):
+    """All that a random schedule lets replicas hold and send, step by step; and how many entries took the general way."""
+    rng, seen, appended = Random(seed), [], Counter()
+    with monkeypatch.context() as patch:
+        patch.setattr(normal_case, "NormalCase", kind)
+        patch.setattr(stage, "CLIENT_BASE", FIRST_READER - 2)  # the third client may only read
+        world = Stage(catalog.protocol(protocol), 3, Machine, limits=Limits(sync_operations=11, checkpoint_operations=29))
+        clients = [world.client() for _ in range(3)]
+        for replica in world.replicas:
+            replica.state.configuration = replace(replica.state.configuration, max_result_bytes=5_000)
+            replica.state.checkpoints.due_bytes = 300
+        place = type(world.replicas[0]).place
+        patch.setattr(type(world.replicas[0]), "place", lambda self, request: (appended.update("x"), place(self, request))[1])
+        for step in range(70):
+            name = rng.choice([b"plain"] * 12 + [b"reads", b"publishes", b"large", b"too large"])
+            world.call(rng.choice(clients), b"%s %d" % (b"interrupted" if step == 34 else name, step))
+            if (flights := world.waiting(Request)) and rng.random() < (
+                0.3 if protocol == "speculative" or step > 35 else 0
+            ):  # they lead to the slow path
+                source, request = odd(rng, flights[0].source, flights[0].message)
+                world.in_flight[:0] = [InFlight(source, replica, request) for replica in range(3)]
+            while world.in_flight:
+                flight = world.in_flight[0]
+                world.deliver_one(flight)
+                if flight.destination < 3:
+                    seen.append((flight.message, held_by(world.replicas[flight.destination])))
+            if step == 45:
+                world.replicas[0].skip(1, 1)
+            if rng.random() < 0.15:
+                world.run(rng.choice((1, 15, 40)) * 1_000_000)
+        return seen, appended["x"]
+
+
+def held_by(replica):
+    state, effects = replica.state, replica.state.effects
+    lists = (*state.log.columns, effects.results, effects.machine_undos, effects.session_undos, state.events)
+    return replica.snapshot(), [items[-2:] for items in lists], dict(effects.times), state.operations, dict(replica.group.ignored)
+
+
+@pytest.mark.parametrize("protocol", ["speculative", "adaptive"])
+@pytest.mark.parametrize("seed", all_if_thorough(range(SEED, SEED + 2), SEED))
+def test_both_ways_change_a_replica_alike(protocol, seed, monkeypatch):
+    expected, general = history(protocol, seed, NeverOpen, monkeypatch)
+    seen, left = history(protocol, seed, NormalCase, monkeypatch)
+    for step, (mine, theirs) in enumerate(zip(seen, expected, strict=True)):
+        assert mine == theirs, f"step {step}; STRETTO_SEED={seed}"
+    assert left < general - 10, "the normal case was hardly open"
+
+
+@pytest.fixture
+def opened():
+    """A stage whose replicas have their normal cases open, and its client."""
+    world = Stage(catalog.protocol("adaptive"), 3, Machine)
+    client = world.client()
+    for _ in range(3):
+        world.call(client, b"plain")
+        world.settle()
+    assert all(replica.normal_case.terms for replica in world.replicas)
+    return world, client
+
+
+def test_a_request_stamped_far_ahead_is_not_taken(opened):
+    world, client = opened
+    replica = world.replicas[1]
+    replica.clock.stamps.limit_ns, replica.clock.stamps.allows = 100, lambda time_ns: False
+    replica.renew_terms()
+    world.call(client, b"plain")
+    [flight] = world.waiting(Request, to=1)
+    replica.on_message(flight.source, replace(flight.message, time_ns=101))
+    assert replica.group.ignored["stamped far ahead of the cluster's time"] == 1
+
+
+def test_an_operator_sees_and_interrupts_what_runs(opened):
+    world, client = opened
+    replica, seen = world.replicas[1], []
+
+    def execute(operation, time_ns, entropy):
+        seen.append(replica.executing.operations)
+        replica.interrupt(None, 5, 6)
+
+    def interrupt(frame):
+        raise Interrupted
+
+    replica.state.machine.execute, replica.state.machine.interrupt = execute, interrupt
+    replica.normal_case.terms, last = replica.terms(), replica.state.log.last
+    world.call(client, b"endless")
+    world.deliver(Request, to=1)
+    assert (seen, replica.executing, replica.state.log.last, replica.skipping.interrupted) == ([(b"endless",)], None, last, (5, 6))
+    assert [event for address, event, _ in world.reports if address == 1][-1] == "operation interrupted"
+
+
+def test_a_copy_of_a_replica_has_its_own_open_normal_case(opened, monkeypatch):
+    """The explorer pickles replicas."""
+    world, client = opened
+    world.call(client, b"plain")
+    [flight] = world.waiting(Request, to=1)
+    original = world.replicas[1]
+    original.port._stage = None
+    copy = pickle.loads(pickle.dumps(original))
+    copy.port._stage = world
+    monkeypatch.setattr(copy.gate, "on_message", None)
+    copy.on_message(flight.source, flight.message)
+    copy.check_invariants()
+    assert copy.state.log.last == original.state.log.last + 1
+
+
+def test_wrong_use_raises(opened):
+    world, client = opened
+    terms, case = world.replicas[0].terms(), NormalCase()
+    for wrong in ((), [], terms[:-1], terms._replace(columns=[[]] * 6), terms._replace(until=1 << 70), terms._replace(rest=(0,) * 9)):
+        with pytest.raises((TypeError, ValueError, OverflowError)):
+            case.terms = wrong
+    with pytest.raises(TypeError):
+        case.on_message(0, None)
+    case.replica = world.replicas[0]
+    world.call(client, b"plain")
+    [flight] = world.waiting(Request, to=0)
+    for wrong in (terms._replace(execute=lambda *_: None), terms._replace(columns=([], [], *terms.columns[2:])), terms._replace(log=None)):
+        case.terms = wrong
+        with pytest.raises((TypeError, AttributeError)):
+            case.on_message(flight.source, flight.message)
+
+
+@pytest.mark.parametrize("operation", [b"plain", b"interrupted", b"publishes"])
+def test_it_stays_open_unless_an_operation_lets_the_replica_do_more(opened, operation):
+    world, client = opened
+    world.call(client, operation)
+    [flight] = world.waiting(Request, to=1)
+    replica = world.replicas[1]
+    replica.on_message(flight.source, flight.message)
+    assert (replica.normal_case.terms is not None, replica.executing) == (operation == b"plain", None)
+
+
+@pytest.mark.parametrize("size", [LARGE, LARGE + 1])
+def test_only_a_large_result_is_kept_for_its_client_to_fetch(opened, size):
+    world, client = opened
+    state, kept = world.replicas[1].state, []
+    state.machine.execute = lambda operation, time_ns, entropy: (bytes(size), None)
+    state.on_large_result = lambda reference, result: kept.append(len(result))
+    world.call(client, b"x")
+    world.deliver(Request, to=1)
+    assert kept == [size] * (size > LARGE)
+
+
+def test_a_large_result_is_shortened_also_if_nobody_keeps_it(opened):
+    world, client = opened
+    state = world.replicas[1].state
+    state.on_large_result = None
+    world.call(client, b"large")
+    world.deliver(Request, to=1)
+    assert len(state.results_at(state.log.last)[0]) < LARGE
+
+
+def test_a_skip_closes_it(opened):
+    world, _ = opened
+    world.replicas[1].skip(1, 1)
+    assert world.replicas[1].normal_case.terms is None
+
+
+def test_the_entry_with_which_the_log_has_the_bytes_for_a_checkpoint_takes_one(opened):
+    world, client = opened
+    world.call(client, b"plain")
+    [flight] = world.waiting(Request, to=1)
+    state = world.replicas[1].state
+    state.checkpoints.due_bytes = state.log.size + len(encode_entry(flight.message))
+    world.deliver_one(flight)
+    assert state.checkpoints.uncommitted[-1].position == state.log.last
+
+
+def test_it_does_not_open_between_two_views(opened):
+    world, _ = opened
+    world.replicas[1].view_change.start_next("scenario")
+    assert world.replicas[1].terms() is None
+
+
+def test_it_does_not_open_on_the_slow_path(opened):
+    world, _ = opened
+    world.replicas[0].slow_path.need()
+    assert world.replicas[0].terms() is None
+
+
+def test_one_request_reopens_it_only_if_it_was_in_use(opened):
+    world, client = opened
+    replica = world.replicas[1]
+    for reopens in (True, False):
+        replica.on_message(0, None)  # any other message closes it
+        world.call(client, b"plain")
+        world.settle()
+        assert (replica.normal_case.terms is not None) == reopens

@@ -1,0 +1,49 @@
+"""How long one waits before asking again: long enough for the round trip that is seen, whatever it is."""
+
+from __future__ import annotations
+
+from random import Random
+
+from stretto.replication.rto import Backoff, Patience
+
+
+def test_the_timeout_follows_the_round_trip_up_and_down() -> None:
+    patience = Patience(4, 512)
+    for _ in range(100):
+        patience.learn(50)
+    assert 98 <= patience.timeout <= 100, "twice the mean at least"
+    for sample in (30, 70) * 50:
+        patience.learn(sample)
+    assert 100 <= patience.timeout <= 140, "the mean and four times its deviation"
+    for _ in range(100):
+        patience.learn(0)
+    assert patience.timeout == 4
+    patience.learn(10_000)
+    assert patience.timeout == 512
+
+
+def test_without_answers_in_time_it_doubles_and_forgets_what_it_knew() -> None:
+    patience = Patience(4, 512)
+    for _ in range(100):
+        patience.learn(2)
+    timeouts = []
+    for _ in range(9):
+        patience.double()
+        timeouts.append(patience.timeout)
+    assert timeouts == [8, 16, 32, 64, 128, 256, 512, 512, 512]
+    patience.learn(100)
+    assert patience.timeout == 300, "three times the first round trip"
+
+
+def test_who_asks_again_waits_longer_each_time_and_nobody_else_as_long() -> None:
+    patience, random = Patience(4, 512), Random(1)
+    for attempts in range(1, 12):
+        longest = min(4 << attempts - 1, 512)
+        waits = {patience.after(attempts, random) for _ in range(2_000)}
+        assert min(waits) == longest // 4
+        assert max(waits) == longest
+
+
+def test_what_is_said_again_waits_twice_as_long_until_there_is_progress() -> None:
+    backoff = Backoff(5, doublings=2)
+    assert [backoff.after(about) for about in (1, 1, 1, 1, 2, 2, 1)] == [5, 10, 20, 20, 5, 10, 5]

@@ -1,0 +1,41 @@
+"""A server at the limit of its files."""
+
+import asyncio
+import errno
+import logging
+import socket
+import ssl
+
+from stretto.runtime.net.listener import Server
+from stretto.runtime.system.error_policy import Failures
+
+
+class Listener(socket.socket):
+    """Has a file for one connection. The next accept fails once."""
+
+    accepts = 0
+
+    def accept(self):
+        self.accepts += 1
+        if self.accepts == 3:  # the second finds no connection
+            raise OSError(errno.EMFILE, "Too many open files")
+        return super().accept()
+
+
+def test_a_handshake_that_never_ends_makes_room_for_the_next_client():
+    async def main():
+        listener, opened = Listener(), asyncio.Event()
+        listener.bind(("127.0.0.1", 0))
+        listener.listen()
+        listener.setblocking(False)
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        server = Server([listener], lambda: opened.set() or asyncio.Protocol(), tls, Failures(logging.getLogger("stretto.test")))
+        probe, first = await asyncio.open_connection(*listener.getsockname())
+        await opened.wait()
+        _, second = await asyncio.open_connection(*listener.getsockname())
+        assert await asyncio.wait_for(probe.read(), 30) == b""
+        first.close()
+        second.close()
+        server.close()
+
+    asyncio.run(main())

@@ -1,0 +1,193 @@
+"""The files of a running cluster are edited, rightly or by mistake. Calls go on, and the pages say what is true."""
+
+import asyncio
+import json
+from contextlib import closing
+from threading import Event
+from unittest.mock import Mock
+from urllib.error import HTTPError
+from urllib.request import urlopen
+
+import pytest
+from msgspec.structs import replace
+
+import stretto
+from hosting import patient
+from stretto.catalog import protocol_for
+from stretto.core.config import ClusterConfig, Member
+from stretto.core.errors import ConfigurationError
+from stretto.core.framing import VERSION
+from stretto.core.roles import Role
+from stretto.runtime.host.client_host import ClientHost
+from stretto.runtime.host.encryption import Sealing, holding_keys, keys_of
+from stretto.runtime.host.network_monitor import Upkeep
+from stretto.runtime.host.path_probes import Probe, frame_of
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from stretto.runtime.net.ports import free_ports
+from stretto.runtime.net.resolver import Names
+from stretto.runtime.system import file_reload
+from stretto.security.keys import client_key, new_ring, revoked, rotated, write_keys
+from waiting import wait_for
+
+
+@pytest.mark.parametrize(
+    ("hosts", "refusal"),
+    [
+        (("127.0.0.1", "127.0.0.3", "127.0.0.2"), "replicas[1] has the address of replicas[2]"),
+        (("192.0.2.1", "192.0.2.2", "192.0.2.3"), "this member cannot listen at 192.0.2.1:"),
+        (("127.0.0.4", "127.0.0.5", "127.0.0.3"), None),
+    ],
+)
+def test_addresses_that_would_cut_a_member_off_are_not_taken_over(tmp_path, hosts, refusal):
+    config = ClusterConfig(tuple(Member(f"127.0.0.{number}", 7000) for number in (1, 2, 3)))
+    edited = replace(config, replicas=tuple(Member(host, 7000) for host in hosts))
+    names = Names(config, LocalCluster.create(tmp_path, edited).file, 0)
+    names.look_up()
+    wait_for(lambda: names.answers, "the file is read")
+    assert names.known() == Names(config if refusal else edited).known()
+    assert [refusal in text and str(tmp_path) in text for text in names.refusals] == ([True] if refusal else [])
+
+
+@pytest.mark.parametrize("then", ["falls silent", "speaks from the new address"])
+def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeypatch, then):
+    config = ClusterConfig(tuple(Member(f"127.0.0.{number}", 7000) for number in (1, 2, 3)))
+    known, now_ns = Names(config).known(), 10**12
+    for module in ("upkeep", "probes"):
+        monkeypatch.setattr(f"stretto.runtime.{module}.monotonic_ns", lambda: now_ns)
+    host = Mock(address=0, endpoints=dict(known), sealing=None, largest_datagram=1_400, other_replicas=[])
+    host.place, host.bursts.is_deaf = host.endpoints.update, False
+    host.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], answers=0)
+    monkeypatch.setattr("stretto.runtime.host.network_monitor.open_again", lambda *_: None)
+    upkeep, former = Upkeep(host, config), known[1]
+    answer = frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400)
+    known[1] += 1
+    for _ in range(20):
+        upkeep.probing.on_frame(former, answer)
+        now_ns += 10**9
+        upkeep.run()
+        assert host.endpoints[1] == former
+    if then == "falls silent":
+        now_ns += 10**10
+    else:
+        upkeep.probing.on_frame(known[1], answer)
+    upkeep.run()
+    assert host.endpoints == known
+
+
+def test_a_serving_process_keeps_its_keys_until_the_file_has_newer_ones(tmp_path):
+    file, ring = tmp_path / "ring", new_ring()
+    config = ClusterConfig((Member("127.0.0.1", 7000),), keys=str(file))
+    write_keys(file, ring)
+    with holding_keys():
+        assert keys_of(config) == ring
+        for spoil in (lambda: file.chmod(0o644), lambda: write_keys(file, new_ring()), lambda: file.write_text(""), file.unlink):
+            spoil()
+            assert keys_of(config) == ring
+        write_keys(file, newer := rotated(ring)[0])
+        assert keys_of(config) == newer
+        file.unlink()
+    with pytest.raises(ConfigurationError):
+        keys_of(config)
+
+
+def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
+    rings = [new_ring()]
+    for _ in range(4):
+        rings.append(rotated(rings[-1])[0])
+    rings.append(revoked(rings[-1], "shop"))
+    file = tmp_path / "keys"
+    config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
+    for history in (rings, [client_key(ring, Role.WRITER, "shop") for ring in rings[:2]]):
+        write_keys(file, history[0])
+        with holding_keys():
+            sealing = Sealing(Mock(), config, keys_of(config), None)
+            for count, keys in enumerate(history):
+                write_keys(file, keys)
+                sealing.problems = ["read the file, even if its time is the same"]
+                sealing.read_again()
+                assert (sealing.keys, sealing.problems) == (keys, [])
+                for older in history[:count]:
+                    write_keys(file, older)
+                    assert keys_of(config) == keys
+                    sealing.problems = ["read the file"]
+                    sealing.read_again()
+                    assert sealing.keys == keys
+                    assert "older" in sealing.problems[0]
+
+
+def test_rings_that_differ_in_anything_that_members_use_have_other_fingerprints():
+    ring = new_ring()
+    added, added_elsewhere = rotated(ring)[0], rotated(ring)[0]
+    rings = [ring, added, added_elsewhere, used := rotated(added)[0], rotated(used)[0], revoked(ring, "shop")]
+    assert len({each.fingerprint for each in rings}) == len(rings)
+    assert replace(ring, made=("shop",)).fingerprint == ring.fingerprint
+
+
+def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkeypatch):
+    """The side of an observer that answers reads and questions is such a member."""
+    monkeypatch.setattr("stretto.runtime.host.network_monitor._AGAIN_NS", 10**7)
+    monkeypatch.setattr("stretto.runtime.host.network_monitor._LOOKUPS_NS", 10**7)
+    write_keys(file := tmp_path / "ring", ring := new_ring())
+
+    async def scenario(hosting):
+        hosting.replica(0)
+        for newer in (added := rotated(ring)[0], rotated(added)[0]):
+            write_keys(file, newer)
+            await hosting.until(lambda newer=newer: hosting.hosts[0].metrics()["ring"] == newer.fingerprint, 20)
+
+    play(replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file)), scenario)
+
+
+@pytest.mark.thorough
+def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp_path, clusters):
+    write_keys(keys := tmp_path / "ring", new_ring())
+    config = replace(patient(loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", http=True)), keys=str(keys))
+    clusters.append(cluster := LocalCluster.create(tmp_path / "cluster", config))
+    cluster.start()
+
+    def has_only_warnings_of_keys():
+        try:
+            with urlopen(f"http://127.0.0.1:{config.replicas[0].port + 1}/status", timeout=60) as page:
+                warnings = json.load(page)["warnings"]
+        except HTTPError as error:
+            error.close()
+            return False
+        return len(warnings) == 3 and all("the former keys still count" in text for text in warnings)
+
+    with stretto.connect(config) as client:
+        keys.chmod(0o644)
+        [port] = free_ports("127.0.0.1", 1)
+        cluster.file.write_text(cluster.file.read_text().replace(f"port = {config.replicas[2].port}", f"port = {port}"))
+        wait_for(lambda: f"this node is at 127.0.0.1:{port}" in cluster.logs[2].read_text(), "it has moved")
+        wait_for(has_only_warnings_of_keys, "all three answer")
+        client.execute(b"")
+
+
+def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch):
+    write_keys(file := tmp_path / "ring", ring := new_ring())
+    config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
+    sealing, renewed = Sealing(Mock(), config, ring, None), file_reload.Renewed([file], file.read_text, Mock())
+    former, answers, looks, mark = renewed.value, Event(), [], file_reload._mark
+    write_keys(file, newer := rotated(ring)[0])
+    monkeypatch.setattr(file_reload, "_mark", lambda file: (looks.append(file), answers.wait(60), mark(file))[-1])
+    with monkeypatch.context() as impatient:
+        impatient.setattr(file_reload, "_PATIENCE_S", 0.01)
+        for _ in range(5):
+            sealing.read_again()
+            assert (sealing.keys, renewed.value) == (ring, former)
+    assert "does not answer" in sealing.problems[0]
+    assert len(looks) <= 2
+    answers.set()
+    wait_for(lambda: sealing.read_again() or (sealing.keys, sealing.problems) == (newer, []), "the new keys count")
+    wait_for(lambda: renewed.value != former, "the new text counts")
+
+
+def test_a_client_with_short_calls_and_long_pauses_asks_for_the_members(monkeypatch):
+    now_ns, asked, config = 10**12, [], loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
+    monkeypatch.setattr("stretto.runtime.host.network_monitor.monotonic_ns", lambda: now_ns)
+    with closing(asyncio.new_event_loop()) as loop, closing(ClientHost(protocol_for(config), config, loop)) as client:
+        client.host.upkeep.inquire = asked.append
+        for step_ms in (2_000, 100, 100) * 3:
+            now_ns += step_ms * 1_000_000
+            client.host.upkeep.run()
+    assert asked

@@ -1,0 +1,51 @@
+"""A real replica under a limit on its address space refuses writes, and accepts them again after deletes."""
+
+import resource
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+import stretto
+from stretto.apps.kv import KeyValueStore
+from stretto.runtime.admin.metrics import fetch_metrics
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
+
+FREE_BYTES = 60_000_000
+VALUE_BYTES = 30_000
+TOO_MANY = FREE_BYTES // VALUE_BYTES
+
+
+def is_stored(client, number):
+    try:
+        client.call(KeyValueStore.put, b"%d" % number, (b"%d" % number).ljust(VALUE_BYTES))
+    except stretto.OutOfMemory:
+        return False
+    return True
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("durability", ["memory", "disk"])
+def test_full_cluster_refuses_writes_until_keys_are_deleted(tmp_path, clusters, durability):
+    config = loopback_config(1, "unreplicated", "stretto.apps.kv:KeyValueStore", durability=durability)
+    clusters.append(cluster := LocalCluster.create(tmp_path / "cluster", config))
+    cluster.start()
+    pid = fetch_metrics(config, 0, 30)["pid"]
+    size = int(Path(f"/proc/{pid}/statm").read_text().split()[0]) * resource.getpagesize()
+    resource.prlimit(pid, resource.RLIMIT_AS, (size + FREE_BYTES,) * 2)
+    with stretto.connect(cluster.file) as client, ThreadPoolExecutor(16) as pool:
+        put = partial(is_stored, client)
+        assert all(pool.map(put, [0] * TOO_MANY)), "the log of a small state has raised the alarm"
+        outcomes = pool.map(put, range(TOO_MANY * 3 // 2))  # the refused writes must not fill the log
+        stored = [number for number, outcome in enumerate(outcomes) if outcome]
+        assert TOO_MANY // 8 < len(stored) < TOO_MANY
+        assert list(pool.map(lambda number: int(client.call(KeyValueStore.get, b"%d" % number)), stored)) == stored
+        assert all(pool.map(partial(client.call, KeyValueStore.delete), [b"%d" % number for number in stored if number % 4]))
+        deadline = time.monotonic() + 30
+        while not put(-1):
+            assert time.monotonic() < deadline, fetch_metrics(config, 0, 30)
+            time.sleep(0.1)
+    metrics = fetch_metrics(config, 0, 30)
+    assert 0 < metrics["memory_used_bytes"] < metrics["memory_limit_bytes"]

@@ -1,0 +1,112 @@
+"""Reading memory limits from cgroup files, and what the monitor makes of them."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from stretto.catalog import protocol
+from stretto.core.node import MEMORY_LOW, TRIM_LOG
+from stretto.core.results import reference_to
+from stretto.core.state_machine import NullMachine
+from stretto.runtime.server import memory_monitor
+from stretto.runtime.server.memory_monitor import MemoryMonitor, usage_of
+from stretto.runtime.system.heap import Heap, measure_heap
+from stretto.runtime.system.memory_limits import Cgroups, Limit, ProcessSize
+from stretto.testing.stage import Stage
+
+MB = 1 << 20
+
+
+def cgroups_in(directory, membership, files, root="/"):
+    kind = "cgroup cgroup rw,memory" if "memory" in membership else "cgroup2 cgroup2 rw"
+    (directory / "cgroup").write_text(membership)
+    (directory / "mountinfo").write_text(f"1 0 0:1 / / rw - ext4  rw\n2 1 0:2 {root} {directory}/c\\040g rw shared:9 - {kind}\n")
+    for name, content in files.items():
+        file = directory / "c g" / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"{content}\n")
+    return Cgroups(directory)
+
+
+def figures(cgroups):
+    return [(limit.limit_bytes, limit.used_bytes) for limit in cgroups.limits()]
+
+
+def test_v2_includes_ancestors_excludes_file_cache_and_is_reread(tmp_path):
+    stat = "file 350\nshmem 50\nactive_file 100\ninactive_file 200"
+    files = {"pod/app/memory.max": "max", "pod/memory.max": 1_000, "pod/memory.current": 900, "pod/memory.stat": stat}
+    cgroups = cgroups_in(tmp_path, "0::/pod/app\n", files)
+    assert figures(cgroups) == [(1_000, 600)]
+    cgroups_in(tmp_path, "0::/pod/other\n", {"pod/other/memory.max": 500, "pod/other/memory.current": 10, "pod/memory.max": 2_000})
+    assert figures(cgroups) == [(500, 10), (2_000, 600)]
+
+
+@pytest.mark.parametrize(("inherited", "expected"), [(1_000, [(1_000, 600)]), (2**63 - 4_096, [])])
+def test_v1_in_a_container_sees_the_limit_of_a_hidden_ancestor(tmp_path, inherited, expected):
+    stat = f"inactive_file 1\nhierarchical_memory_limit {inherited}\ntotal_inactive_file 300"
+    files = {"memory.limit_in_bytes": 2**63 - 4_096, "memory.usage_in_bytes": 900, "memory.stat": stat}
+    assert figures(cgroups_in(tmp_path, "4:memory:/docker/a\n0::/\n", files, root="/docker/a")) == expected
+
+
+def test_v1_excludes_the_caches_of_the_kernel(tmp_path):
+    files = {"memory.limit_in_bytes": 1_000, "memory.usage_in_bytes": 990, "memory.kmem.usage_in_bytes": 800}
+    assert figures(cgroups_in(tmp_path, "4:memory:/", files)) == [(1_000, 190)]
+
+
+@pytest.mark.parametrize(("membership", "limit"), [("", 5), ("nonsense", 5), ("0::/../outside", 5), ("0::/", "nonsense")])
+def test_unusable_files_mean_no_limit(tmp_path, membership, limit):
+    assert figures(Cgroups(tmp_path)) == []
+    assert figures(cgroups_in(tmp_path, membership, {"memory.max": limit, "memory.current": 1})) == []
+
+
+def test_unused_address_space_does_not_enlarge_the_reserve():
+    assert usage_of(Limit("", 2_060 * MB, 2_000 * MB, is_virtual=True), 40 * MB, Heap(), 0).free_reserves == 3
+
+
+@pytest.mark.parametrize(("used", "is_enough"), [(910, True), (990, False)])
+def test_gaps_in_the_heap_count_unless_the_limit_is_very_near(used, is_enough):
+    usage = usage_of(Limit("", 1_000 * MB, used * MB), used * MB, Heap(400 * MB, 0, 500 * MB), 0)
+    assert (usage.free_reserves > 1.5) == is_enough
+
+
+def test_heap_shows_scattered_free_objects():
+    values = [bytes(200) for _ in range(40_000)]
+    before = measure_heap()
+    del values[::2]
+    assert measure_heap().python_free_bytes - before.python_free_bytes > 3 * MB
+
+
+@pytest.mark.parametrize(
+    ("disk", "sizes"), [(None, (790, 810, 910, 860, 840)), (SimpleNamespace(is_compacting=False), (395, 405, 455, 430, 420))]
+)
+def test_monitor_trims_first_and_clears_with_hysteresis(tmp_path, monkeypatch, disk, sizes):
+    size, timers = 0, []
+    monkeypatch.setattr(memory_monitor, "measure_heap", Heap)
+    monkeypatch.setattr(memory_monitor, "process_size", lambda: ProcessSize(0, 0, size * MB))
+    monitor = MemoryMonitor(Cgroups(tmp_path))
+    host = SimpleNamespace(disk=disk, set_timer=lambda name, delay_ns: timers[-1].append(name))
+    state = SimpleNamespace(
+        log=SimpleNamespace(size=0, start=0, size_at=lambda position: state.log.size), checkpoints=SimpleNamespace(size=400 * MB)
+    )
+    results = SimpleNamespace(evictable_bytes=0, evict=lambda wanted_bytes: None)
+    for size in sizes:
+        cgroups_in(tmp_path, "0::/", {"memory.max": 1_000 * MB, "memory.current": size * MB})
+        state.log.size += MB
+        timers.append([])
+        monitor.poll(host, SimpleNamespace(state=state, results=results, reader=SimpleNamespace(held_bytes=0)))
+    assert timers == [[], [TRIM_LOG], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG, MEMORY_LOW], [TRIM_LOG]]
+    assert monitor.metrics() == {"memory_limit_bytes": 1_000 * MB, "memory_used_bytes": 840 * MB}
+
+
+@pytest.mark.parametrize(("unused", "kept", "is_low"), [(30, 10, False), (15, 10, False), (11, 6, True), (1, 2, True)])
+def test_results_of_reads_stay_while_they_fit_and_raise_no_alarm(tmp_path, monkeypatch, unused, kept, is_low):
+    monkeypatch.setattr(memory_monitor, "measure_heap", Heap)
+    monkeypatch.setattr(memory_monitor, "process_size", lambda: ProcessSize(0, 0, 50 * MB))
+    replica, timers = Stage(protocol("unreplicated"), 1, NullMachine).replicas[0], []
+    for result in (bytes([number]) * MB for number in range(10)):
+        replica.results.keep(reference_to(result, changed=False), result)
+    monitor = MemoryMonitor(cgroups_in(tmp_path, "0::/", {"memory.max": 100 * MB, "memory.current": (100 - unused) * MB}))
+    monitor.poll(SimpleNamespace(disk=None, set_timer=lambda name, delay_ns: timers.append(name)), replica)
+    for timer in timers:
+        replica.on_timer(timer)
+    assert (replica.metrics()["large_result_bytes"], MEMORY_LOW in timers) == (kept * MB, is_low)

@@ -1,0 +1,168 @@
+"""`stretto upgrade`, on real processes."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from stretto.cli.main import run
+from stretto.cli.upgrade import _wait_until_active
+from stretto.core.errors import StrettoError
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from waiting import wait_for
+
+ROOT = Path(__file__).parents[3]
+RELEASES = ROOT / "examples" / "upgrade"
+
+
+def cluster_of(directory: Path, releases: list[str]) -> LocalCluster:
+    """Three replicas; each has the release of the inventory that the list says when it starts."""
+
+    def prefix(index: int) -> tuple[str, str]:
+        return "env", f"PYTHONPATH={os.pathsep.join([str(RELEASES / releases[index]), str(ROOT / 'src')])}"
+
+    return LocalCluster.create(directory, loopback_config(3, "adaptive", "inventory:Inventory"), prefix)
+
+
+def wait_until_all_have_said_so(cluster: LocalCluster, codes: dict[str, int]) -> None:
+    deadline = time.monotonic() + 60
+    while any(state["metrics"] is None or state["metrics"]["code_versions"] != codes for state in cluster.status()):
+        assert time.monotonic() < deadline, cluster.status()
+        time.sleep(0.02)
+
+
+@pytest.fixture
+def mixed(tmp_path: Path) -> Iterator[LocalCluster]:
+    """A cluster in which one replica has old code."""
+    cluster = cluster_of(tmp_path, ["second", "second", "first"])
+    try:
+        cluster.start()
+        wait_until_all_have_said_so(cluster, {"0": 2, "1": 2, "2": 1})
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.thorough
+def test_without_a_replica_that_is_too_old(mixed: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["upgrade", "--config", str(mixed.file)]) == 1
+    reason = "version 1 is active, and not all know a later one (replica 0: 2, replica 1: 2, replica 2: 1)"
+    assert capsys.readouterr().err == f"stretto: {reason}\n"
+    for _ in range(2):  # the second time, it is active already
+        assert run(["upgrade", "--config", str(mixed.file), "--without", "2", "--json"]) == 0
+        assert json.loads(capsys.readouterr().out) == {"version": 2, "active": True, "reason": None}
+    deadline = time.monotonic() + 60
+    while mixed.state(2) == "running":
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+    assert "version 2 of the service is active, and this replica's code is of version 1" in mixed.last_line(2)
+    assert all(mixed.status()[index]["metrics"]["version"] == 2 for index in (0, 1))
+
+
+def test_wrong_use_is_one_line(mixed: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["upgrade", "--config", str(mixed.file), "--without", "3"]) == 2
+    assert "--without 3: the replicas are 0 to 2" in capsys.readouterr().err
+    assert run(["upgrade", "--config", str(mixed.file), "--without", "0", "--without", "1"]) == 1
+    assert "these are not a majority: 1 of 3 replicas" in capsys.readouterr().err
+    mixed.stop()
+    assert run(["upgrade", "--config", str(mixed.file), "--timeout", "0.3"]) == 1
+    assert "names answers: start them" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("version", "reason"), [(2, ""), (1, "failed and changed nothing")])
+def test_an_upgrade_that_is_tried_again_is_not_judged_by_its_former_failure(monkeypatch, version, reason):
+    failed = {"status": "normal", "view": 4, "version": 1, "attempted_version": 2}
+    begun = [failed | {"status": "view change", "view": 5}, failed, failed]
+    answers = iter([*begun, *[failed | {"status": "sealed", "view": 5}] * 3, *[failed | {"view": 5, "version": version}] * 3])
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: next(answers))
+    said = _wait_until_active(loopback_config(3, "adaptive", "inventory:Inventory"), 2, 60)
+    assert (reason in said, bool(said), list(answers)) == (True, bool(reason), [])
+
+
+TALLY = """
+from stretto import Map, Service, operation
+
+class Tally(Service):
+    version = {version}
+
+    def __init__(self) -> None:
+        self.count = Map[str, int]()
+
+    def upgrade(self, old: int) -> None:
+        {upgrade}
+
+    @operation
+    def add(self, name: str, number: int) -> int:
+        self.count[name] = self.count.get(name, 0) + (10 * number if self.version >= 2 else number)
+        return self.count[name]
+"""
+
+
+@pytest.mark.thorough
+def test_an_upgrade_that_failed_is_mended_in_the_version_after_it(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All replicas execute their logs again with the mended code, and what was answered after the failure stays true."""
+    upgrades = {1: "pass", 2: 'self.count["missing"] *= 10', 3: 'if self.version == 2: raise ValueError\n        self.count["a"] *= 10'}
+    for version, upgrade in upgrades.items():
+        (tmp_path / str(version)).mkdir()
+        (tmp_path / str(version) / "tally.py").write_text(TALLY.format(version=version, upgrade=upgrade))
+    monkeypatch.syspath_prepend(str(tmp_path / "1"))
+    code = 1
+
+    def prefix(index: int) -> tuple[str, str]:
+        return "env", f"PYTHONPATH={tmp_path / str(code)}{os.pathsep}{ROOT / 'src'}"
+
+    def add(name: str, number: int) -> str:
+        assert run(["call", "--config", str(cluster.file), "add", name, str(number)]) == 0
+        return capsys.readouterr().out
+
+    cluster = LocalCluster.create(tmp_path / "cluster", loopback_config(3, "adaptive", "tally:Tally", durability="disk"), prefix)
+    try:
+        cluster.start()
+        assert add("a", 5) == "5\n"
+        for code, active in ((2, 1), (3, 3)):
+            cluster.stop()
+            cluster.start()
+            wait_for(lambda code=code: all(_attempted(state) == code for state in cluster.status()), "the upgrade is tried")
+            assert {state["metrics"]["version"] for state in cluster.status()} == {active}
+            if code == 2:
+                assert (add("a", 1), add("b", 1)) == ("6\n", "1\n")
+        assert (add("a", 0), add("b", 0)) == ("60\n", "1\n")
+    finally:
+        cluster.stop()
+
+
+def _attempted(state: dict[str, Any]) -> int | None:
+    return None if state["metrics"] is None else state["metrics"]["attempted_version"]
+
+
+def test_a_start_with_a_renamed_method_is_refused_and_loses_nothing(tmp_path, capsys, monkeypatch):
+    source, code = tmp_path / "renamed_tally.py", TALLY.format(version=1, upgrade="pass")
+    source.write_text(code)
+    monkeypatch.syspath_prepend(str(tmp_path))
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{ROOT / 'src'}")
+    cluster = LocalCluster.create(tmp_path / "cluster", loopback_config(1, "adaptive", "renamed_tally:Tally", durability="disk"))
+    add = ["call", "--config", str(cluster.file), "add", "a", "5"]
+    try:
+        cluster.start()
+        assert run(add) == 0
+        wait_for(lambda: cluster.status()[0]["metrics"]["committed"] == 2, "the call is committed")
+        assert run(add) == 0  # its sync also stores the outcome of the first call
+        cluster.kill(0)  # an orderly stop would leave no call to replay
+        cluster.stop()
+        source.write_text(code.replace("def add", "def increase"))
+        with pytest.raises(StrettoError, match=r"other results than it gave before.*calls of add"):
+            cluster.start()
+        source.write_text(code)
+        cluster.start()
+        assert run(add) == 0
+        assert capsys.readouterr().out == "5\n10\n15\n"
+    finally:
+        cluster.stop()

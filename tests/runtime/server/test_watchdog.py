@@ -1,0 +1,41 @@
+"""The watchdog's alarms, which Python handles in the main thread."""
+
+from __future__ import annotations
+
+import signal
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from hosting import local_config
+from stretto.core.config import Timeouts
+from stretto.runtime.server.watchdog import Watchdog
+
+
+def test_alarms_do_not_interrupt_each_other_however_short_the_times_are() -> None:
+    """Once, with the shortest times, each alarm came while the one before was handled, until the stack was full."""
+    timeouts = Timeouts(*(0.002 for _ in Timeouts.__struct_fields__))
+    host: Any = SimpleNamespace(address=0, node=None, bursts=SimpleNamespace(progress=lambda: None), sockets=SimpleNamespace(streams=None))
+    with Watchdog(host, msgspec.structs.replace(local_config(1), timeouts=timeouts), lambda event, details: None):
+        for _ in range(1_000_000):
+            pass
+
+
+def test_alarms_leave_the_node_time_when_system_calls_are_slower_than_they_come(monkeypatch) -> None:
+    """So it is on a starved machine, or under a debugger. Here every alarm of less than 20 intervals has rung when its call returns."""
+    config, asked = local_config(3), []
+
+    def slow_setitimer(which: int, seconds: float) -> None:
+        asked.append(seconds)
+        if len(asked) < 100 and seconds < 20 * config.timeouts.leader_timeout_ms / 4_000:
+            signal.raise_signal(signal.SIGALRM)
+
+    watchdog = Watchdog(SimpleNamespace(address=0, node=None), config, lambda event, details: None)
+    monkeypatch.setattr(signal, "setitimer", slow_setitimer)
+    former = signal.signal(signal.SIGALRM, watchdog._on_alarm)
+    try:
+        signal.raise_signal(signal.SIGALRM)
+    finally:
+        signal.signal(signal.SIGALRM, former)
+    assert 1 < len(asked) < 10

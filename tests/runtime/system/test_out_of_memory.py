@@ -1,0 +1,61 @@
+"""An operation that runs out of memory under a limit gets no answer that a restart could contradict."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import stretto
+from mistaken_services import Mistaken
+from stretto.core.errors import OperationFailed, OutcomeUnknown
+from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from stretto.runtime.system.out_of_memory import is_memory_limited
+from waiting import wait_for
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux" or is_memory_limited(), reason="needs Linux without a limit of memory")
+
+LIMITED = ("prlimit", f"--as={1 << 40}")
+
+SCRIPT = """
+import resource, sys
+from stretto.redis.lua import runtime
+
+used = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
+resource.setrlimit(resource.RLIMIT_AS, (used + (60 << 20), resource.RLIM_INFINITY))
+runtime.run(5, b"", sys.argv[1].encode(), [], [], runtime._NOWHERE)
+"""
+MANY_COPIES = "local s, t = string.rep('x', 1e6), {} for i = 1, 100 do t[i] = s end "
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("durability", "prefix", "ends"), [("disk", LIMITED, True), ("disk", (), False), ("memory", LIMITED, False)])
+def test_only_a_limited_replica_with_a_disk_ends(tmp_path, monkeypatch, durability, prefix, ends):
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=":")
+    config = loopback_config(1, "adaptive", "mistaken_services:Mistaken", durability=durability)
+    cluster = LocalCluster.create(tmp_path, config, lambda index: prefix)
+    try:
+        cluster.start()
+        with stretto.connect(cluster.file, request_timeout_ms=30_000) as client:
+            assert client.call(Mistaken.set, 7) == 7
+            with pytest.raises(OutcomeUnknown if ends else OperationFailed):
+                client.within(3_000 if ends else 30_000).call(Mistaken.ask_for_memory)
+        if ends:
+            wait_for(lambda: cluster.state(0) != "running", "the replica ends")
+            assert "ran out of memory" in cluster.last_line(0)
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "local t = {} for i = 1, 100 do t[i] = string.rep('x', 1e6 + i) end",
+        MANY_COPIES + "redis.call('RPUSH', 'list', unpack(t))",
+        "cjson.decode('[' .. string.rep('[],', 3e6) .. '[]]')",
+        MANY_COPIES + "pcall(redis.call, 'RPUSH', 'list', unpack(t))",
+    ],
+)
+def test_a_script_does_not_take_the_limit_of_the_system_for_its_own(code):
+    ended = subprocess.run([sys.executable, "-c", SCRIPT, code], capture_output=True, text=True, check=False)
+    assert ended.stderr.splitlines()[-1:] == ["MemoryError"]

@@ -1,0 +1,104 @@
+"""A pid file finds its own process again, and never another one."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from stretto.runtime.system.pid_file import PidFile
+
+
+@pytest.fixture
+def process() -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"]) as running:
+        yield running
+        running.kill()
+
+
+def test_it_finds_its_process_until_that_ends(tmp_path: Path, process: subprocess.Popen[bytes]) -> None:
+    pid_file = PidFile(tmp_path / "a.pid")
+    assert pid_file.pid() is None
+    pid_file.write(process.pid)
+    assert PidFile(tmp_path / "a.pid").pid() == process.pid
+    assert not pid_file.wait(0.01)
+    assert pid_file.signal(signal.SIGTERM)
+    assert pid_file.wait(60)
+    assert pid_file.pid() is None  # though it is a zombie still
+    assert not pid_file.signal(signal.SIGTERM)
+    process.wait(60)
+    assert pid_file.pid() is None
+    assert pid_file.wait(0)
+
+
+def test_another_process_with_the_same_id_is_not_signalled(tmp_path: Path, process: subprocess.Popen[bytes]) -> None:
+    pid_file = PidFile(tmp_path / "a.pid")
+    pid_file.write(process.pid)
+    pid, started, *place = pid_file.path.read_text().split()
+    pid_file.path.write_text(" ".join([pid, str(int(started) - 1), *place]))
+    assert pid_file.pid() is None
+    assert not pid_file.signal(signal.SIGKILL)
+    assert process.poll() is None
+
+
+def test_a_copy_identifies_no_process(tmp_path: Path, process: subprocess.Popen[bytes]) -> None:
+    original, copy, moved = (PidFile(tmp_path / name) for name in ("a.pid", "b.pid", "c.pid"))
+    original.write(process.pid)
+    shutil.copy(original.path, copy.path)
+    assert (copy.is_written, copy.pid()) == (False, None)
+    original.path.rename(moved.path)
+    assert (moved.is_written, moved.pid()) == (True, process.pid)
+
+
+@pytest.mark.parametrize("content", ["", "junk", "1", "1 2", "1 2 3", "1 2 3 4"])
+def test_an_invalid_file_identifies_no_process(tmp_path: Path, content: str) -> None:
+    pid_file = PidFile(tmp_path / "a.pid")
+    pid_file.path.write_text(content)
+    assert pid_file.pid() is None
+    assert not pid_file.signal(signal.SIGKILL)
+
+
+def test_a_started_command_begins_only_after_it_is_recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pid_file = PidFile(tmp_path / "a.pid")
+    with (tmp_path / "a.log").open("wb") as log:
+        process = pid_file.start(["sh", "-c", "echo $$"], log)
+        assert process.wait(60) == 0
+        assert (tmp_path / "a.log").read_text() == f"{process.pid}\n"
+        assert (tmp_path / "a.pid").read_text().split()[0] == str(process.pid)
+
+        monkeypatch.setattr(PidFile, "write", lambda self, pid: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            pid_file.start(["touch", str(tmp_path / "began")], log)
+        assert not (tmp_path / "began").exists()
+
+
+def test_a_python_without_functions_for_pidfds_ends_a_process(tmp_path, monkeypatch):
+    monkeypatch.delattr("os.pidfd_open", raising=False)
+    monkeypatch.delattr("signal.pidfd_send_signal", raising=False)
+    pid_file = PidFile(tmp_path / "pid")
+    with (tmp_path / "log").open("wb") as log:
+        process = pid_file.start(["sleep", "600"], log)
+    try:
+        assert pid_file.signal(signal.SIGTERM)
+        assert pid_file.wait(60)
+    finally:
+        process.kill()
+    assert process.wait() == -signal.SIGTERM
+
+
+def test_a_file_of_the_first_release_names_its_process_and_a_copy_does_not(tmp_path):
+    (original := tmp_path / "original").mkdir()
+    with (original / "log").open("wb") as log:
+        process = (pid_file := PidFile(original / "pid")).start(["sleep", "60"], log)
+    try:
+        pid_file.path.write_text(" ".join(pid_file.path.read_text().split()[:2]))
+        assert pid_file.pid() == process.pid
+        assert PidFile(shutil.copytree(original, tmp_path / "copy") / "pid").pid() is None
+    finally:
+        process.kill()
+        process.wait()
