@@ -38,7 +38,6 @@ class Responder:
         """It has no timers."""
 
     def metrics(self) -> dict[str, Any]:
-        """See `Place`."""
         return {"status": "answering stretto check", "in_service": False, "place": msgspec.to_builtins(self.place)}
 
     def snapshot(self) -> Any:

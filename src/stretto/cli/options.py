@@ -39,11 +39,9 @@ class TakingDashes(click.Command):
     ignore_unknown_options = True
 
     def get_help_option_names(self, ctx: click.Context) -> list[str]:
-        """See `click.Command`."""
         return ["--help"]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """See `click.Command`."""
         end = args.index("--") if "--" in args else len(args)
         return super().parse_args(ctx, ["--help"] if "-h" in args[:end] else args)
 

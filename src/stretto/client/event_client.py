@@ -201,12 +201,10 @@ class EventFeed:
             self._fail(error)
 
     def go_on(self) -> None:
-        """See `Feed`."""
         if not self._has_ended:
             self._client.streams.add(self._cursor)
 
     def close(self) -> None:
-        """See `Feed`."""
         self._has_ended = True
         self._client.streams.remove(self._cursor)
         self._client.release(self)
@@ -249,7 +247,6 @@ class WakeupFeed:
         self._take([SUBSCRIBED])
 
     def go_on(self) -> None:
-        """See `Feed`."""
         if self._events is not None:
             self._events.go_on()
 

@@ -188,21 +188,17 @@ class Streams:
                 stream.subscriber.on_timer(name)
 
     def follow(self, membership: Membership) -> None:
-        """See `stretto.core.node.Follower`."""
         self.wait_queues.resize(len(membership.replicas))
         for stream in self._streams.values():
             stream.subscriber.follow(membership)
 
     def snapshot(self) -> Any:
-        """See `stretto.core.node.Node`."""
         return [[stream.id, stream.subscriber.snapshot()] for stream in self._streams.values()]
 
     def check_invariants(self) -> None:
-        """See `stretto.core.node.Node`."""
         assert self._stream_of == {cursor: stream for stream in self._streams.values() for cursor in stream.cursors}
 
     def metrics(self) -> dict[str, Any]:
-        """See `stretto.core.node.Node`."""
         return {"streams": len(self._streams)}
 
 

@@ -167,7 +167,6 @@ class Beginning:
             self.on_timer("ask")
 
     def snapshot(self) -> Any:
-        """See `stretto.core.node.Node`."""
         answers = () if self.tickets or self.objections else sorted(self.answers.items())  # later answers decide nothing
         return [self._nonce, answers, sorted(self.ready), sorted(self.tickets.items()), bool(self.objections)]
 

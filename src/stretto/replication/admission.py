@@ -153,11 +153,9 @@ class Admission(Part):
         return {"queued_requests": len(self.pending) if self.has_backlog else 0, "queue_delay_ns": self._delay.recent_ns()}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [self.has_backlog, self.executed_ns, self._has_timer, list(self._slice_ends)]
 
     def check_invariants(self) -> None:
-        """See `Part`."""
         assert self._has_timer or not (self.has_backlog or self.is_slice_over()), "no timer will reopen admission"
 
 

@@ -106,7 +106,6 @@ class SpeculatingReplica(PeerReplica):
         """How `place` answers the next requests, if it only appends and answers them; else None."""
 
     def begin(self, start: Start) -> None:
-        """See `Replica`."""
         self.normal_case = NormalCase()
         self.normal_case.replica = self
         super().begin(start)
@@ -167,17 +166,14 @@ class SpeculatingReplica(PeerReplica):
     # Other calls of the host
 
     def on_timer(self, name: str) -> None:
-        """See `Replica`."""
         self.normal_case.terms = None
         super().on_timer(name)
 
     def skip(self, session: int, number: int) -> None:
-        """See `Replica`."""
         self.normal_case.terms = None
         super().skip(session, number)
 
     def change_members(self, epoch: int, wanted: tuple[Place, ...]) -> str:
-        """See `PeerReplica`."""
         self.normal_case.terms = None
         return super().change_members(epoch, wanted)
 
@@ -195,6 +191,5 @@ class SpeculatingReplica(PeerReplica):
             self.state.machine.interrupt(frame)
 
     def check_invariants(self) -> None:
-        """See `Replica`."""
         super().check_invariants()
         assert self.normal_case.terms in (None, self.terms()), "the replica has changed, and its normal case was not closed"

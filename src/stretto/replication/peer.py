@@ -84,32 +84,26 @@ class PeerReplica(Replica):
     # Acting on news
 
     def tell(self, news: News) -> None:
-        """See `Replica`."""
         super().tell(news)
         self.reconfiguration.tell()
         self.following.tell()  # observers
 
     def on_checkpoint(self) -> None:
-        """See `Replica`."""
         self.transfer.on_checkpoint()
         self.reader.begin()
 
     def on_checkpoint_read(self, checkpoint: Checkpoint, digest: int) -> None:
-        """See `Replica`."""
         self.outcomes.tell_checkpoint(checkpoint, digest)
 
     def cut_off_ns(self) -> int:
-        """See `Replica`."""
         return max(self.detector.cut_off_ns(), self.detector.stalled_ns())
 
     def grant(self, wish: Wish) -> None:
-        """See `Replica`."""
         self.view_change.grant(wish)
 
     # Beginning
 
     def actions(self) -> Actions:
-        """See `Replica`."""
         return Actions(
             accept=self.accept,
             keep=self.keep,
@@ -123,7 +117,6 @@ class PeerReplica(Replica):
         )
 
     def come_into_service(self, start: Start) -> None:
-        """See `Replica`."""
         self._membership, self._remembered = start.membership, start.incarnation
         self._is_copy = self.state is start.observed and self.state.log.start > 0
         if start.membership is not None and not self.view_change.has_entered:
@@ -174,7 +167,6 @@ class PeerReplica(Replica):
         return counting
 
     def on_first_start(self) -> None:
-        """See `Replica`."""
         if not self.startup.restore_backup():
             return
         group = self.group
@@ -250,13 +242,11 @@ class PeerReplica(Replica):
 
     @property
     def remembered(self) -> int:
-        """See `stretto.core.node.SucceedingReplica`."""
         group = self.group
         has_kept_state = self.view_change.has_entered or self._remembered == group.incarnation  # else it recovers after resuming
         return group.incarnation if group.in_service or (group.status is Status.RESUMING and has_kept_state) else 0
 
     def change_members(self, epoch: int, wanted: tuple[Place, ...]) -> str:
-        """See `stretto.core.node.SucceedingReplica`."""
         reason, _ = self.reconfiguration.change(epoch, wanted)
         if self.state.has_news:
             self.advance()

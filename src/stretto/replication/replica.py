@@ -189,7 +189,6 @@ class Replica(ABC):
             self.advance()
 
     def skip(self, session: int, number: int) -> None:
-        """See `stretto.core.node.SkippingReplica`."""
         self.skipping.skip(session, number)
         if self.state.has_news:
             self.advance()
@@ -279,7 +278,6 @@ class Replica(ABC):
         return [*before, *self.state.records(), *after]
 
     def final_records(self) -> list[Message]:
-        """See `stretto.core.node.CheckpointingReplica`."""
         assert self.group.in_service
         before, after = self._surrounding_records(self.events.stored_history())  # first, since the parts read the uncommitted log
         return [*before, *self.state.final_records(), *after]
@@ -372,11 +370,9 @@ class Replica(ABC):
 
     @property
     def answering(self) -> Sequence[bytes]:
-        """See `stretto.core.node.SkippingReplica`."""
         return self.queries.answering
 
     def interrupt_query(self, frame: FrameType) -> bool:
-        """See `stretto.core.node.SkippingReplica`."""
         machine = self.state.machine
         if not isinstance(machine, InterruptibleMachine) or not self.queries.answering:
             return False

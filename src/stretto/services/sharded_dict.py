@@ -56,7 +56,6 @@ class PartedDict:
         return self._parts[hash((key,)) & self._mask][key]
 
     def get(self, key: Any, default: Any = None) -> Any:
-        """See `dict`."""
         return self._parts[hash((key,)) & self._mask].get(key, default)
 
     def __setitem__(self, key: Any, value: Any) -> None:
@@ -77,7 +76,6 @@ class PartedDict:
         return chain.from_iterable(self.parts())
 
     def items(self) -> Iterator[tuple[Any, Any]]:
-        """See `dict`."""
         return chain.from_iterable(part.items() for part in self.parts())
 
     def extend(self, items: Sequence[tuple[Any, Any]]) -> None:
@@ -97,7 +95,6 @@ class PartedDict:
         return [parts[hash((key,)) & mask].get(key, default) for key in keys]
 
     def clear(self) -> None:
-        """See `dict`."""
         empty: dict[int, dict[Any, Any]] = {id(part): {} for part in self._parts}  # `parts` may be on its way through these places
         self._parts, self._size = [empty[id(part)] for part in self._parts], 0
 

@@ -48,7 +48,6 @@ class DifferingMachine(NullMachine):
 @dataclass(frozen=True)
 class _DifferingPlan(Plan):
     def operations(self, process: int) -> list[bytes]:
-        """See `Plan`."""
         return [b""] * _BEFORE + [_DIFFER]
 
 

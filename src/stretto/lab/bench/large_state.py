@@ -79,7 +79,6 @@ class _Puts(Plan):
     value_bytes: int = 100
 
     def operations(self, process: int) -> list[bytes]:
-        """See `Plan`."""
         random = Random(f"{self.seed}/{process}")
         return [_CODEC.encode("put", (random.randrange(self.items), 1, self.value_bytes)) for _ in range(_DRAWN_OPERATIONS)]
 

@@ -85,7 +85,6 @@ class ClosedLoops(Load):
         session.begin()
 
     def oldest_call_ns(self) -> int:
-        """See `Load`."""
         return monotonic_ns() - min(session.started_ns for session in self._sessions)
 
     def close(self) -> None:
@@ -148,11 +147,9 @@ class OpenLoop(Load):
             self._alarm.set(self._next_due_ns)
 
     def oldest_call_ns(self) -> int:
-        """See `Load`."""
         return max(0, monotonic_ns() - min(self._next_due_ns, *(server.due_ns for server in self._servers)))
 
     def close(self) -> None:
-        """See `Load`."""
         self._alarm.close()
 
     def _on_alarm(self) -> None:

@@ -62,7 +62,6 @@ class _TimedLoop(DatagramLoop):
         self._timed: dict[Turn, Turn] = {}
 
     def serve(self, sock: Any, turn: Turn) -> None:
-        """See `DatagramLoop`."""
         if turn not in self._timed:
             self._timed[turn] = self._with_time(turn)
         super().serve(sock, self._timed[turn])

@@ -20,12 +20,10 @@ class Bars(Progress):
         self._next_line_s = monotonic() + _INTERVAL_S
 
     def update(self, task_id: TaskID, *args: Any, **changes: Any) -> None:
-        """See `rich.progress.Progress`."""
         super().update(task_id, *args, **changes)
         self._say(task_id)
 
     def advance(self, task_id: TaskID, advance: float = 1) -> None:
-        """See `rich.progress.Progress`."""
         super().advance(task_id, advance)
         self._say(task_id)
 

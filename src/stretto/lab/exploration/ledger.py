@@ -21,7 +21,6 @@ class Ledger:
         self.operations: list[bytes] = []
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
-        """See `stretto.core.state_machine.StateMachine`."""
         self.operations.append(operation)
         return _encode(self.operations), operation
 
@@ -31,11 +30,9 @@ class Ledger:
         assert last == undo, f"{undo!r} is undone, but the last operation was {last!r}"
 
     def snapshot(self) -> bytes:
-        """See `stretto.core.state_machine.StateMachine`."""
         return _encode(self.operations)
 
     def restore(self, snapshot: bytes) -> None:
-        """See `stretto.core.state_machine.StateMachine`."""
         self.operations = _decode(snapshot)
 
 

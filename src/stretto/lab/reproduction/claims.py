@@ -49,14 +49,12 @@ class AtLeast:
     slack: float = 0.1
 
     def judge(self, ours: float) -> Outcome:
-        """See `Rule`."""
         if ours >= self.claimed * (1 - self.slack):
             return Outcome.REPRODUCED
         return Outcome.PARTLY if ours > self.even * (1 + self.slack / 2) else Outcome.NOT
 
     @property
     def words(self) -> str:
-        """See `Rule`."""
         least, turn = self.claimed * (1 - self.slack), self.even * (1 + self.slack / 2)
         return f"reproduced from {least:.3g} on, partly if above {turn:.3g}, else not"
 
@@ -70,14 +68,12 @@ class AtMost:
     slack: float = 0.1
 
     def judge(self, ours: float) -> Outcome:
-        """See `Rule`."""
         if ours <= self.claimed * (1 + self.slack):
             return Outcome.REPRODUCED
         return Outcome.PARTLY if ours < self.even * (1 - self.slack / 2) else Outcome.NOT
 
     @property
     def words(self) -> str:
-        """See `Rule`."""
         most, turn = self.claimed * (1 + self.slack), self.even * (1 - self.slack / 2)
         return f"reproduced up to {most:.3g}, partly if below {turn:.3g}, else not"
 
@@ -95,7 +91,6 @@ class Near:
     more_is_better: bool = False
 
     def judge(self, ours: float) -> Outcome:
-        """See `Rule`."""
         off = max(ours / self.claimed, self.claimed / ours) if ours > 0 else float("inf")
         if off <= self.factor:
             return Outcome.REPRODUCED
@@ -105,7 +100,6 @@ class Near:
 
     @property
     def words(self) -> str:
-        """See `Rule`."""
         better = "better above, " if self.more_is_better else ""
         return f"reproduced within a factor of {self.factor:g} of {self.claimed:.3g}, {better}partly within {self.wide:g}, else not"
 
@@ -117,13 +111,11 @@ class Explained:
     rule: Rule
 
     def judge(self, ours: float) -> Outcome:
-        """See `Rule`."""
         outcome = self.rule.judge(ours)
         return Outcome.EXPLAINED if outcome is Outcome.REPRODUCED else outcome
 
     @property
     def words(self) -> str:
-        """See `Rule`."""
         return self.rule.words.replace("reproduced", "explained", 1)
 
 

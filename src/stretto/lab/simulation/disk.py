@@ -60,17 +60,14 @@ class Disk:
     # What the store does
 
     def names(self) -> list[str]:
-        """See `Files`."""
         return list(self._files)
 
     def read(self, name: str) -> bytes:
-        """See `Files`."""
         if name not in self._files:
             raise FileNotFoundError(name)
         return bytes(self._files[name].content)
 
     def append(self, name: str, data: bytes | bytearray) -> None:
-        """See `Files`."""
         content = self._files[name].content
         length = len(content)
         self._undos.append(lambda: content.__delitem__(slice(length, None)))
@@ -80,7 +77,6 @@ class Disk:
         content += data
 
     def sync(self, name: str) -> None:
-        """See `Files`."""
         file = self._files[name]
         durable = file.durable
         self._spend()
@@ -106,7 +102,6 @@ class Disk:
         self._files[name] = _File(content)
 
     def remove(self, name: str) -> None:
-        """See `Files`."""
         file = self._removed[name] = self._files.pop(name)
 
         def undo() -> None:

@@ -58,7 +58,6 @@ class DurableMachine(Machine):
 
     @property
     def written(self) -> int:
-        """See `stretto.core.node.Port`."""
         return self._written
 
     def forget(self) -> None:
@@ -79,7 +78,6 @@ class DurableMachine(Machine):
         self.disk.settle()
 
     def crash(self) -> None:
-        """See `Machine`."""
         super().crash()
         self.disk.crash()
 
@@ -103,11 +101,9 @@ class DurableMachine(Machine):
         return records
 
     def persist(self, record: Message) -> None:
-        """See `stretto.core.node.Port`."""
         self._store.append(record)
 
     def compact(self, records: Sequence[Message]) -> None:
-        """See `stretto.core.node.Port`."""
         self._store.compact(records)
 
     def _finish(self, spent: int) -> None:

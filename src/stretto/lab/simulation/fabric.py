@@ -100,7 +100,6 @@ class FabricNetwork:
         self._wakes_ns = NEVER
 
     def carry(self, leaves_ns: int, source: Address, destination: Address, size: int, deliver: Deliver) -> None:
-        """See `stretto.lab.simulation.network.Network`."""
         group = self._group if destination == GROUP else self._private[destination]
         packets = max(1, -(-size // PACKET_BYTES))
         datagram = _Datagram(leaves_ns, source, packets, deliver)

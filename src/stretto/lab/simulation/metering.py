@@ -19,7 +19,6 @@ class MeteredMachine(Wrapper):
         self.restore = machine.restore
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
-        """See `stretto.core.state_machine.StateMachine`."""
         self._host.executes(entropy)
         return self._execute(operation, time_ns, entropy)
 

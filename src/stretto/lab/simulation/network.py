@@ -145,7 +145,6 @@ class DisturbedNetwork:
         self._chance = random.random
 
     def carry(self, leaves_ns: int, source: Address, destination: Address, size: int, deliver: Deliver) -> None:
-        """See `Network`."""
         if self._spell_ns and leaves_ns // self._spell_ns % 2 == 0:
             return self._network.carry(leaves_ns, source, destination, size, deliver)
         chance, loss = self._chance, self._loss

@@ -166,7 +166,6 @@ class World:
             self._trace_sending(source, destination, messages, reached)
 
     def carry(self, leaves_ns: int, source: Address, destination: Address, size: int, deliver: Deliver) -> None:
-        """See `stretto.lab.simulation.network.Network`."""
         self._network.carry(leaves_ns, source, destination, size, deliver)
 
     def hand_over(self, machine: Machine, source: Address, encoded: bytes) -> None:
@@ -353,7 +352,6 @@ class Machine:
         return EPOCH_NS + self.boot_ns + self.wall_offset_ns
 
     def send(self, destination: Address, message: Message) -> None:
-        """See `stretto.core.node.Port`."""
         messages = self._outbox.get(destination)
         if messages is None:
             self._outbox[destination] = [message]
@@ -370,7 +368,6 @@ class Machine:
                 self.send(replica, message)
 
     def set_timer(self, name: str, delay_ns: int) -> None:
-        """See `stretto.core.node.Port`."""
         if not delay_ns:
             self._deadlines[name] = self._world.now_ns
             self._at_burst_end[name] = self._world.now_ns
@@ -386,7 +383,6 @@ class Machine:
             self._world.at(deadline, self._wake, name, deadline)
 
     def cancel_timer(self, name: str) -> None:
-        """See `stretto.core.node.Port`."""
         self._deadlines.pop(name, None)
         self._at_burst_end.pop(name, None)
 
@@ -405,14 +401,12 @@ class Machine:
         """Do nothing: this machine has no disk."""
 
     def identify(self, first: Sequence[int]) -> None:
-        """See `stretto.core.node.Port`."""
         self.first = tuple(first)
 
     def compact(self, records: Sequence[Message]) -> None:
         """Do nothing."""
 
     def succeed(self, membership: Membership) -> None:
-        """See `stretto.core.node.Port`."""
         assert self._world.members is not None
         self._world.members.succeed(self, membership)
 

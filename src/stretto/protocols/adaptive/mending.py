@@ -41,7 +41,6 @@ class Mending(Part):
         self.timers = {"mend": self.on_timer}
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.first = None
         self.sent = 0
         self.port.cancel_timer("mend")
@@ -111,9 +110,7 @@ class Mending(Part):
             self.slow_path.round_trips.on_delayed(first, self.state.log.last)
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"mended_requests": self.entries}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [self.first, self.sent]

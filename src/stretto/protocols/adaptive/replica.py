@@ -98,7 +98,6 @@ class AdaptiveReplica(SpeculatingReplica):
         return None
 
     def answering_at_once(self) -> Answering | None:
-        """See `SpeculatingReplica`."""
         if self.leader_log.slow_path:
             return None
         slow_path = self.slow_path
@@ -162,7 +161,6 @@ class AdaptiveReplica(SpeculatingReplica):
         self.answer_range(first, last)
 
     def matched_in_last_view(self) -> int:
-        """See `Replica`."""
         return self.leader_log.matched_in_last_view()
 
     def merge(self, votes: Mapping[int, DoViewChange]) -> list[Request]:

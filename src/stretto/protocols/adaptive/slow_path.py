@@ -87,7 +87,6 @@ class SlowPath(Part):
             self._need_without_superquorum()
 
     def on_ended(self, member: Address) -> None:
-        """See `Part`."""
         if self.group.is_leader and self.group.accepting:
             self._need_without_superquorum()
 
@@ -96,7 +95,6 @@ class SlowPath(Part):
             self.need()
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self._end()
         self._reordering = ReorderingMonitor()
         self.next_sync_position = NEVER
@@ -247,7 +245,6 @@ class SlowPath(Part):
         return own | self.round_trips.metrics(self.state.log.last, self.port.now_ns)
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         intervals = (self._quiet, self._quiet + DRAIN, 2 * self._quiet + DRAIN)
         return {
             "leader_only": self.leader_only,
@@ -258,5 +255,4 @@ class SlowPath(Part):
         }
 
     def check_invariants(self) -> None:
-        """See `Part`."""
         assert self.active or not (self.pipeline.in_flight or self.leader_only)

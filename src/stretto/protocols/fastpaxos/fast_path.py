@@ -56,13 +56,11 @@ class FastPath(Part):
         self.timers = {"resolve": self.on_timer}
 
     def begin_view(self) -> None:
-        """See `Part`."""
         if self.group.is_leader:
             self.awaited = self.state.committed
             self.port.set_timer("resolve", self._patience_ns)
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.port.cancel_timer("resolve")
         self.agreed = {}
         self.ahead = {}
@@ -70,7 +68,6 @@ class FastPath(Part):
         self._spoken = {}
 
     def on_ended(self, member: Address) -> None:
-        """See `Part`."""
         if self.group.is_leader and self.group.accepting:
             self.resolve_if_needed()
 
@@ -143,11 +140,9 @@ class FastPath(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"collisions": self.collisions}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return {
             "agreed": [sorted(self.agreed.items()), sorted(self._spoken.items())],
             "ahead": [[follower, sorted(ahead.items())] for follower, ahead in sorted(self.ahead.items())],
@@ -156,5 +151,4 @@ class FastPath(Part):
         }
 
     def check_invariants(self) -> None:
-        """See `Part`."""
         assert not self.differing or self.group.is_leader

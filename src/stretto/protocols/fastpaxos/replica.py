@@ -69,7 +69,6 @@ class FastPaxosReplica(PeerReplica):
             self.answer(request, position, results)
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:
-        """See `Replica`."""
         oldest_use = self.state.sessions.oldest_use() if results is None else 0
         self.port.send(request.client, Reply(self.group.view, request.session, request.number, results, oldest_use))
 
@@ -79,7 +78,6 @@ class FastPaxosReplica(PeerReplica):
         self.fast_path.resolve_if_needed()
 
     def matched_in_last_view(self) -> int:
-        """See `Replica`."""
         return self.leader_log.matched_in_last_view()
 
     def merge(self, votes: Mapping[int, DoViewChange]) -> list[Request]:

@@ -87,7 +87,6 @@ class MultiPaxosReplica(PeerReplica):
             self.pipeline.on_committed()
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:
-        """See `Replica`."""
         oldest_use = self.state.sessions.oldest_use() if results is None else 0
         self.port.send(request.client, Reply(self.group.view, request.session, request.number, results, oldest_use))
 

@@ -54,7 +54,6 @@ class NoPaxosClient(SessionClient):
             self.port.send(sequencer, sent.request)
 
     def completes_query(self, votes: int, has_leader: bool) -> bool:
-        """See `SessionClient`."""
         return has_leader and votes >= self._majority
 
     def on_message(self, source: Address, message: NoPaxosReply) -> None:
@@ -79,7 +78,6 @@ class NoPaxosClient(SessionClient):
             self.finish(sent, tally.results, message.oldest_use)
 
     def forget_views(self) -> None:
-        """See `SessionClient`."""
         self._view = self._sequencer = 0
 
     def snapshot(self) -> Any:

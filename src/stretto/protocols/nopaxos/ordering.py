@@ -91,21 +91,18 @@ class Ordering(Part):
         self.timers = {"gap": self.on_gap_timer}
 
     def begin_view(self) -> None:
-        """See `Part`."""
         start_view = self.view_change.start_view
         self.origin = start_view.commit_base + len(start_view.entries)
         self.known = self.state.log.last
         self.matched = self.view_change.start_last
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.out_of_order.clear()
         self._delay.end()
         self.known = self.asked = 0
         self._close()
 
     def on_repaired(self) -> None:
-        """See `Part`."""
         self.match(self.state.committed)
         self._forget_placed()
         self.go_on()
@@ -295,7 +292,6 @@ class Ordering(Part):
         return {"no_ops": self.no_ops, "queued_requests": queued, "queue_delay_ns": self._delay.recent_ns()}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [self.origin, self.known, sorted(self.out_of_order.items()), self.asked, self.matched, self._waiting]
 
     def check_invariants(self) -> None:

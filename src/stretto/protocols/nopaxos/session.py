@@ -75,7 +75,6 @@ class SequencerSession(Part):
             self.port.cancel_timer(name)
 
     def replay(self, record: Message) -> None:
-        """See `Part`."""
         self.resumed |= isinstance(record, StartView)
 
     # Finding a sequencer
@@ -189,7 +188,6 @@ class SequencerSession(Part):
         return not self._is_silent_for(PATIENCE_NS)
 
     def on_woken(self, rested_ns: int) -> None:
-        """See `Part`."""
         self._heard_ns = self.port.now_ns
         self._wake_sequencer()
 
@@ -198,10 +196,8 @@ class SequencerSession(Part):
             self.port.send(self._address, OpenSession(self.group.view, self.group.life))
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"sequencer": self.sequencer}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         silent = [self._silent, self._is_silent_for(2 * self._timeout_ns), self.finds_none, self._is_silent_for(self._timeout_ns // 2)]
         return [self.sequencer, self.incarnation, sorted(self.suspects.items()), *silent, self.resumed]

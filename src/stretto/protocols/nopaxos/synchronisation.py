@@ -54,13 +54,11 @@ class Synchronisation(Part):
         self.timers = {"sync": self.on_sync_timer}
 
     def begin_view(self) -> None:
-        """See `Part`."""
         self.next_sync_position = self.state.log.last + self._operations
         if self.group.is_leader:
             self.port.set_timer("sync", self._interval_ns)
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.acknowledged = {}
         self.port.cancel_timer("sync")
 
@@ -139,7 +137,6 @@ class Synchronisation(Part):
     # Watching
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [self.next_sync_position, sorted(self.acknowledged.items())]
 
     def check_invariants(self) -> None:

@@ -67,7 +67,6 @@ class SpeculativeReplica(SpeculatingReplica):
             self.sync.on_sync_position()
 
     def answering_at_once(self) -> Answering:
-        """See `SpeculatingReplica`."""
         return Answering(SpeculativeReply, (False,), self.sync.next_sync_position)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
@@ -75,7 +74,6 @@ class SpeculativeReplica(SpeculatingReplica):
         self.answer(request, position, results)
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:
-        """See `Replica`."""
         committed = position <= self.state.agreed
         summary = self.state.log.hash_at(position) if position >= self.state.log.start else b""
         oldest_use = self.state.sessions.oldest_use() if results is None else 0

@@ -98,7 +98,6 @@ class Synchronisation(Part):
             self.port.set_timer("sync", self._interval_ns)
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.next_sync_position = NEVER
         self.round = None
         self.wanted = False
@@ -311,11 +310,9 @@ class Synchronisation(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"conflicts_by_client": dict(self.conflicts)}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         now, pending = self.port.now_ns, self.round
         timed_out = pending is not None and self._has_timed_out(pending)
         return {

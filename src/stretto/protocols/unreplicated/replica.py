@@ -72,12 +72,10 @@ class Server(Replica):
         self.answer(request, position, results)
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:
-        """See `Replica`."""
         oldest_use = self.state.sessions.oldest_use() if results is None else 0
         self.port.send(request.client, Reply(self.group.view, request.session, request.number, results, oldest_use))
 
     def on_checkpoint(self) -> None:
-        """See `Replica`."""
         self.transfer.on_checkpoint()
         super().on_checkpoint()
 
@@ -132,9 +130,7 @@ class Server(Replica):
         self._enter(self.group.view + 1)
 
     def records_of_view(self) -> list[Message]:
-        """See `Replica`."""
         return [self._start_view()]
 
     def metrics(self) -> dict[str, Any]:
-        """See `Replica`."""
         return {**super().metrics(), **_OF_PEERS, "agreed": self.state.agreed}

@@ -81,7 +81,6 @@ class RenewedUsers(Users):
 
     @property
     def by_name(self) -> Mapping[bytes, User]:
-        """See `Users`."""
         return self._renewed.value.by_name
 
 

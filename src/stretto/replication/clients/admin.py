@@ -83,7 +83,6 @@ class OperatorRequest(Generic[Reply]):
         self._replicas = list(range(len(membership.replicas)))
 
     def snapshot(self) -> Any:
-        """See `stretto.core.node.Node`."""
         return [self._nonce, sorted(self._unanswered), self._on_answer is None]
 
     def check_invariants(self) -> None:

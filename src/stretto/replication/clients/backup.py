@@ -118,7 +118,6 @@ class Copying:
             self._done()
 
     def snapshot(self) -> Any:
-        """See `stretto.core.node.Node`."""
         return [self._source, self._position, self._next, self._early.snapshot()]
 
     def check_invariants(self) -> None:

@@ -160,7 +160,6 @@ class SessionClient(ABC):
 
     @property
     def on_answered(self) -> OnAnswered | None:
-        """See `stretto.core.node.Client`."""
         return self._queries.on_answered
 
     @on_answered.setter
@@ -452,7 +451,6 @@ class SessionClient(ABC):
     # Time
 
     def on_timer(self, name: str) -> None:
-        """See `stretto.core.node.Node`."""
         if name == "send":
             self._send()
         elif name == "tick":
@@ -476,7 +474,6 @@ class SessionClient(ABC):
             self._pacing.tick_on()
 
     def send_again(self) -> None:
-        """See `RepeatingClient`."""
         for sent in self._sent.values():
             if sent.transmissions > 1:
                 self._retransmit(sent)
@@ -595,7 +592,6 @@ class LeaderClient(SessionClient):
         return has_leader and votes >= self._quorums.superquorum if self._to_all else votes >= self._quorums.majority
 
     def transmit(self, sent: SentRequest) -> None:
-        """See `SessionClient`."""
         if self._to_all or sent.transmissions > 1:
             self._fanout.send(sent.request, sent.transmissions > 1)
         else:
@@ -612,7 +608,6 @@ class LeaderClient(SessionClient):
         return self.finish(sent, message.results, message.oldest_use)
 
     def forget_views(self) -> None:
-        """See `SessionClient`."""
         self._view = 0
 
     def snapshot(self) -> Any:

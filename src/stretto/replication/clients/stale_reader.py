@@ -73,7 +73,6 @@ class LateReader:
             read.on_end(replace(message, age_ns=age_ns))
 
     def snapshot(self) -> Any:
-        """See `stretto.core.node.Node`."""
         return [read.question for read in self._reads.values()]
 
     def check_invariants(self) -> None:

@@ -78,7 +78,6 @@ class Subscriber:
         self._port.set_timer("ask", self._interval_ns)
 
     def follow(self, membership: Membership) -> None:
-        """See `stretto.core.node.Follower`."""
         self._n = len(membership.replicas)
         self.source %= self._n
         self._missing.clear()
@@ -185,7 +184,6 @@ class Subscriber:
         self._on_end(error)
 
     def snapshot(self) -> Any:
-        """See `stretto.core.node.Node`."""
         flags = self._doubts, self._on_begun is None, self._answered, self._waits
         return [self.life, self.source, self.after, self._asked_after, self._committed, sorted(self._missing), *flags]
 

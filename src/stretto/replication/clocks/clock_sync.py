@@ -67,7 +67,6 @@ class ClusterClock(Part):
         self.timers = {"clock": self.on_timer}
 
     def take_over(self, former: ClusterClock) -> None:
-        """See `Part`."""
         self.keeper.take_over(former.keeper)
         self._pauses.offset_ns = former._pauses.offset_ns
 
@@ -77,7 +76,6 @@ class ClusterClock(Part):
             self.on_timer()
 
     def replay(self, record: Message) -> None:
-        """See `Part`."""
         if isinstance(record, StartView):
             self.keeper.resumed_view = record.view
 
@@ -253,7 +251,6 @@ class ClusterClock(Part):
         }
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [
             *self.samples.snapshot(),
             self.keeper.snapshot(),

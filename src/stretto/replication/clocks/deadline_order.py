@@ -239,5 +239,4 @@ class Deadlines(Part):
         ]
 
     def check_invariants(self) -> None:
-        """See `Part`."""
         assert len(self.held) <= self._most

@@ -63,7 +63,6 @@ class Forwarding(Part):
         self.handlers = {Forward: self.on_forward}
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.lacking = frozenset()
         self.kept.keep(lambda request: False)
         self.relayed = None
@@ -117,7 +116,6 @@ class Forwarding(Part):
     # Watching
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         relayed = self.relayed and [self.relayed.requests, self.relayed.last, self.port.now_ns - self.relayed.since_ns >= self._timeout_ns]
         kept, waits = sorted(self.kept, key=identity), self.port.now_ns < self._next_ns
         return {"lacking": sorted(self.lacking), "kept": kept, "relayed": relayed, "waits": waits}

@@ -154,7 +154,6 @@ class LeaderLog(Part):
             self.port.set_timer("heartbeat", self._interval_ns)
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.out_of_order = {}
         self.slow_path = False
         self.announced = (0, _UNKNOWN)
@@ -411,20 +410,17 @@ class LeaderLog(Part):
     # What is persisted
 
     def replay(self, record: Message) -> None:
-        """See `Part`."""
         if isinstance(record, Matched):
             self._matched = record.position
         elif isinstance(record, StartView):
             self._matched = self.state.log.last
 
     def records(self) -> list[Message]:
-        """See `Part`."""
         return [] if self.passive_followers else [Matched(self.matched)]
 
     # Watching
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return {
             "matched": self.matched,
             "out_of_order": sorted(self.out_of_order.items()),

@@ -62,9 +62,7 @@ class PreparePipeline(Part):
         self.port.cancel_timer("batch")
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.stop()
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return self.in_flight

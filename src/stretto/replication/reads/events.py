@@ -273,11 +273,9 @@ class Events(Part):
         return True
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"event_bytes": self._bytes, "subscribers": len(self.subscribers)}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [self.start, self.history, self.subscribers.snapshot(), self._hastens, self._wait_queues.snapshot()]
 
 

@@ -124,9 +124,7 @@ class LargeResults(Part):
         self.group.port.send(source, ResultReply(reference, result))
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"large_result_bytes": sum(self._bytes.values())}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [*map(list, self._kept.values()), None if self._aging is None else sorted(self._aging), sorted(self._expiring)]

@@ -302,7 +302,6 @@ class Reconfiguration(Part):
         return self.group.successor is not None or bool(last and last.membership and last.membership.epoch > self.group.epoch)
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         joining = [(place, each.join.incarnation, self._is_ready(each), self._is_joining(place)) for place, each in self.joining.items()]
         return [joining, self._tickets.snapshot()]
 

@@ -84,9 +84,7 @@ class MemoryAlarm(Part):
             self.shared.want_view("configuration", configuration=replace(state.configuration, memory_alarm=is_raised))
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"memory_alarm": int(self.state.configuration.memory_alarm)}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return self._ticks_left

@@ -306,7 +306,6 @@ class Observer:
     # Watching
 
     def snapshot(self) -> Any:
-        """See `stretto.core.node.Node`."""
         return [
             self._place,
             self._incarnation,
@@ -321,12 +320,10 @@ class Observer:
         ]
 
     def check_invariants(self) -> None:
-        """See `stretto.core.node.Node`."""
         self.state.check_invariants()
         assert self.state.committed == self.state.log.last
 
     def metrics(self) -> dict[str, Any]:
-        """See `stretto.core.node.Node`."""
         return {"status": "observer", "in_service": self.fresh_ns is not None}
 
 
@@ -424,7 +421,6 @@ class Reads:
     # Watching
 
     def snapshot(self) -> Any:
-        """See `stretto.core.node.Node`."""
         return [[*map(str, self.waiting)], self._events.snapshot(), self._transfer.snapshot()]
 
     def check_invariants(self) -> None:

@@ -57,9 +57,7 @@ class Following(Part):
             self.on_follow(source, message)
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"followers": len(self.followers)}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return list(self.followers.items())

@@ -93,5 +93,4 @@ class Skipping(Part):
         return {"skipped": {f"{session}:{number}": reason for (session, number), reason in self.settled.items()}}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [self.interrupted, sorted(self.settled.items()), self.shared.skipped]

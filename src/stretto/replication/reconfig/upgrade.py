@@ -248,5 +248,4 @@ class Versions(Part):
         }
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [sorted(self.told.items()), sorted(self.spoken.items()), self._has_reported, self.shared.upgrade_ns]

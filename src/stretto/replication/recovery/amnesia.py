@@ -89,5 +89,4 @@ class Forgetting(Part):
         )
 
     def snapshot(self) -> object:
-        """See `Part`."""
         return self.port.now_ns - self._last_told_ns >= self._interval_ns

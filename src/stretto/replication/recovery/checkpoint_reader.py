@@ -128,7 +128,6 @@ class CheckpointReader(Part):
         return self._size if self._pieces else 0
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {
             "checkpoint_bytes": self.state.checkpoints.size,
             "upgrade_written": self.state.checkpoints.upgrade_written if self.port.durable else 0,
@@ -136,6 +135,5 @@ class CheckpointReader(Part):
         }
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         checkpoints, position = self.state.checkpoints, self.checkpoint and self.checkpoint.position
         return [checkpoints.size, checkpoints.upgrade_written, position, self.place, self._has_begun, self.last_read]

@@ -88,7 +88,6 @@ class OutcomeComparison(Part):
             self.port.set_timer("outcomes", self._retransmit_ns)
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.heard = {}
 
     # What members say with their acknowledgements
@@ -318,7 +317,6 @@ class OutcomeComparison(Part):
         return sorted(self.group.current_voters({peer: theirs.incarnations[peer] for peer, theirs in unequal.items()}))
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return {
             "heard": sorted(self.heard.items()),
             "question": self.question,

@@ -95,7 +95,6 @@ class Reclaimer(Part):
         self.timers = {"reclaim": self.on_timer, "drop": self._drop}
 
     def enter_view(self) -> None:
-        """See `Part`."""
         self.start()
 
     def start(self) -> None:
@@ -135,5 +134,4 @@ class Reclaimer(Part):
             self.port.report(RECLAIMED, log_start=self.state.log.start, checkpoint_bytes=self.state.checkpoints.size)
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return self._target

@@ -49,5 +49,4 @@ class EarlyChunks:
         self._size = 0
 
     def snapshot(self) -> Any:
-        """See `stretto.core.node.Node`."""
         return sorted(self._chunks)

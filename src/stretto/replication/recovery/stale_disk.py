@@ -159,7 +159,6 @@ class Resumption(Part):
         return {"written": self.port.written, "written_by_others": {str(peer): number for peer, (_, number) in sorted(self.told.items())}}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [
             sorted(self.told.items()),
             sorted(self.committed.items()),

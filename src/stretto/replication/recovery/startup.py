@@ -425,7 +425,6 @@ class Startup(Part):
     # What is persisted
 
     def replay(self, record: Message) -> None:
-        """See `Part`."""
         group = self.group
         if isinstance(record, Known):
             self.bootstrapping &= record.incarnations[group.index] == group.incarnation
@@ -437,7 +436,6 @@ class Startup(Part):
             self.bootstrapping, self._recorded_mark = True, record.nonce
 
     def records(self) -> list[Message]:
-        """See `Part`."""
         return [Known(self.group.incarnations, self.group.first)]
 
     # Watching
@@ -454,7 +452,6 @@ class Startup(Part):
         }
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [
             self.bootstrapping,
             [self._may_begin, self._is_unattended, self._knows_of_state, self._observer, self.ticket],

@@ -129,7 +129,6 @@ class Transfer:
         return self.first + len(self.entries) > self.target
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         giver = self.download and self.download.source
         return [self.question, self.target, self.target_hash, self.source, giver, min(self.attempts, _LOYALTY), self.early.snapshot()]
 
@@ -405,12 +404,10 @@ class StateTransfer(Part):
     # What is persisted
 
     def replay(self, record: Message) -> None:
-        """See `Part`."""
         if isinstance(record, CopiedFrom):
             self.copied_from = record.replica
 
     def records(self) -> list[Message]:
-        """See `Part`."""
         return [CopiedFrom(self.copied_from)] if self.copied_from != self.group.index else []
 
     def _go_on_after(self, position: int, source: Address, transfer: Transfer) -> None:
@@ -531,7 +528,6 @@ class StateTransfer(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {
             "checkpoints_installed": self.checkpoints_installed,
             "repairs": self.repairs,
@@ -539,7 +535,6 @@ class StateTransfer(Part):
         }
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         given = [
             [replica, giving.question, giving.place, list(giving.ahead), min(giving.arrived, _AHEAD_BYTES)]
             for replica, giving in self.given.items()
@@ -547,6 +542,5 @@ class StateTransfer(Part):
         return [self.copied_from, self.current and self.current.snapshot(), given, list(self._deferred.items())]
 
     def check_invariants(self) -> None:
-        """See `Part`."""
         assert self.group.status is not Status.REPAIRING or self.current is not None
         assert self.group.status is not Status.NORMAL or self.current is None

@@ -213,11 +213,9 @@ class ReplicatedState:
         return results
 
     def refused_at(self, request: Request) -> int | None:
-        """See `SessionTable`."""
         return self.sessions.refused_at(request)
 
     def lacks(self, request: Request) -> bool:
-        """See `SessionTable`."""
         return self.sessions.lacks(request)
 
     def take_events(self) -> None:
@@ -296,11 +294,9 @@ class ReplicatedState:
             self.machine.set_memory_alarm(configuration.memory_alarm)
 
     def time_at(self, position: int) -> int:
-        """See `Effects`."""
         return self.effects.time_at(position)
 
     def outcome_at(self, position: int) -> int:
-        """See `Effects`."""
         return self.effects.outcome_at(position)
 
     def agree(self, position: int) -> None:
@@ -447,11 +443,9 @@ class ReplicatedState:
         return self.checkpoints.at(position, summary)
 
     def read(self, who: Any, checkpoint: Checkpoint, place: bytes, room: int) -> StoredChunk | None:
-        """See `Checkpoints`."""
         return self.checkpoints.read(who, checkpoint, place, room)
 
     def release(self, who: Any) -> None:
-        """See `Checkpoints`."""
         self.checkpoints.release(who)
 
     def take_checkpoint(self, *, is_read: bool = False) -> None:
@@ -566,7 +560,6 @@ class ReplicatedState:
                 self.persist(piece)
 
     def pieces(self) -> Iterator[StoredChunk]:
-        """See `Checkpoints`."""
         return self.checkpoints.pieces()
 
     def records(self) -> list[Message]:
@@ -607,7 +600,6 @@ class ReplicatedState:
     # Reading
 
     def numbers_at(self, position: int, requests: Sequence[Request], since: int) -> dict[tuple[int, int], int]:
-        """See `Effects`."""
         return self.effects.numbers_at(self.sessions, self.life, position, requests, since)
 
     def snapshot(self) -> Any:

@@ -70,7 +70,6 @@ class FailureDetector(Part):
                 self.suspect()
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.suspects = {}
         self.port.cancel_timer("leader")
 
@@ -135,7 +134,6 @@ class FailureDetector(Part):
             self._heard_ns = {peer: min(now_ns, heard_ns + late_ns) for peer, heard_ns in self._heard_ns.items()}
 
     def on_woken(self, rested_ns: int) -> None:
-        """See `Part`."""
         now_ns = self._leader_heard_ns = self.port.now_ns
         self._heard_ns = {peer: min(now_ns, heard_ns + rested_ns) for peer, heard_ns in self._heard_ns.items()}
 
@@ -228,11 +226,9 @@ class FailureDetector(Part):
         return self.port.now_ns - self._behind_ns if self.state.committed == self._behind_at else 0
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"unresponsive": sorted(self.unresponsive), "cut_off_s": self.cut_off_ns() / 1e9}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         silent_since = self.port.now_ns - self._timeout_ns
         return {
             "leader_silent": self._leader_heard_ns <= silent_since,
@@ -244,5 +240,4 @@ class FailureDetector(Part):
         }
 
     def check_invariants(self) -> None:
-        """See `Part`."""
         assert not self.unresponsive or self.group.is_leader or self.group.status is not Status.NORMAL

@@ -49,7 +49,6 @@ class Announcing(Part):
             self.port.set_timer("announce", 0)
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.port.cancel_timer("announce")
 
     def on_timer(self) -> None:
@@ -60,5 +59,4 @@ class Announcing(Part):
             self._recent_until_ns = self.port.now_ns + self.shared.config.timeouts.ns("sync_interval")
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return [self._has_led, self.is_recent]

@@ -55,7 +55,6 @@ class Hearing(Part):
         self.timers = {"hearing": self.on_timer}
 
     def enter_view(self) -> None:
-        """See `Part`."""
         if self.port.multicasts is not None:
             self.port.set_timer("hearing", INTERVAL_NS)
 
@@ -99,6 +98,5 @@ class Hearing(Part):
         return {} if multicasts is None else {"hears_multicast": multicasts != self.deaf_at}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         is_recent = {member: self.port.now_ns - told.at_ns < INTERVAL_NS // 2 for member, told in self.told.items()}
         return [[(member, told._replace(at_ns=0), is_recent[member]) for member, told in sorted(self.told.items())], self.deaf_at]

@@ -64,7 +64,6 @@ class Resting(Part):
         self.timers = {"rest": self.on_timer}
 
     def leave_view(self) -> None:
-        """See `Part`."""
         self.postponed = {name: None for name in self.postponed if name in CHORES}
         self._wakes = 0
         self._end()
@@ -193,15 +192,12 @@ class Resting(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"rests": self.group.rests}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         now_ns = self.port.now_ns
         leading = self.group.is_leader and [self._is_quiet, self._offers, sorted(self.answered), sorted(self.awaited)]
         return [leading, self._wakes, self.group.rests and [list(self.postponed), now_ns - self._chores_ns >= _CHORES_NS]]
 
     def check_invariants(self) -> None:
-        """See `Part`."""
         assert self.group.rests or not self.postponed

@@ -584,11 +584,9 @@ class ViewChange(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`."""
         return {"reconciliations": self.reconciliations, "view_changes": self.view_changes}
 
     def snapshot(self) -> Any:
-        """See `Part`."""
         return {
             "may_ask": self.port.now_ns - self._last_asked_ns >= self._retransmit_ns,
             "start_view": [self.start_view, self.start_last, self.start_hash],
@@ -600,7 +598,6 @@ class ViewChange(Part):
         }
 
     def check_invariants(self) -> None:
-        """See `Part`."""
         group = self.group
         assert group.last_normal_view <= group.view
         assert self.start_view.view == group.last_normal_view or not group.in_service

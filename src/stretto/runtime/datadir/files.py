@@ -48,12 +48,10 @@ class ReadOnlyDirectory:
         self._directory = directory
 
     def names(self) -> list[str]:
-        """See `ReadableFiles`."""
         with self._failing("cannot be listed"):
             return [name for name in self._with_file(self._list) if not name.endswith(_UNFINISHED)]
 
     def read(self, name: str) -> bytes:
-        """See `ReadableFiles`."""
         with self._failing("cannot be read", name), suppress(FileNotFoundError), self._with_file(partial(self._file, name, "rb")) as file:
             return file.read()
         raise FileNotFoundError(self._directory / name)
@@ -198,7 +196,6 @@ class DirectoryFiles(ReadOnlyDirectory):
         self._spares.clear()
 
     def append(self, name: str, data: bytes | bytearray) -> None:
-        """See `Files`."""
         with self._failing("cannot be written", name):
             self._write(self._open(name), data)
         self._sizes[name] = self._sizes.get(name, 0) + len(data)
@@ -206,7 +203,6 @@ class DirectoryFiles(ReadOnlyDirectory):
         self.ballast.waits = False
 
     def sync(self, name: str) -> None:
-        """See `Files`."""
         began_ns = monotonic_ns()
         with self._failing("cannot be synced", name):
             os.fdatasync(self._open(name))
@@ -242,7 +238,6 @@ class DirectoryFiles(ReadOnlyDirectory):
             return False
 
     def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
-        """See `Files`."""
         unfinished, spare = name + _UNFINISHED, not isinstance(chunks, Sequence)
         self._exists()
         try:

@@ -113,7 +113,6 @@ class Bursts:
         self._on_failed(error)
 
     def on_receive_error(self, error: Exception) -> None:
-        """See `WireOwner`."""
         self.wire.unreadable += isinstance(error, OSError)
         self._host.failures.bear("receiving" if isinstance(error, OSError) else "taking datagrams", error)
 
@@ -127,7 +126,6 @@ class Bursts:
     # Bursts that no socket begins
 
     def ask_for_turn(self) -> None:
-        """See `WireOwner`."""
         if self._due is None:
             self._due = self._host.loop.call_soon(self._due_turn)
 
@@ -192,13 +190,11 @@ class Bursts:
     # Input
 
     def on_datagram(self, source: int, data: bytes) -> None:
-        """See `WireOwner`."""
         sealing = self._host.sealing
         for place, frame in [(source, data)] if sealing is None else sealing.seals.open([(source, data)], self._host.refuse):
             self._on_open_datagram(place, frame)
 
     def on_opened(self, peer: Any, frame: bytes) -> None:
-        """See `WireOwner`."""
         assert self._host.sealing is not None
         try:
             source = self._host.sealing.seals.source_of(peer, frame)
@@ -237,7 +233,6 @@ class Bursts:
         self._host.refuse("sender does not match its address")
 
     def end_burst(self) -> bool:
-        """See `WireOwner`."""
         messages = self.wire.to_self.copy()
         self.wire.to_self.clear()
         self.wire.deliver(self._host.address, messages)

@@ -80,7 +80,6 @@ class SealedQuestions(Questions):
         self._keys = keys
 
     def ask(self, skipped: tuple[int, int] | None) -> tuple[bytes, Callable[[bytes], bytes]]:
-        """See `Questions`."""
         keys = self._keys
         asker = _Asker(keys.generation, keys.role, keys.name, os.urandom(_NONCE_BYTES))
         secret = keys.client_secret(asker.generation, asker.role, asker.name)
@@ -91,7 +90,6 @@ class SealedQuestions(Questions):
         return start + sealed, partial(_open_answer, derive(secret, "answer", asker.nonce))
 
     def read(self, frame: bytes) -> Question:
-        """See `Questions`."""
         try:
             (length,) = _LENGTH.unpack_from(frame, START_BYTES)
             end = START_BYTES + _LENGTH.size + length

@@ -34,7 +34,6 @@ class ApiClient:
         self._cluster = connect_async(config)
 
     async def work(self, cpu_ms: int, value: bytes) -> Outcome:
-        """See `Client`."""
         try:
             await self._cluster.call(Work.work, cpu_ms, value)
         except StrettoError as error:
@@ -51,7 +50,6 @@ class RedisClient:
         self._idle: list[Connection] = []
 
     async def work(self, cpu_ms: int, value: bytes) -> Outcome:
-        """See `Client`."""
         connection = None
         try:
             async with asyncio.timeout(self._timeout_s):

@@ -40,7 +40,6 @@ class FaultyNetwork:
         self.at_once = network.at_once
 
     def carry(self, leaves_ns: int, source: Address, destination: Address, size: int, deliver: Deliver) -> None:
-        """See `stretto.lab.simulation.network.Network`."""
         if self.drops_multicasts and destination == GROUP:
             return
 

@@ -70,9 +70,7 @@ class PausedVirtualMachine(Sleep):
     """The virtual machine of a replica is paused. Only its wall clock is set right afterwards, so it cannot tell that from a step."""
 
     def candidates(self) -> Sequence[Machine]:
-        """See `Sleep`."""
         return self.stricken.replicas
 
     def make_good(self, lost_ns: int) -> None:
-        """See `Sleep`."""
         self.machine.wall_offset_ns += lost_ns

@@ -36,7 +36,6 @@ class LateMessages(Fault):
         stricken.world.tap = self._on_datagram
 
     def on_restore(self) -> None:
-        """See `Fault`."""
         self._is_restored = True
 
     def begin(self) -> dict[str, Any] | None:
