@@ -10,7 +10,7 @@ import stretto
 from mistaken_services import Mistaken
 from stretto.core.errors import OperationFailed, OutcomeUnknown
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from stretto.runtime.system.out_of_memory import is_memory_limited
+from stretto.runtime.system.error_policy import is_memory_limited
 from waiting import wait_for
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux" or is_memory_limited(), reason="needs Linux without a limit of memory")

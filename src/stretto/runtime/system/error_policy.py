@@ -4,6 +4,7 @@
 |---|---|
 | the node: an exception out of any call into it (`Bursts.call_node`) | the process |
 | storing what the node persists | the process |
+| an allocation in an operation, with a disk and limited memory (`machine_for_disk`) | the process |
 | all else: a connection, a page, a question, a look at the network, a thread beside the node | that one thing |
 
 A `Failures` handles the last row. The event loop's exception handler passes everything to it, so an exception that reaches the loop never
@@ -13,14 +14,23 @@ ends the process.
 from __future__ import annotations
 
 import logging
+import resource
 from asyncio import AbstractEventLoop
 from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 from time import monotonic_ns
 from traceback import walk_tb
 from typing import Any
 
+from stretto.core.state_machine import ForgivingMachine, StateMachine
+
 _WARNINGS_NS = 60_000_000_000
 """The shortest time between two warnings of one kind, in nanoseconds."""
+
+_OVERCOMMIT = Path("/proc/sys/vm/overcommit_memory")
+_STRICT = "2"
 
 
 def is_own(error: BaseException) -> bool:
@@ -56,3 +66,26 @@ class Failures:
         """See `AbstractEventLoop.call_exception_handler`. asyncio names the transport or the socket that it served."""
         what = "a connection" if "transport" in context or "socket" in context else "a task beside the node"
         self.bear(what, context.get("exception") or RuntimeError(context["message"]))
+
+
+def is_memory_limited() -> bool:
+    """Whether the system may refuse this process an amount of memory that it would grant at another time."""
+    with suppress(OSError):
+        if _OVERCOMMIT.read_text().strip() == _STRICT:
+            return True
+    return any(resource.getrlimit(kind)[0] != resource.RLIM_INFINITY for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
+
+
+def machine_for_disk(machine_factory: Callable[[], StateMachine]) -> StateMachine:
+    """A new state machine whose operations raise MemoryError, instead of failing, while memory is limited.
+
+    Without a limit, Linux refuses only a request that is larger than the machine, so the operation
+    fails each time that it is executed. With one, the outcome depends on what else the process
+    holds. A replica with a disk executes its log again after a restart: an answered operation could
+    then fail, and a failed one take effect. So it exits, as it would if the kernel killed it. A
+    replica without a disk goes on, since one call must not cost the state of all.
+    """
+    machine = machine_factory()
+    if isinstance(machine, ForgivingMachine):
+        machine.raise_shortages(is_memory_limited)
+    return machine
