@@ -19,9 +19,9 @@ from hosting import Note, Recorder, local_config
 from stretto import catalog
 from stretto.core.framing import Framing
 from stretto.runtime.host import bursts
-from stretto.runtime.host.encryption import keys_of
 from stretto.runtime.host.io_loop import PlainWire, Wire
 from stretto.runtime.host.node_host import NodeHost
+from stretto.runtime.net.key_file import keys_of
 from stretto.runtime.net.sockets import NodeSockets, open_client_sockets, open_member_sockets
 from stretto.security.keys import new_ring, write_keys
 from stretto.security.layout import ALL

@@ -19,10 +19,11 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.framing import VERSION
 from stretto.core.roles import Role
 from stretto.runtime.host.client_host import ClientHost
-from stretto.runtime.host.encryption import Sealing, holding_keys, keys_of
+from stretto.runtime.host.encryption import Sealing
 from stretto.runtime.host.network_monitor import Upkeep
 from stretto.runtime.host.path_probes import Probe, frame_of
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
+from stretto.runtime.net.key_file import holding_keys, keys_of
 from stretto.runtime.net.ports import free_ports
 from stretto.runtime.net.resolver import Names
 from stretto.runtime.system import file_reload

@@ -16,8 +16,8 @@ from stretto.core.membership import Membership
 from stretto.core.node import Client, Done
 from stretto.core.protocol import ProtocolDefinition
 from stretto.runtime.host.client_counters import RetiredCounters
-from stretto.runtime.host.encryption import keys_of
 from stretto.runtime.host.node_host import NodeHost
+from stretto.runtime.net.key_file import keys_of
 from stretto.runtime.net.mmsg import Send, send_many
 from stretto.runtime.net.resolver import Names
 from stretto.runtime.net.sockets import NodeSockets, open_client_sockets
