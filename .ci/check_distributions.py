@@ -20,7 +20,7 @@ ROOT = Path(__file__).parent.parent
 OF_THE_ENVIRONMENT = ("pip", "setuptools", "pkg_resources", "_distutils_hack")
 SERVICE = """
 from stretto import Cell, Service, operation
-from stretto.runtime import batching
+from stretto.runtime.net import mmsg
 from stretto.testing import local
 
 class Counter(Service):
@@ -35,7 +35,7 @@ class Counter(Service):
 counter = local(Counter)
 counter.add(2)
 assert counter.add(3) == 5
-assert batching.BATCHED is {batched}, "batched socket calls: expected {batched}"
+assert mmsg.BATCHED is {batched}, "batched socket calls: expected {batched}"
 """
 WRONG_ARGUMENT = """
 from stretto.apps.kv import KeyValueStore
