@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import count
 from typing import cast
 
 import pytest
@@ -14,7 +15,7 @@ from stretto.protocols.multipaxos import MULTIPAXOS, MULTIPAXOS_BATCHED
 from stretto.protocols.multipaxos.replica import MultiPaxosReplica
 from stretto.replication.group import Status
 from stretto.replication.messages import EntriesCompacted, GetLog, Heartbeat, Prepare, PrepareOk, Reply, Request
-from stretto.testing.stage import Stage
+from stretto.testing.stage import Stage, StagePort
 
 
 def stage_of(
@@ -115,6 +116,15 @@ def test_prepares_out_of_order_wait() -> None:
     assert cast(PrepareOk, stage.waiting(PrepareOk, source=1)[-1].message).position == first + 2
     stage.fire(1, "gap")
     assert not stage.waiting(GetLog), "nothing is lacking any more"
+
+
+def test_a_request_for_entries_is_answered_while_the_clock_advances(monkeypatch) -> None:
+    stage, (leader, follower, _) = stage_of(3)
+    open_sessions(stage, 1)
+    readings = count(stage.now_ns)
+    monkeypatch.setattr(StagePort, "now_ns", property(lambda _: next(readings)))  # a real clock never reads the same twice
+    leader.on_message(1, GetLog(follower.group.incarnations, 0, 1))
+    assert [flight.message.first for flight in stage.waiting(Prepare, to=1)] == [1]
 
 
 def test_a_follower_that_is_late_by_more_than_the_log_gets_a_checkpoint() -> None:

@@ -254,7 +254,7 @@ class LeaderLog(Part):
     def on_get_log(self, source: Address, message: GetLog) -> None:
         """Send a follower the entries that it lacks."""
         assert self.group.is_leader
-        if self.port.now_ns >= self._in_transit.get(message.first, self.port.now_ns):
+        if message.first not in self._in_transit or self.port.now_ns >= self._in_transit[message.first]:
             self.send_log(source, message.first)
         self.events.log_requested()
 
