@@ -16,7 +16,7 @@ PER_SLICE = 6
 """The operations of 4 ms that begin within a slice of 20 ms."""
 
 
-def burst(name, count, reads=False):
+def burst(name, count, reads=False, operation_ms=4):
     """A slow leader has received a call of each of `count` clients. Returns the stage, the leader, and the first new position."""
     machines = []
 
@@ -29,7 +29,7 @@ def burst(name, count, reads=False):
 
         def query(self, operation):
             if self is machines[0] and operation != b"begin":
-                stage.now_ns += 4 * MS
+                stage.now_ns += operation_ms * MS
             return b""
 
     definition = catalog.protocol(name)
@@ -67,6 +67,13 @@ def test_the_leader_waits_for_followers_that_lag():
     stage.settle()
     stage.fire(0, "slice")
     assert len(operations(leader, first)) == (2 + MAX_SLICES_AHEAD) * PER_SLICE
+
+
+def test_the_leader_runs_only_two_long_requests_ahead():
+    stage, leader, first = burst("adaptive", 12, operation_ms=150)
+    for _ in range(MAX_SLICES_AHEAD):
+        stage.fire(0, "slice")
+    assert len(operations(leader, first)) == 1 + 2  # the first was executed before there was a backlog
 
 
 @pytest.mark.parametrize("calls", [PER_SLICE, PER_SLICE + 1])

@@ -130,10 +130,15 @@ class Admission(Part):
         for request in self.pending.in_turn():
             self.pending.accept(request)
             if self.pending and not self.is_open():
-                self._slice_ends.append(self.state.log.last)
+                self._end_slice()
                 self._wait(NEXT_ITERATION_NS)
                 return
         self._end_backlog()
+
+    def _end_slice(self) -> None:
+        """A long request counts as several slices. Two may always be uncommitted, so that leader and followers work in parallel."""
+        slices = min(max(1, self.executed_ns // self._slice_ns), MAX_SLICES_AHEAD // 2)
+        self._slice_ends.extend([self.state.log.last] * slices)
 
     def _end_backlog(self) -> None:
         self.has_backlog = False
