@@ -7,7 +7,7 @@ from functools import wraps
 import pytest
 
 from stretto.batteries import Locks, hold, take
-from stretto.batteries.blocks import block
+from stretto.batteries.keepalive import block
 from stretto.testing import local
 
 pytestmark = pytest.mark.usefixtures("no_yielding")

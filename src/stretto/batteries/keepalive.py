@@ -1,4 +1,4 @@
-"""Leases that are renewed while a block runs."""
+"""The client's side of a lease: renew it while a block runs, and release it if the caller is cancelled."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ import logging
 import os
 import sys
 from _thread import start_new_thread
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
-from functools import cache
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator
+from contextlib import AsyncContextDecorator, ContextDecorator, _GeneratorContextManager, asynccontextmanager, contextmanager, suppress
+from functools import cache, wraps
+from inspect import isasyncgenfunction, iscoroutine, iscoroutinefunction, isgeneratorfunction, unwrap
 from math import inf
 from queue import Empty, SimpleQueue
 from threading import RLock
-from typing import NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from stretto.batteries.waiting import Expiry
 from stretto.client.async_cluster import AsyncCluster
@@ -22,6 +23,9 @@ from stretto.core.errors import ClusterClosed, ClusterReset, StrettoError
 from stretto.core.leases import SHORTEST_SAFE_S, reliable_s
 
 C = TypeVar("C", bound=Cluster | AsyncCluster)
+P = ParamSpec("P")
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 logger = logging.getLogger("stretto.client")
 
@@ -30,6 +34,9 @@ _RENEWALS = 3
 
 _AGAIN_S = 0.1
 """The longest pause after a renewal that has failed, in seconds."""
+
+_returning: set[asyncio.Future[None]] = set()
+"""The tasks that wait for an answer in order to give back what it brings."""
 
 
 def milliseconds(seconds: float) -> float:
@@ -158,3 +165,57 @@ async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float, use
         await asyncio.gather(task, return_exceptions=True)  # a renewal that came after the lease was given back would take it again
         if not task.cancelled():
             task.result()
+
+
+class Block(_GeneratorContextManager[T]):
+    """What `contextmanager` returns. As a decorator it refuses coroutines and generators, whose bodies would run after the block."""
+
+    def __call__(self, function: F) -> F:
+        """Decorate a function, so that each call runs in such a block."""
+        name, inner = self.func.__name__, unwrap(function)
+        of_async = f"@{name} would end before an `async def` runs; write `async with {name}_async(...)` inside it"
+        of_generator = f"@{name} would end before a generator runs; write `with {name}(...)` inside it"
+        if iscoroutinefunction(function) or isasyncgenfunction(function):
+            raise TypeError(of_async)
+        if isgeneratorfunction(function):
+            raise TypeError(of_generator)
+
+        @wraps(function)
+        def checked(*arguments: Any, **named: Any) -> Any:
+            result = function(*arguments, **named)  # only this shows whether another decorator has run the body
+            if iscoroutine(result):
+                result.close()
+                raise TypeError(of_async)
+            if isasyncgenfunction(inner) and isinstance(result, AsyncGenerator | AsyncContextDecorator):
+                raise TypeError(of_async)
+            if isgeneratorfunction(inner) and isinstance(result, Generator | ContextDecorator):
+                raise TypeError(of_generator)
+            return result
+
+        return super().__call__(cast(F, checked))
+
+
+def block(generator: Callable[P, Iterator[T]]) -> Callable[P, Block[T]]:
+    """`contextmanager`, for a `Block`."""
+
+    @wraps(generator)
+    def begin(*arguments: P.args, **named: P.kwargs) -> Block[T]:
+        return Block(generator, arguments, named)  # type: ignore[arg-type]
+
+    return begin
+
+
+async def unless_cancelled(asking: Coroutine[Any, Any, T], give_back: Callable[[T], Awaitable[Any]]) -> T:
+    """Await a call and return its result. If the caller is cancelled first, `give_back` gets the result when it arrives."""
+    answer = asyncio.ensure_future(asking)
+    try:
+        return await asyncio.shield(answer)
+    except asyncio.CancelledError:
+        _returning.add(task := asyncio.ensure_future(_return(answer, give_back)))
+        task.add_done_callback(_returning.discard)
+        raise
+
+
+async def _return(answer: asyncio.Future[T], give_back: Callable[[T], Awaitable[Any]]) -> None:
+    with suppress(StrettoError):  # then its lease ends by itself
+        await give_back(await answer)

@@ -32,9 +32,17 @@ from typing import TypeVar
 
 import msgspec
 
-from stretto.batteries.blocks import block
-from stretto.batteries.keepalive import Origin, grantor, milliseconds, origin_of, origin_of_async, renewing, renewing_async
-from stretto.batteries.returning import unless_cancelled
+from stretto.batteries.keepalive import (
+    Origin,
+    block,
+    grantor,
+    milliseconds,
+    origin_of,
+    origin_of_async,
+    renewing,
+    renewing_async,
+    unless_cancelled,
+)
 from stretto.batteries.sweeping import EVERY, sweep
 from stretto.batteries.waiting import AsyncWait, Wait
 from stretto.batteries.watches import changes_of

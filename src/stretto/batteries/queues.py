@@ -19,9 +19,17 @@ from typing import ClassVar
 
 import msgspec
 
-from stretto.batteries.blocks import block
-from stretto.batteries.keepalive import Origin, grantor, milliseconds, origin_of, origin_of_async, renewing, renewing_async
-from stretto.batteries.returning import unless_cancelled
+from stretto.batteries.keepalive import (
+    Origin,
+    block,
+    grantor,
+    milliseconds,
+    origin_of,
+    origin_of_async,
+    renewing,
+    renewing_async,
+    unless_cancelled,
+)
 from stretto.batteries.waiting import AsyncWait, Expiry, Wait
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster

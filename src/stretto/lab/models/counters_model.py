@@ -1,4 +1,4 @@
-"""The sequential model of the counters: what each operation does to one counter, or to the unique numbers of one name.
+"""Model and workload of the counters: what each operation does to one counter, or to the unique numbers of one name.
 
 Timestamps have no model, since a history does not say what time it was.
 """
@@ -6,10 +6,16 @@ Timestamps have no model, since a history does not say what time it was.
 from __future__ import annotations
 
 from collections.abc import Callable
+from random import Random
 from typing import Any
 
 from stretto.batteries.counters import MOST_AT_ONCE, BadCount, Counters
 from stretto.lab.models.common import Answer, StepsModel
+from stretto.services.service import ServiceCodec
+
+_encode = ServiceCodec(Counters).encode
+
+KEYS = 1_000
 
 
 def model() -> StepsModel:
@@ -43,3 +49,15 @@ def _change(state: int, name: str, expected: int, value: int) -> Answer:
 
 def _take_ids(state: int, name: str, count: int) -> Answer:
     return (state + 1, state + count) if 1 <= count <= MOST_AT_ONCE and state + count < 2**63 else (BadCount, state)
+
+
+def workload(random: Random, keys: int = KEYS) -> bytes:
+    """One operation of a mix on one of `keys` names: 40% add_to_counter, 25% read_counter, 15% change_counter, 20% take_ids."""
+    name, draw = f"name {random.randrange(keys)}", random.random()
+    if draw < 0.40:
+        return _encode("add_to_counter", (name, random.randint(-3, 9)))
+    if draw < 0.65:
+        return _encode("read_counter", (name,))
+    if draw < 0.80:
+        return _encode("change_counter", (name, random.randrange(10), random.randrange(10)))
+    return _encode("take_ids", (name, random.randrange(4)))

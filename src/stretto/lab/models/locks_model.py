@@ -1,14 +1,21 @@
-"""The sequential model of the locks, with leases that do not end. Tokens are given in one order, so a state has all locks."""
+"""Model and workload of the locks, with leases that do not end. Tokens are given in one order, so a state has all locks."""
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any, TypeAlias
 
 from stretto.batteries.locks import LONGEST_TTL_MS, LONGEST_VALUE, MOST_PLACES, BadLease, Locks
 from stretto.lab.models.common import HOUR_MS, Answer, Items, StepsModel, get, put, without
+from stretto.services.service import ServiceCodec
 
 State: TypeAlias = tuple[int, Items]
 """The last token; and by name and token, the places and the value of each holder."""
+
+_encode = ServiceCodec(Locks).encode
+
+FEW = 5
+_TOKENS = 100
 
 
 def model() -> StepsModel:
@@ -58,3 +65,17 @@ def _holders(state: State, name: str) -> Answer:
 
 def _of(name: str, leases: Items) -> list[Any]:
     return [lease for lease in leases if lease[0][0] == name]
+
+
+def workload(random: Random, keys: int = FEW) -> bytes:
+    """One operation of a mix on one of `keys` locks, but of no more than `FEW`, since tokens are guessed: 40% acquire_lock, 35%
+    release_lock, 10% renew_lock, 10% lock_holders, 5% lock_holder.
+    """
+    name, token, draw = f"lock {random.randrange(min(keys, FEW))}", random.randrange(1, _TOKENS), random.random()
+    if draw < 0.40:
+        return _encode("acquire_lock", (name, LONGEST_TTL_MS, random.choice((1, 2, 40)), random.choice(("", "host"))))
+    if draw < 0.75:
+        return _encode("release_lock", (name, token))
+    if draw < 0.85:
+        return _encode("renew_lock", (name, token, LONGEST_TTL_MS))
+    return _encode("lock_holders" if draw < 0.95 else "lock_holder", (name,))

@@ -1,16 +1,23 @@
-"""The sequential model of the queues, without ends of leases and delays. Jobs are numbered over all queues, so a state has all."""
+"""Model and workload of the queues, without ends of leases and delays. Jobs are numbered over all queues, so a state has all."""
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any, TypeAlias
 
 from stretto.batteries.queues import DEAD, LONGEST_MS, MOST_ATTEMPTS, MOST_PRIORITY, BadTime, Job, Queues
 from stretto.lab.models.common import HOUR_MS, Answer, Items, StepsModel, get, put, without
+from stretto.services.service import ServiceCodec
 
 State: TypeAlias = tuple[int, Items, Items]
 """The last job number; the ready jobs by queue, negated priority and number, each with its value and attempts; and the taken jobs by
 number, each with its key among the ready jobs, its value and its attempts.
 """
+
+_encode = ServiceCodec(Queues).encode
+
+FEW = 5
+_NUMBERS = 200
 
 
 def model() -> StepsModel:
@@ -69,3 +76,19 @@ def _return(state: State, number: int, attempt: int, delay_ms: int) -> Answer:
 
 def _count(state: State, queue: str) -> Answer:
     return sum(place[0] == queue for place, _ in state[1]), state
+
+
+def workload(random: Random, keys: int = FEW) -> bytes:
+    """One operation of a mix on one of `keys` queues, but of no more than `FEW`, so that their jobs are taken: 30% put_job, 35% take_job,
+    20% finish_job and 10% return_job of a guessed job, 5% count_jobs.
+    """
+    queue, number, draw = f"queue {random.randrange(min(keys, FEW))}", random.randrange(1, _NUMBERS), random.random()
+    if draw < 0.30:
+        return _encode("put_job", (queue, random.randbytes(2), random.randrange(3)))
+    if draw < 0.65:
+        return _encode("take_job", (queue, HOUR_MS))
+    if draw < 0.85:
+        return _encode("finish_job", (number, random.choice((1, 1, 2))))
+    if draw < 0.95:
+        return _encode("return_job", (number, random.choice((1, 1, 2))))
+    return _encode("count_jobs", (queue,))

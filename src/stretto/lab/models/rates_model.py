@@ -1,14 +1,20 @@
-"""The sequential model of the rate limits: what is missing in one bucket, of which nothing is refilled.
+"""Model and workload of the rate limits: what is missing in one bucket, of which nothing is refilled.
 
 It knows buckets whose tokens take whole hours each. So what is refilled within a history, which has minutes, decides nothing.
 """
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 from stretto.batteries.rates import LONGEST_REFILL_MS, BadRate, RateLimits
 from stretto.lab.models.common import HOUR_MS, Answer, StepsModel
+from stretto.services.service import ServiceCodec
+
+_encode = ServiceCodec(RateLimits).encode
+
+KEYS = 1_000
 
 
 def model() -> StepsModel:
@@ -27,3 +33,9 @@ def _take(state: int, bucket: str, size: int, refill_ms: int, count: int) -> Ans
         return BadRate, state
     missing = state + count * refill_ms // size
     return (True, missing) if missing <= refill_ms else (False, state)
+
+
+def workload(random: Random, keys: int = KEYS) -> bytes:
+    """Take one to four tokens of one of `keys` buckets, each of which holds 6 or 12 and is refilled within a day."""
+    size = random.choice((6, 12))
+    return _encode("take_tokens", (f"bucket {random.randrange(keys)}", size, 24 * HOUR_MS, random.randint(1, 4)))

@@ -1,14 +1,21 @@
-"""The sequential model of the records that do not expire. Versions are given in one order to all of them, so a state has all records."""
+"""Model and workload of the records that do not expire. Versions are given in one order to all of them, so a state has all records."""
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any, TypeAlias
 
 from stretto.batteries.records import MOST_LISTED, BadRecord, Record, Records, WrongVersion
 from stretto.lab.models.common import Answer, Items, StepsModel, get, put, without
+from stretto.services.service import ServiceCodec
 
 State: TypeAlias = tuple[int, Items]
 """The last version; and by key, the value and the version of each record."""
+
+_encode = ServiceCodec(Records).encode
+
+FEW = 20
+_VERSIONS = 200
 
 
 def model() -> StepsModel:
@@ -58,3 +65,18 @@ def _list(state: State, prefix: str, limit: int) -> Answer:
     if not 1 <= limit <= MOST_LISTED:
         return BadRecord, state
     return tuple(record for record in state[1] if record[0].startswith(prefix))[:limit], state
+
+
+def workload(random: Random, keys: int = FEW) -> bytes:
+    """One operation of a mix on one of `keys` records, but of no more than `FEW`, since versions are guessed: 45% write_record and 10%
+    delete_record, a third of both with a version that is expected, 30% read_record, 10% present_record, 5% list_records.
+    """
+    key, draw = f"key {random.randrange(min(keys, FEW))}", random.random()
+    expected = random.choice((None, None, None, None, 0, random.randrange(_VERSIONS)))
+    if draw < 0.45:
+        return _encode("write_record", (key, random.randbytes(2), expected))
+    if draw < 0.55:
+        return _encode("delete_record", (key, expected))
+    if draw < 0.95:
+        return _encode("read_record" if draw < 0.85 else "present_record", (key,))
+    return _encode("list_records", (key[:5], random.randint(1, 5)))
