@@ -37,6 +37,7 @@ from stretto.lab.bench.histogram import PERCENTILES, Histogram, Times, merged
 from stretto.lab.bench.measure import Kill, Measurement, Metrics, leader_of
 from stretto.lab.bench.plan import Plan
 from stretto.lab.bench.recording import Recorded, Timeline
+from stretto.lab.support.distributions import percentile
 
 Figures = dict[str, Any]
 
@@ -48,8 +49,7 @@ def percentile_us(latencies_ns: Times, fraction: float) -> float | None:
     """
     if not len(latencies_ns):
         return None
-    rank = max(1, int(np.ceil(fraction * len(latencies_ns))))
-    return float(np.partition(latencies_ns, rank - 1)[rank - 1]) / 1e3
+    return percentile(np.sort(latencies_ns).tolist(), fraction) / 1e3
 
 
 def latencies(latencies_ns: Times) -> Figures:

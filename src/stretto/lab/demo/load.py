@@ -11,6 +11,7 @@ from time import monotonic_ns
 
 from stretto import AsyncCluster, StrettoError
 from stretto.apps.kv import KeyValueStore
+from stretto.lab.support.distributions import percentile
 
 _PAUSE_AFTER_FAILURE_S = 0.05
 
@@ -28,7 +29,7 @@ class Phase:
     def quantile_us(self, share: float) -> int:
         """The latency that this share of the calls did not exceed, in microseconds; 0 if there were none."""
         latencies = sorted(self.latencies_ns)
-        return round(latencies[min(len(latencies) - 1, int(share * len(latencies)))] / 1_000) if latencies else 0
+        return round(percentile(latencies, share, high=True) / 1_000) if latencies else 0
 
     def row(self) -> dict[str, float | int | str]:
         """The figures, named with their units."""

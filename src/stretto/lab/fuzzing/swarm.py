@@ -24,10 +24,11 @@ from stretto.lab.simulation.faults import (
     faults_for,
     weather,
 )
-from stretto.lab.simulation.faults.base import Strength, log_uniform
+from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.network import Delay, Links
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
+from stretto.lab.support.distributions import log_uniform
 
 
 class Fixed(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from stretto.lab.simulation.spec import SimulationSpec
+from stretto.lab.support.distributions import percentile
 
 
 class FoundViolation(msgspec.Struct, frozen=True):
@@ -72,8 +73,4 @@ def percentiles(latencies_ns: list[int]) -> Percentiles | None:
     if not latencies_ns:
         return None
     ordered = sorted(latencies_ns)
-
-    def at(share: float) -> float:
-        return ordered[min(len(ordered) - 1, int(share * len(ordered)))] / 1_000
-
-    return Percentiles(at(0.5), at(0.9), at(0.99), ordered[-1] / 1_000)
+    return Percentiles(*(percentile(ordered, fraction, high=True) / 1_000 for fraction in (0.5, 0.9, 0.99, 1.0)))

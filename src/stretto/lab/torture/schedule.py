@@ -12,6 +12,8 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Literal, NamedTuple, TypeAlias
 
+from stretto.lab.support.distributions import log_uniform
+
 MILLISECOND = 1_000_000
 _SHORTEST_NS = 50 * MILLISECOND
 _REST_NS = (20 * MILLISECOND, 1_500 * MILLISECOND)
@@ -130,10 +132,10 @@ def strikes(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[Strike]:
     while True:
         for kind in random.sample(kinds, len(kinds)):
             yield Strike(
-                rest_ns=log_uniform(random, *_REST_NS),
+                rest_ns=round(log_uniform(random, *_REST_NS)),
                 kind=kind,
                 targets=tuple(random.sample(range(replicas), replicas)),
-                lasts_ns=log_uniform(random, KINDS[kind].shortest_ns, KINDS[kind].longest_ns),
+                lasts_ns=round(log_uniform(random, KINDS[kind].shortest_ns, KINDS[kind].longest_ns)),
                 disturbs=random.random() < 0.25,
                 peer=random.randrange(1, replicas),
                 loss=random.choice((0.01, 0.1, 0.5)),
@@ -164,18 +166,13 @@ def spells(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[Spell]:
     while True:
         for kind in random.sample(kinds, len(kinds)):
             yield Spell(
-                rest_ns=log_uniform(random, 20 * MILLISECOND, 500 * MILLISECOND),
+                rest_ns=round(log_uniform(random, 20 * MILLISECOND, 500 * MILLISECOND)),
                 kind=kind,
                 targets=tuple(random.sample(range(replicas), replicas)),
                 leader=random.random() < 0.7,
-                lasts_ns=log_uniform(random, 1_000 * MILLISECOND, 6_000 * MILLISECOND),
+                lasts_ns=round(log_uniform(random, 1_000 * MILLISECOND, 6_000 * MILLISECOND)),
                 strength=random.random(),
             )
-
-
-def log_uniform(random: Random, low_ns: int, high_ns: int) -> int:
-    """A log-uniform draw: every order of magnitude between the limits is equally likely."""
-    return round(low_ns * math.pow(high_ns / low_ns, random.random()))
 
 
 class Impaired:

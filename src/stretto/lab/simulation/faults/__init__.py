@@ -33,7 +33,7 @@ from typing import Any
 from stretto.core.errors import ConfigurationError
 from stretto.core.trace import FaultBegun, FaultEnded
 from stretto.lab.simulation.faults.attacker import Attacker
-from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, Strength, Stricken, log_uniform
+from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, Strength, Stricken
 from stretto.lab.simulation.faults.clocks import ClocksSet, PausedVirtualMachine, Sleep
 from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, LateBegin, PowerCut, Restart, SequencerRestart, Terminate
 from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
@@ -53,6 +53,7 @@ from stretto.lab.simulation.faults.network import (
 )
 from stretto.lab.simulation.faults.notices import Notice
 from stretto.lab.simulation.faults.restores import LateMessages
+from stretto.lab.support.distributions import log_uniform
 
 ATTACKER = "attacker"
 """A run with this fault has keys."""

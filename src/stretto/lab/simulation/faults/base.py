@@ -14,6 +14,7 @@ from stretto.lab.simulation.lifecycle import Lifecycle
 from stretto.lab.simulation.members import Members
 from stretto.lab.simulation.network import GROUP, Deliver, Network
 from stretto.lab.simulation.world import Machine, World
+from stretto.lab.support.distributions import log_uniform
 
 Copies: TypeAlias = list[tuple[Address, int]]
 Tampering: TypeAlias = Callable[[Address, Copies], Copies]
@@ -23,11 +24,6 @@ MICROSECOND = 1_000
 MILLISECOND = 1_000_000
 NETWORK: Address = -1
 SHORTEST_NS = 10 * MICROSECOND
-
-
-def log_uniform(random: Random, low: float, high: float) -> float:
-    """A random number from `low` to `high` that is equally likely in each order of magnitude."""
-    return float(low * (high / low) ** random.random())
 
 
 class FaultyNetwork:

@@ -7,9 +7,10 @@ from typing import Any
 from stretto.core.bootstrap import Begin
 from stretto.core.node import Address
 from stretto.lab.simulation.durable import DurableMachine
-from stretto.lab.simulation.faults.base import MILLISECOND, SHORTEST_NS, Fault, MachineFault, log_uniform
+from stretto.lab.simulation.faults.base import MILLISECOND, SHORTEST_NS, Fault, MachineFault
 from stretto.lab.simulation.lifecycle import Lifecycle
 from stretto.lab.simulation.world import Machine
+from stretto.lab.support.distributions import log_uniform
 
 REST_NS = 200 * MILLISECOND
 """The longest time between two crashes: long enough for most replicas to come back into service."""

@@ -6,8 +6,9 @@ from random import Random
 from typing import Any
 
 from stretto.core.node import Ended
-from stretto.lab.simulation.faults.base import MILLISECOND, SHORTEST_NS, MachineFault, Stricken, log_uniform
+from stretto.lab.simulation.faults.base import MILLISECOND, SHORTEST_NS, MachineFault, Stricken
 from stretto.lab.simulation.world import Machine
+from stretto.lab.support.distributions import log_uniform
 
 _LATEST_NS = 50 * MILLISECOND
 """The longest delay of a notice, in nanoseconds. The member may run again by then."""

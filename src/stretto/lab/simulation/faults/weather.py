@@ -16,9 +16,10 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address
 from stretto.core.trace import FaultBegun
 from stretto.lab.simulation.durable import DurableMachine
-from stretto.lab.simulation.faults.base import MILLISECOND, NETWORK, Copies, Stricken, log_uniform
+from stretto.lab.simulation.faults.base import MILLISECOND, NETWORK, Copies, Stricken
 from stretto.lab.simulation.world import Machine
 from stretto.lab.support.degradations import check_weather
+from stretto.lab.support.distributions import log_uniform
 
 Details: TypeAlias = dict[str, Any]
 Begin: TypeAlias = Callable[[Stricken, Random, float], Details]
