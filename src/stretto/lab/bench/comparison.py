@@ -121,8 +121,18 @@ FIGURES = (
 )
 
 _CONDITIONS = (
-    *("replicas", "durability", "client_processes", "sessions", "rate_ops_s", "seconds", "warm_up_s", "operation"),
-    *("one_call_per_request", "one_request_per_datagram", "one_order", "restart"),
+    "replicas",
+    "durability",
+    "client_processes",
+    "sessions",
+    "rate_ops_s",
+    "seconds",
+    "warm_up_s",
+    "operation",
+    "one_call_per_request",
+    "one_request_per_datagram",
+    "one_order",
+    "restart",
 )
 
 

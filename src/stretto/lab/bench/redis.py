@@ -45,8 +45,20 @@ LOADS: Final[dict[str, tuple[Sequence[str], int]]] = {
 """Options of redis-benchmark, by what they mean, and by how much fewer commands are enough."""
 
 COMMANDS: Final = (
-    *("PING_MBULK", "INCR", "LPUSH", "RPUSH", "LPOP", "RPOP", "SADD", "HSET", "SPOP", "ZADD", "ZPOPMIN"),
-    *("LRANGE_100", "LRANGE_600", "MSET"),
+    "PING_MBULK",
+    "INCR",
+    "LPUSH",
+    "RPUSH",
+    "LPOP",
+    "RPOP",
+    "SADD",
+    "HSET",
+    "SPOP",
+    "ZADD",
+    "ZPOPMIN",
+    "LRANGE_100",
+    "LRANGE_600",
+    "MSET",
 )
 """The other tests of redis-benchmark, which run under one load."""
 

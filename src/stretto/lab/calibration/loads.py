@@ -56,8 +56,18 @@ class Load:
 
 
 _SHAPES = (
-    *((1, 1, False), (4, 1, False), (4, 4, False), (16, 1, False), (16, 1, True), (16, 4, False)),
-    *((64, 1, False), (64, 1, True), (64, 4, False), (64, 4, True), (256, 1, False), (256, 4, True)),
+    (1, 1, False),
+    (4, 1, False),
+    (4, 4, False),
+    (16, 1, False),
+    (16, 1, True),
+    (16, 4, False),
+    (64, 1, False),
+    (64, 1, True),
+    (64, 4, False),
+    (64, 4, True),
+    (256, 1, False),
+    (256, 4, True),
 )
 _QUICK_SHAPES = ((1, 1, False), (16, 1, False), (16, 4, False), (64, 1, True), (64, 4, True), (256, 1, False))
 

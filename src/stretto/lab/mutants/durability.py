@@ -15,8 +15,15 @@ _SLOW_COMPACTIONS = ("disk.compaction.base_ns=1000000000", "think_ns=3000000", "
 """Older segments are still in use when a fault strikes."""
 
 _LONG_BURSTS = (
-    *("disk.sync.base_ns=500000", "think_ns=0", "queries=0", "limits.operations_per_request=1", "limits.client_sessions=16"),
-    *("limits.checkpoint_operations=20", "limits.max_transfer_bytes=100000", "keys=5", "disk.compaction.spread_ns=1000"),
+    "disk.sync.base_ns=500000",
+    "think_ns=0",
+    "queries=0",
+    "limits.operations_per_request=1",
+    "limits.client_sessions=16",
+    "limits.checkpoint_operations=20",
+    "limits.max_transfer_bytes=100000",
+    "keys=5",
+    "disk.compaction.spread_ns=1000",
     "fault_ns=300000000",
 )
 """Many requests arrive during each sync. A checkpoint is read in the burst that commits it, and is soon on disk."""

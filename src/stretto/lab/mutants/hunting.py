@@ -144,7 +144,9 @@ def _shown(report: dict[str, Any], directory: Path) -> tuple[str, str, list[str]
 async def _run(words: Sequence[str], package: Path, limit: float) -> tuple[int | None, bytes, str]:
     """Run a module, with the package in this directory. Returns its exit status (None if ended at `limit` seconds) and its output."""
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", *words),
+        sys.executable,
+        "-m",
+        *words,
         env=os.environ | {"PYTHONPATH": str(package)},
         cwd=package,
         stdout=PIPE,

@@ -12,9 +12,19 @@ _LEADER_LOG = "stretto.replication.leader.log_replication"
 _PLAIN = ("--protocol", "multipaxos")
 
 _BUSY_LEADERS_CHANGE = (
-    *("limits.pipeline=1", "limits.client_sessions=1", "limits.operations_per_request=8", "think_ns=0", "queries=0"),
-    *("links.between_replicas_ns=500000", "timeouts.retransmit_ms=2", "timeouts.client_retransmit_ms=3", "timeouts.sync_interval_ms=1.5"),
-    *("timeouts.leader_timeout_ms=5", "timeouts.view_change_timeout_ms=5", "fault_ns=300000000", "settle_ns=1000000000"),
+    "limits.pipeline=1",
+    "limits.client_sessions=1",
+    "limits.operations_per_request=8",
+    "think_ns=0",
+    "queries=0",
+    "links.between_replicas_ns=500000",
+    "timeouts.retransmit_ms=2",
+    "timeouts.client_retransmit_ms=3",
+    "timeouts.sync_interval_ms=1.5",
+    "timeouts.leader_timeout_ms=5",
+    "timeouts.view_change_timeout_ms=5",
+    "fault_ns=300000000",
+    "settle_ns=1000000000",
 )
 """The pipeline is always full, and leaders change so often that one leads again."""
 

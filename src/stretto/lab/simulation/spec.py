@@ -31,8 +31,21 @@ WrongClock: TypeAlias = Literal[
 ]
 
 _SINGLE = (
-    *("order", "clock_error_ns", "clock_drift_ppm", "wrong_clock", "wrong_from_ns", "wrong_for_ns"),
-    *("keys", "think_ns", "queries", "dead", "slow_ns", "fault_ns", "settle_ns", "identity_files", "cloud"),
+    "order",
+    "clock_error_ns",
+    "clock_drift_ppm",
+    "wrong_clock",
+    "wrong_from_ns",
+    "wrong_for_ns",
+    "keys",
+    "think_ns",
+    "queries",
+    "dead",
+    "slow_ns",
+    "fault_ns",
+    "settle_ns",
+    "identity_files",
+    "cloud",
 )
 _TABLES = ("timeouts", "limits", "links", "fabric", "costs", "client_costs", "sequencer_costs", "disk")
 

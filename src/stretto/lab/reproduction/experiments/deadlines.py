@@ -55,8 +55,15 @@ _CLOCK_FAULTS: dict[str, dict[str, object]] = {
 """The node whose clock is wrong, and how it is wrong."""
 
 _QUICK_FAULTS = (
-    *(_RIGHT, "leader ahead, later", "leader behind, from the beginning", "follower ahead, from the beginning", "follower behind, later"),
-    *("client ahead, later", "client behind, from the beginning", "leader ahead, for 0.3 s", "all drift by up to 20 ppm"),
+    _RIGHT,
+    "leader ahead, later",
+    "leader behind, from the beginning",
+    "follower ahead, from the beginning",
+    "follower behind, later",
+    "client ahead, later",
+    "client behind, from the beginning",
+    "leader ahead, for 0.3 s",
+    "all drift by up to 20 ppm",
 )
 _ORDERS: tuple[Order, ...] = ("arrival", "deadline")
 
