@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from stretto.cli.main import run
+from stretto.core.errors import ConfigurationError
 from stretto.lab.cli import sweep
 from stretto.lab.mutants import sweeping
 from stretto.lab.mutants.generated import changes, changes_in, codes
@@ -121,7 +122,7 @@ def test_a_sweep_reports_stale_settled_entries_without_failing(monkeypatch: pyte
     made = [*changes_in("stretto.replication.counter", SOURCE), *changes_in("stretto.protocols.counter", SOURCE)]
     stale = ("stretto.replication.counter", "Counter.removed", "a < b", "a <= b", 0)
     monkeypatch.setattr(sweep, "changes", lambda: made)
-    monkeypatch.setattr(sweep, "settled", lambda: [Settled(key, "Harmless.") for key in (made[0].key, made[-1].key, stale)])
+    monkeypatch.setattr(sweep, "settled", lambda tests: [Settled(key, "Harmless.") for key in (made[0].key, made[-1].key, stale)])
     monkeypatch.setattr(sweep, "_try_all", lambda *_: False)
     assert run(["mutants", "--sweep", "--package", "replication", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["stale"] == [list(stale)]
@@ -129,10 +130,15 @@ def test_a_sweep_reports_stale_settled_entries_without_failing(monkeypatch: pyte
     assert "Counter.removed: stale entry" in capsys.readouterr().out
 
 
-def test_settled_entries_are_unique_and_have_reasons() -> None:
-    harmless = list(settled())
-    assert len({one.key for one in harmless}) == len(harmless)
-    assert all(one.why.endswith(".") for one in harmless)
+def test_a_settled_entry_needs_a_reason(tmp_path: Path) -> None:
+    file = tmp_path / "lab" / "mutants" / "settled" / "replication.counter.txt"
+    file.parent.mkdir(parents=True)
+    change = "Counter.add #2\n- a < b\n+ a <= b\n"
+    file.write_text(change + "They differ.\n")
+    assert list(settled(tmp_path)) == [Settled(("stretto.replication.counter", "Counter.add", "a < b", "a <= b", 1), "They differ.")]
+    file.write_text(change)
+    with pytest.raises(ConfigurationError, match="its reason"):
+        list(settled(tmp_path))
 
 
 ENTIRE_TEST = """

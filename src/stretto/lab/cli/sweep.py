@@ -57,7 +57,7 @@ class SweepReport(msgspec.Struct, frozen=True):
     left: int
     survivors: list[Verdict]
     stale: list[Key]
-    """Entries of `stretto.lab.mutants.settled` that match no mutant of any package, because the code has changed."""
+    """Entries of `tests/lab/mutants/settled` that match no mutant of any package, because the code has changed."""
 
 
 class Record:
@@ -102,13 +102,14 @@ def run_sweep(packages: Sequence[str], seconds: float, seed: int, jobs: int, tes
     made = [change for change in everything if any(f"{change.module}.".startswith(f"{PACKAGE.name}.{name}.") for name in packages)]
     if not made:
         raise ConfigurationError(f"none of {', '.join(packages)} has mutants", key="package")
-    harmless = {one.key for one in settled()}
+    tests = tests or PACKAGE.parents[1] / "tests"
+    harmless = {one.key for one in settled(tests)}
     open_ones = {change.key: change for change in made if change.key not in harmless}
     record = Record(file)
     wanted = [change for key, change in open_ones.items() if key not in record.verdicts or not record.verdicts[key].killed]
     Random(seed).shuffle(wanted)
     began = monotonic()
-    interrupted = _try_all(everything, wanted, record, jobs, began + seconds, PACKAGE.parents[1] / "tests" if tests is None else tests)
+    interrupted = _try_all(everything, wanted, record, jobs, began + seconds, tests)
     verdicts = [verdict for key, verdict in record.verdicts.items() if key in open_ones]
     survivors = sorted((verdict for verdict in verdicts if not verdict.killed), key=lambda verdict: (verdict.file, verdict.line))
     killed, left = len(verdicts) - len(survivors), len(open_ones) - len(verdicts)
@@ -173,7 +174,7 @@ def _print(report: SweepReport) -> None:
         echo(f"{verdict.file}:{verdict.line} in {verdict.function}: {_why(verdict)}")
         _print_change(verdict.old, verdict.new)
     for module, function, old, new, _ in report.stale:
-        echo(f"{module} in {function}: stale entry in lab/mutants/settled; update or delete it")
+        echo(f"{module} in {function}: stale entry in tests/lab/mutants/settled; update or delete it")
         _print_change(old, new)
     facts = [
         ("made", f"{report.made:,}"),

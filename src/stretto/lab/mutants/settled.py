@@ -1,6 +1,6 @@
 """Generated mutants that no test can find, or need find: each with the reason why it cannot matter.
 
-There is a text file for each mutated module. A paragraph of it is about one function:
+`tests/lab/mutants/settled` has a text file for each mutated module. A paragraph of it is about one function:
 
     SessionClient._end_late_calls #2
     - key < 0
@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from stretto.core.errors import ConfigurationError
 from stretto.lab.mutants.generated import Key
 
 
@@ -27,14 +28,14 @@ class Settled(NamedTuple):
     why: str
 
 
-def settled() -> Iterator[Settled]:
-    """All of them. Raises ValueError if a file is not written as it should be."""
-    for file in sorted(Path(__file__).parent.glob("*.txt")):
+def settled(tests: Path) -> Iterator[Settled]:
+    """The entries kept with the test suite in `tests`. Raises ConfigurationError if one is malformed."""
+    for file in sorted((tests / "lab" / "mutants" / "settled").glob("*.txt")):
         for paragraph in file.read_text(encoding="utf-8").strip().split("\n\n"):
-            yield from _in_paragraph(f"stretto.{file.stem}", paragraph)
+            yield from _in_paragraph(file, paragraph)
 
 
-def _in_paragraph(module: str, paragraph: str) -> Iterator[Settled]:
+def _in_paragraph(file: Path, paragraph: str) -> Iterator[Settled]:
     heading, *lines = paragraph.split("\n")
     function, _, number = heading.partition(" #")
     changes: list[tuple[list[str], list[str]]] = []
@@ -43,9 +44,9 @@ def _in_paragraph(module: str, paragraph: str) -> Iterator[Settled]:
         if sign == "-" and (not changes or changes[-1][1]):
             changes.append(([], []))
         if not changes:
-            raise ValueError(f"{module}: {function}: '+' without '-' before it")
+            raise ConfigurationError(f"{function}: '+' without '-' before it", file=file)
         changes[-1][sign == "+"].append(text)
     if not changes or not lines:
-        raise ValueError(f"{module}: {function}: a change and its reason are needed")
+        raise ConfigurationError(f"{function}: a change and its reason are needed", file=file)
     for old, new in changes:
-        yield Settled((module, function, "\n".join(old), "\n".join(new), int(number or 1) - 1), " ".join(lines))
+        yield Settled((f"stretto.{file.stem}", function, "\n".join(old), "\n".join(new), int(number or 1) - 1), " ".join(lines))
