@@ -24,17 +24,11 @@ MODULES = {
     "stretto.batteries.records_model": "stretto.lab.models.records_model",
     "stretto.batteries.records_workload": "stretto.lab.models.records_model",
     "stretto.batteries.watching": "stretto.batteries.watches",
-    "stretto.client.late": "stretto.client.stale_reads",
-    "stretto.replication.client": "stretto.replication.clients.session_client",
-    "stretto.replication.leader_log": "stretto.replication.leader.log_replication",
-    "stretto.replication.merging": "stretto.replication.views.merge",
-    "stretto.replication.state": "stretto.replication.rsm.state",
-    "stretto.runtime.local_cluster": "stretto.runtime.local.cluster",
-    "stretto.runtime.metrics": "stretto.runtime.admin.metrics",
-    "stretto.runtime.replica": "stretto.runtime.server.replica",
-    "stretto.services.combining": "stretto.services.combine",
     "stretto.bench": "stretto.lab.bench",
     "stretto.calibration": "stretto.lab.calibration",
+    "stretto.client.late": "stretto.client.stale_reads",
+    "stretto.core.http": "stretto.core.config_http",
+    "stretto.core.relations": "stretto.core.config_rules",
     "stretto.core.service": "stretto.services.service",
     "stretto.core.undo": "stretto.services.containers",
     "stretto.demo": "stretto.lab.demo",
@@ -47,8 +41,19 @@ MODULES = {
     "stretto.network.experiment": "stretto.lab.packets.experiment",
     "stretto.network.measures": "stretto.lab.packets.measures",
     "stretto.network.model": "stretto.lab.packets",
+    "stretto.redis.own_commands": "stretto.redis.gateway.handlers.general",
+    "stretto.replication.client": "stretto.replication.clients.session_client",
+    "stretto.replication.leader_log": "stretto.replication.leader.log_replication",
+    "stretto.replication.log": "stretto.replication.rsm.log",
+    "stretto.replication.merging": "stretto.replication.views.merge",
+    "stretto.replication.state": "stretto.replication.rsm.state",
     "stretto.reproduction": "stretto.lab.reproduction",
     "stretto.runtime.cluster": "stretto",
+    "stretto.runtime.exposition": "stretto.runtime.admin.prometheus",
+    "stretto.runtime.local_cluster": "stretto.runtime.local.cluster",
+    "stretto.runtime.metrics": "stretto.runtime.admin.metrics",
+    "stretto.runtime.replica": "stretto.runtime.server.replica",
+    "stretto.services.combining": "stretto.services.combine",
     "stretto.simulation": "stretto.lab.simulation",
     "stretto.testbed": "stretto.lab.testbed",
     "stretto.torture": "stretto.lab.torture",
@@ -115,7 +120,7 @@ def with_former_keys(reported: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def names_of(service: str) -> Iterator[str]:
-    """The names by which configurations may know a service, the given one first."""
+    """The names of a module or of a service (`module:Class`), the given one first."""
     yield service
     module, colon, name = service.partition(":")
     for old, new in MODULES.items():

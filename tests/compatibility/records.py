@@ -10,9 +10,16 @@ import json
 import msgspec
 
 from stretto import catalog
-from stretto.replication.rsm.checkpoint import Cut, Piece
-from stretto.runtime.datadir import epoch_file, identity_file
 from stretto.storage import backup, format
+
+try:
+    from stretto.replication.rsm.checkpoint import Cut, Piece
+    from stretto.runtime.datadir import epoch_file, identity_file
+except ModuleNotFoundError:  # releases up to 4cfde485
+    from stretto.replication.checkpoint import Cut, Piece
+
+    from stretto.runtime import epochs as epoch_file
+    from stretto.runtime import identity as identity_file
 
 VERSIONS = {"data on disk": format.VERSION, "backups": int(backup.MAGIC.split()[-1])}
 

@@ -44,7 +44,7 @@ def _chosen(_context: click.Context, _parameter: click.Parameter, names: Sequenc
     multiple=True,
     default=PARTS,
     show_default=True,
-    help="With --sweep: whose code is mutated: a package, or a module of one, such as replication.log. May be given several times.",
+    help="With --sweep: whose code is mutated: a package, or a module of one, such as replication.rsm.log. May be given several times.",
 )
 @click.option(
     "--seconds", type=NumberRange(min=0, min_open=True), default=600.0, show_default=True, help="With --sweep: how long to try mutants."
