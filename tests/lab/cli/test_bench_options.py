@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from itertools import combinations
 from pathlib import Path
 
@@ -69,3 +70,12 @@ def test_which_options_go_together(tmp_path, monkeypatch):
 def test_every_option_is_there():
     command = stretto.get_command(None, "bench")
     assert {option.opts[0].removeprefix("--") for option in command.params} == OPTIONS.keys()
+
+
+def test_the_help_describes_each_option_once_under_its_measurement(capsys):
+    stretto.main(["bench", "--help"], prog_name="stretto", standalone_mode=False)
+    sections = re.findall(r"^(\w.*):\n((?: .*\n)+)", capsys.readouterr().out, re.MULTILINE)
+    described = {title: re.findall(r"^  --([\w-]+)", body.partition("Also:")[0], re.MULTILINE) for title, body in sections}
+    assert sorted(name for names in described.values() for name in names if name != "help") == sorted(OPTIONS)
+    assert described["Large states"] == ["items", "value-bytes", "plot"]
+    assert "Also: --profile, --against, --pairs\n" in dict(sections)["Throughput of many calls"]

@@ -34,6 +34,7 @@ def _show(found: dict[str, Any]) -> None:
 
 
 BATTERIES = Measurement(
+    title="Locks and queues",
     what="locks and queues",
     how="with --workload which",
     asked_by=("workload",),

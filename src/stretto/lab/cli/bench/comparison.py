@@ -79,6 +79,7 @@ def _texts(figure: dict[str, float | None]) -> dict[str, str | None]:
 
 
 COMPARISON = Measurement(
+    title="Paired comparison",
     what="a comparison",
     how="what is compared with --against, --keys or --against-order",
     asked_by=("against", "with_keys", "other_order"),

@@ -33,6 +33,7 @@ def _show(found: dict[str, Any]) -> None:
 
 
 DIVERGENCE = Measurement(
+    title="Divergence detection",
     what="a load under which a replica's state differs",
     how="with --differ that one shall",
     asked_by=("differ",),

@@ -53,6 +53,7 @@ def _texts(figure: dict[str, float | None], digits: int) -> dict[str, str]:
 
 
 MANY_CALLS = Measurement(
+    title="Throughput of many calls",
     what="the loads of --many-calls",
     how="--many-calls",
     asked_by=("many_calls",),

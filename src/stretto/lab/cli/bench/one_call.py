@@ -45,6 +45,7 @@ def _show(found: dict[str, Any]) -> None:
 
 
 ONE_CALL = Measurement(
+    title="Latency of one call",
     what="one call at a time",
     how="--one-call",
     asked_by=("one_call",),

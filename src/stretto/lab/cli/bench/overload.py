@@ -130,6 +130,7 @@ def _result(part: dict[str, Any], key: str) -> str:
 
 
 OVERLOAD = Measurement(
+    title="Overload",
     what="a measurement of overload",
     how="--overload",
     asked_by=("overload",),

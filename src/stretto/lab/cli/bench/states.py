@@ -36,6 +36,7 @@ def _show(found: list[dict[str, Any]]) -> None:
 
 
 STATES = Measurement(
+    title="Large states",
     what="a measurement of large states",
     how="with --items how large",
     asked_by=("items",),

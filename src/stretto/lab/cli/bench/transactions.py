@@ -44,6 +44,7 @@ def _row(figures: dict[str, Any]) -> dict[str, Any]:
 
 
 TRANSACTIONS = Measurement(
+    title="Transactions",
     what="transactions",
     how="with --workload which",
     asked_by=("workload",),

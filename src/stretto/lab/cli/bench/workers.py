@@ -95,6 +95,7 @@ def _ratio(ratio: dict[str, Any] | None) -> str:
 
 
 WORKERS = Measurement(
+    title="Comparison with other systems",
     what="the writes of --workers",
     how="--workers",
     asked_by=("workers",),
