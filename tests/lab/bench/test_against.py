@@ -157,6 +157,7 @@ def test_what_is_no_checkout_is_refused(tmp_path: Path, monkeypatch: pytest.Monk
         source_of(tmp_path)
     package = checkout(tmp_path)
     assert source_of(tmp_path) == package.parent
+    assert source_of(HERE) == own_side().source
     (package / "runtime" / "_batch.so").unlink()
     monkeypatch.setattr("stretto.lab.bench.against.BATCHED", True)
     with pytest.raises(ConfigurationError, match="has no batched sockets"):

@@ -77,6 +77,7 @@ def test_the_samples_of_a_loop_in_python_are_in_the_interpreter(tmp_path):
         ("(/srv/stretto/.venv/bin/python3.11)", "interpreter"),
         ("(/srv/stretto/.venv/lib/python3.11/site-packages/msgspec/_core.cpython-311-x86_64-linux-gnu.so)", "msgspec"),
         ("(/srv/stretto/src/stretto/runtime/_wire.cpython-311-x86_64-linux-gnu.so)", "Stretto's C"),
+        ("(/srv/stretto/src/stretto/runtime/host/_io_loop.cpython-311-x86_64-linux-gnu.so)", "Stretto's C"),
         ("(/opt/python/lib/libcrypto.so.3)", "libcrypto"),
         ("(/opt/python/lib/libc.so.6)", "other"),
     ],

@@ -23,6 +23,7 @@ import msgspec
 from stretto.core.config import KEYS_VARIABLE, Order
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.lab.bench import turns
+from stretto.lab.bench.launcher import command_for
 from stretto.lab.bench.measure import Progress
 from stretto.lab.bench.plan import Plan
 from stretto.lab.support.children import interrupts_blocked
@@ -48,6 +49,9 @@ class Side(NamedTuple):
 Pair: TypeAlias = tuple[dict[str, float], dict[str, float]]
 """The figures of this tree and of the other, measured at about the same time."""
 
+_MMSG_EXTENSIONS = ("stretto/runtime/net/_mmsg*.so", "stretto/runtime/_batch*.so")
+"""The extension for batched sockets, in this checkout and in older ones."""
+
 _DOUBT = 0.05
 _END_SECONDS = 10.0
 _WARM_UP, _TURNS = 1, 5
@@ -61,10 +65,8 @@ def source_of(tree: Path) -> Path:
     source = tree / "src"
     if not (source / "stretto" / "__main__.py").is_file():
         raise ConfigurationError(f"{tree} is no checkout of stretto: it has no src/stretto/__main__.py", key="--against")
-    if BATCHED and not list((source / "stretto" / "runtime").glob("_batch*.so")):
-        reason = (
-            f"{tree} has no batched sockets, and this code has; build src/stretto/runtime/net/_mmsg.c there, or copy this code's _batch*.so"
-        )
+    if BATCHED and not any(file for pattern in _MMSG_EXTENSIONS for file in source.glob(pattern)):
+        reason = f"{tree} has no batched sockets, and this code has; build its C extensions with `make setup` there"
         raise ConfigurationError(reason, key="--against")
     return source.resolve()
 
@@ -160,16 +162,14 @@ def in_one_process(side: Side, plan: Plan, protocol: str, replicas: int | None, 
     usual = asdict(Plan())
     changed = {name: value for name, value in asdict(plan).items() if value != usual[name]}  # the other code may not know all options
     settings = msgspec.json.encode(changed).decode()
-    command = [
-        sys.executable,
-        "-P",
-        turns.__file__,
+    command = command_for(
+        turns,
         settings,
         protocol,
         "" if replicas is None else str(replicas),
         "parts" if by_part else "",
         side.order or "",
-    ]
+    )
     with _process(command, side) as process:
         assert process.stdin is not None
         assert process.stdout is not None

@@ -18,7 +18,7 @@ _SAMPLES_A_SECOND = 10_000
 _FILES = {
     "kernel": r"\[kernel",
     "msgspec": r"/msgspec/[^/]*$",
-    "Stretto's C": r"/stretto/\w+/_\w+\.cpython[^/]*$",
+    "Stretto's C": r"/stretto/(\w+/)+_\w+\.cpython[^/]*$",
     "libcrypto": r"/libcrypto[^/]*$",
     "interpreter": r"python[^/]*$",
 }

@@ -4,7 +4,7 @@ The nodes share one event loop and exchange real datagrams over the loopback int
 none waits for another process, and caches stay warm. So costs are lower than in a cluster of processes, and small changes show.
 
 `stretto bench --turns --against DIR` runs this file, as a program, on the code of another directory too. So it uses only what hardly
-changes.
+changes; `stretto.lab.bench.launcher` finds the modules that have moved.
 
     coordinator                 this program
          |------- "COUNT\n" ------->|  it makes that many calls
@@ -30,18 +30,13 @@ from stretto.catalog import protocol_for, service
 from stretto.core.config import ClusterConfig, Order, Timeouts
 from stretto.core.errors import StrettoError
 from stretto.core.protocol import BOOTSTRAP
+from stretto.lab.bench import plan as plans
+from stretto.lab.bench.run import own_config
 from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.mmsg import send_many
 from stretto.runtime.net.sockets import open_member_sockets
 from stretto.runtime.system.loop import DatagramLoop, Turn
-
-try:
-    from stretto.lab.bench import plan as plans
-    from stretto.lab.bench.run import own_config
-except ModuleNotFoundError:  # a tree in which the laboratory has no folder of its own yet
-    from stretto.bench import plan as plans  # type: ignore[import-not-found, no-redef]
-    from stretto.bench.run import own_config  # type: ignore[import-not-found, no-redef]
 
 OPERATIONS = 2_000
 """How many calls are made for one set of figures."""
@@ -212,10 +207,10 @@ class Turns:
 def _take_turns_in_python() -> None:
     """In C, the parts of a turn cannot be told apart. Older code has no turn in C."""
     with suppress(ImportError):
-        from stretto.runtime.host import bursts
-        from stretto.runtime.host import io_loop as wire
+        from stretto.runtime.host.bursts import Bursts
+        from stretto.runtime.host.io_loop import PlainWire
 
-        vars(bursts)["Wire"] = wire.PlainWire
+        vars(sys.modules[Bursts.__module__])["Wire"] = PlainWire
 
 
 def _patient(timeouts: Timeouts) -> Timeouts:

@@ -22,6 +22,7 @@ import msgspec
 from stretto.core.errors import StrettoError
 from stretto.lab.bench import caller
 from stretto.lab.bench.against import Side
+from stretto.lab.bench.launcher import command_for
 from stretto.lab.bench.sampling import sampled, shares
 from stretto.lab.support.children import interrupts_blocked
 
@@ -171,7 +172,7 @@ def running(command: Sequence[str | Path], environment: Mapping[str, str] | None
 def calling(stack: ExitStack, name: str, what: str, where: str, servers: Sequence[int], side: Side | None = None) -> Variant:
     """Start a caller with the arguments `what` and `where`, on the code of `side`. `stack` ends it."""
     environment = None if side is None else side.environment()
-    process = stack.enter_context(running([sys.executable, "-P", caller.__file__, what, where], environment))
+    process = stack.enter_context(running(command_for(caller, what, where), environment))
     wait_until_ready(name, process)
     return Variant(name, process, servers)
 
