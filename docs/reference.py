@@ -18,7 +18,8 @@ from stretto.core.config import ClusterConfig, Epoch, Limits, Member, Multicast,
 from stretto.core.config_http import Http
 from stretto.core.config_rules import RELATIONS
 from stretto.redis.commands.table import COMMANDS
-from stretto.redis.gateway.handlers.general import OWN
+from stretto.redis.gateway import handlers  # noqa: F401 (it fills the command table)
+from stretto.redis.gateway.command_table import OWN
 from stretto.runtime.admin.prometheus import METRICS
 
 MARKER = re.compile(r"^<!-- generated: ([\w-]+) -->$", re.MULTILINE)

@@ -13,7 +13,6 @@ from test_gateway_started_anew import Transport
 
 from stretto.core.config import ClusterConfig
 from stretto.redis.gateway.backlog import INITIAL_WINDOW, Backlog
-from stretto.redis.gateway.connection import Client
 from stretto.redis.gateway.server import Gateway
 from stretto.redis.gateway.users import with_password
 
@@ -74,12 +73,12 @@ def test_the_queued_write_of_a_client_that_leaves_is_sent_at_once_or_never(backl
         now_s, sent = 0, []
         host = SimpleNamespace(call=lambda operation, done, reads: sent.append(operation))
         gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
-        gateway.write_backlog = Backlog(lambda: now_s)
-        assert all(gateway.write_backlog.try_acquire() for _ in range(INITIAL_WINDOW))
+        gateway.backend.write_backlog = Backlog(lambda: now_s)
+        assert all(gateway.backend.write_backlog.try_acquire() for _ in range(INITIAL_WINDOW))
         monkeypatch.setattr("stretto.redis.gateway.connection.monotonic", lambda: now_s)
-        gateway.write_backlog.add(-1, Mock())
+        gateway.backend.write_backlog.add(-1, Mock())
         now_s += backlog_s
-        writer, reader = Client(gateway), Client(gateway)
+        writer, reader = gateway.new_client(), gateway.new_client()
         for client, command in ((writer, b"SET key 1\r\n"), (reader, b"GET key\r\n")):
             client.connection_made(Mock(get_extra_info=Transport().get_extra_info))
             client.data_received(command)
@@ -88,7 +87,7 @@ def test_the_queued_write_of_a_client_that_leaves_is_sent_at_once_or_never(backl
         now_s += waited_s
         writer.eof_received()
         await asyncio.sleep(0)
-        assert writer.number not in gateway.write_backlog
+        assert writer.number not in gateway.backend.write_backlog
         assert (b"SET" in sent[-1]) == is_sent
 
     asyncio.run(scenario())
@@ -97,12 +96,12 @@ def test_the_queued_write_of_a_client_that_leaves_is_sent_at_once_or_never(backl
 def test_a_half_closed_client_in_the_backlog_outlasts_the_slow_write_of_another(monkeypatch):
     async def scenario():
         now_s, sent = 1, []
-        for module in ("connection", "unanswered"):
-            monkeypatch.setattr(f"stretto.redis.{module}.monotonic", lambda: now_s)
+        for module in ("connection", "write_fence"):
+            monkeypatch.setattr(f"stretto.redis.gateway.{module}.monotonic", lambda: now_s)
         host = SimpleNamespace(call=lambda operation, done, reads: sent.append(operation))
         gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
-        assert all(gateway.write_backlog.try_acquire() for _ in range(INITIAL_WINDOW - 1))
-        first, second = Client(gateway), Client(gateway)
+        assert all(gateway.backend.write_backlog.try_acquire() for _ in range(INITIAL_WINDOW - 1))
+        first, second = gateway.new_client(), gateway.new_client()
         for client, command in ((first, b"SET first 1\r\n"), (second, b"SET second 1\r\n")):
             client.connection_made(Mock(get_extra_info=Transport().get_extra_info))
             client.data_received(command)

@@ -14,7 +14,6 @@ from stretto.redis.gateway.blocked import Waiter, Waiting
 from stretto.redis.gateway.event_feed import Events
 from stretto.redis.gateway.liveness import Liveness
 from stretto.redis.gateway.pause import Pause
-from stretto.redis.gateway.server import Gateway
 from stretto.redis.gateway.write_fence import Unanswered
 from stretto.redis.store import Answer, News
 
@@ -27,10 +26,10 @@ class NoFeed:
 
 
 class Cluster:
-    """Keeps the calls of a gateway until the test answers them."""
+    """A backend that keeps its calls until the test answers them."""
 
     def __init__(self) -> None:
-        self.waiting = Waiting()
+        self.waiting = Waiting(self)
         self.unanswered = Unanswered()
         self.liveness = Liveness(lambda size: complete(self.liveness, size), 1_000, 4)
         self.pause = Pause(lambda: None)
@@ -39,6 +38,9 @@ class Cluster:
 
     def call(self, call: Sequence[Any], done: Callable[[Any], None]) -> None:
         self.calls.append((call[0], done))
+
+    def add_turn(self, turn: Sequence[Any], done: Callable[[Any], None]) -> None:
+        self.call(("run", *turn), done)
 
     def answer(self, method: str, result: Any) -> None:
         """Answer the oldest call of this method."""
@@ -64,10 +66,10 @@ def news(event: int) -> News:
 
 
 def blocked(cluster: Cluster, timeout: bytes = b"0") -> Any:
-    client = SimpleNamespace(gateway=cluster, database=0, protocol=2, has_gone=False, answers=[])
+    client = SimpleNamespace(database=0, protocol=2, has_gone=False, answers=[])
     client.unblock = client.answers.append
     client.note_sent = client.note_answered = client.read_on = lambda: None
-    client.waiter = Waiter(client, [b"BLPOP", b"q", timeout])  # type: ignore[arg-type]
+    client.waiter = Waiter(cluster, cluster.waiting, client, [b"BLPOP", b"q", timeout])  # type: ignore[arg-type]
     client.waiter.try_now()
     return client
 
@@ -119,9 +121,7 @@ def test_a_client_that_large_answers_have_passed_over_is_served_before_anyone_el
         clients = [blocked(cluster) for _ in range(3)]
         for _ in clients:
             cluster.answer("attempt", vain(5))
-        together = SimpleNamespace(add=lambda turn, done: cluster.call(("run",), done))
-        gateway: Any = SimpleNamespace(waiting=cluster.waiting, _together={"run": together})
-        Gateway._bring(gateway, (0, 2, [[b"RPUSH", b"q", b"a", b"b"]]), pushed.append)
+        cluster.waiting.call(("run", 0, 2, [[b"RPUSH", b"q", b"a", b"b"]]), pushed.append)
         for answer in (Answer(1, 0, 6, b":2"), Answer(1, 0, 6, b"a"), Answer(0, 0, 6, b"")):
             cluster.answer("run", answer)
         cluster.answer("news", news(6))

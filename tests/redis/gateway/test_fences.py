@@ -10,7 +10,6 @@ from oracle import Connection
 from test_gateway_started_anew import Transport
 
 from stretto.core.config import ClusterConfig
-from stretto.redis.gateway.connection import Client
 from stretto.redis.gateway.server import Gateway
 from stretto.redis.gateway.users import with_password
 from waiting import wait_for
@@ -54,12 +53,12 @@ def test_a_write_that_waits_behind_one_fence_is_awaited_at_the_next():
         calls = []
         host = SimpleNamespace(call=lambda operation, done, reads: calls.append(reads))
         gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
-        gateway.unanswered.add()
+        gateway.backend.unanswered.add()
         for commands in (b"SET key 1\r\n", b"CLIENT PAUSE 60000 WRITE\r\nGET key\r\n"):
-            client = Client(gateway)
+            client = gateway.new_client()
             client.connection_made(Transport())
             client.data_received(commands)
-        gateway.unanswered.remove()
+        gateway.backend.unanswered.remove()
         await asyncio.sleep(0)
         return calls
 
@@ -72,7 +71,7 @@ def test_a_transaction_does_not_leave_before_an_earlier_write():
         host = SimpleNamespace(call=lambda operation, done, reads: calls.append(b"old" in operation))
         gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
         for commands in (b"SET key old\r\n", b"MULTI\r\nSET key new\r\nEXEC\r\n"):
-            client = Client(gateway)
+            client = gateway.new_client()
             client.connection_made(Transport())
             client.data_received(commands)
         await asyncio.sleep(0)

@@ -26,7 +26,7 @@ from stretto.core.config import Limits, Timeouts
 from stretto.core.errors import ConfigurationError
 from stretto.redis.gateway.blocked import RETRY_SECONDS
 from stretto.redis.gateway.connection import UNPARSED_BYTES
-from stretto.redis.gateway.server import MOST_CLIENTS
+from stretto.redis.gateway.registry import MOST_CLIENTS
 from stretto.redis.gateway.users import read_users
 
 pytestmark = pytest.mark.xdist_group("redis gateway")
@@ -479,14 +479,25 @@ def test_users_have_roles(tmp_path: Path) -> None:
         refused = ("-", b"NOAUTH Authentication required.")
         wrong = ("-", b"WRONGPASS invalid username-password pair or user is disabled.")
         for line, reply in [
-            *(("GET a", refused), ("AUTH of-bob", wrong), ("AUTH bob of-ann", wrong), ("AUTH bob of-bob", ("+", b"OK"))),
-            *(("ACL WHOAMI", ("$", b"bob")), ("GET a", ("$", b"1")), ("SELECT 0", ("+", b"OK")), ("EVAL_RO return 0", ("$", b"1"))),
+            ("GET a", refused),
+            ("AUTH of-bob", wrong),
+            ("AUTH bob of-ann", wrong),
+            ("AUTH bob of-bob", ("+", b"OK")),
+            ("ACL WHOAMI", ("$", b"bob")),
+            ("GET a", ("$", b"1")),
+            ("SELECT 0", ("+", b"OK")),
+            ("EVAL_RO return 0", ("$", b"1")),
             *(
                 (name, None)
                 for name in ("SET a 2", "DEL a", "EVAL return 0", "PUBLISH a b", "CLIENT KILL ID 1", "FLUSHALL", "FUNCTION FLUSH")
             ),
-            *(("MULTI", ("+", b"OK")), ("SET a 2", None), ("EXEC", ("-", b"EXECABORT Transaction discarded because of previous errors."))),
-            *(("BLPOP a 0", None), ("GET a", ("$", b"1")), ("RESET", ("+", b"RESET")), ("GET a", refused)),
+            ("MULTI", ("+", b"OK")),
+            ("SET a 2", None),
+            ("EXEC", ("-", b"EXECABORT Transaction discarded because of previous errors.")),
+            ("BLPOP a 0", None),
+            ("GET a", ("$", b"1")),
+            ("RESET", ("+", b"RESET")),
+            ("GET a", refused),
         ]:
             command = line.encode().split()
             if command[0] == b"EVAL_RO":

@@ -10,7 +10,6 @@ from typing import Any, cast
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterReset
 from stretto.core.state_machine import encode
-from stretto.redis.gateway.connection import Client
 from stretto.redis.gateway.server import Gateway
 from stretto.redis.gateway.users import with_password
 from stretto.redis.store import Answer, News
@@ -44,7 +43,7 @@ def test_all_connections_end_with_the_state_of_the_cluster() -> None:
         calls: list[Callable[[Any], None]] = []
         host = SimpleNamespace(call=lambda operation, done, reads: calls.append(done))
         gateway = Gateway(cast(Any, host), cast(Any, None), ClusterConfig(()), with_password(None))
-        clients = [(Client(gateway), Transport()) for _ in range(2)]
+        clients = [(gateway.new_client(), Transport()) for _ in range(2)]
         for client, transport in clients:
             client.connection_made(cast(Any, transport))
         clients[0][0].data_received(b"GET key\r\n")
@@ -61,14 +60,14 @@ def test_a_publish_that_waited_for_the_former_cluster_keeps_no_message_from_new_
         calls = []
         host = SimpleNamespace(call=lambda operation, done, reads: calls.append(done))
         gateway = Gateway(host, None, ClusterConfig(()), with_password(None))
-        gateway.events._subscribe = lambda *_: None
+        gateway.backend.events._subscribe = lambda *_: None
 
         async def settle():
             for _ in range(5):
                 await asyncio.sleep(0)
 
         async def connect(commands, *answers):
-            client, transport = Client(gateway), Transport()
+            client, transport = gateway.new_client(), Transport()
             client.connection_made(transport)
             client.data_received(commands)
             for answer in answers:
@@ -78,12 +77,12 @@ def test_a_publish_that_waited_for_the_former_cluster_keeps_no_message_from_new_
             return transport
 
         await connect(b"SUBSCRIBE news\r\n", 98, News(98, False, False, [], []))
-        gateway.clients[1].data_received(b"PING\r\n")
+        gateway.shared.registry.clients[1].data_received(b"PING\r\n")
         await connect(b"PUBLISH news old\r\n", [Answer(1, 0, 99, b":0\r\n")])
         calls.pop()(ClusterReset("the cluster was started anew"))
         await settle()
         reader = await connect(b"SUBSCRIBE news\r\n", 0, News(0, False, False, [], []))
-        gateway.events.note(1)
+        gateway.backend.events.note(1)
         calls.pop()(encode(News(1, False, False, [], [(1, b"news", b"fresh")])))
         await settle()
         return reader.written

@@ -9,7 +9,7 @@ import pytest
 from gateways import config_of, serving
 from oracle import Connection, running_server
 
-import stretto.redis.gateway.handlers.general  # noqa: F401 (it fills the tables of commands)
+import stretto.redis.gateway.handlers  # noqa: F401 (it fills the tables of commands)
 from stretto.redis.gateway.users import READER, User
 
 COMMANDS = (

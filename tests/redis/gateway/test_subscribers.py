@@ -12,7 +12,6 @@ from test_gateway_started_anew import Transport
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import StrettoError
-from stretto.redis.gateway.connection import Client
 from stretto.redis.gateway.server import Gateway
 from stretto.redis.gateway.users import with_password
 from stretto.redis.store import RedisStore
@@ -55,12 +54,13 @@ class Shuffling(Gateway):
         self.calls, self.store, self.random = [], newest(RedisStore), Random(seed)
         host = SimpleNamespace(call=lambda operation, done, reads: self.calls.append((operation, done)))
         super().__init__(host, None, ClusterConfig(()), with_password(None))
+        self.backend.events._subscribe = self._subscribe
 
     def _subscribe(self, *_):
         raise OSError("too many open files")
 
     def connect(self, *chunks):
-        client = Client(self)
+        client = self.new_client()
         client.connection_made(Transport())
         for chunk in chunks:
             client.data_received(chunk + b"\r\n")
@@ -103,7 +103,7 @@ def test_a_read_waits_for_a_subscription_however_that_ends(end):
         else:
             gateway.calls.pop()[1](StrettoError("no answer"))
         await gateway.settle()
-        assert (reader._transport.written, bool(gateway.subscriptions)) == (b":0\r\n", False)
+        assert (reader._transport.written, bool(gateway.shared.subscriptions)) == (b":0\r\n", False)
 
     asyncio.run(scenario())
 

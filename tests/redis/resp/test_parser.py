@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from stretto.redis.resp import parser as protocol
 from stretto.redis.resp.parser import FastReader, Parser, TooLarge, split_words
 
 LARGEST = 10_000
@@ -109,7 +108,7 @@ def test_words_as_redis_cli_writes_them() -> None:
 
 
 def test_without_hiredis_nothing_is_read_fast(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(protocol, "Reader", None)
+    monkeypatch.setattr("stretto.redis.resp.parser.Reader", None)
     assert FastReader().read(wire(b"PING")) is None
 
 

@@ -18,7 +18,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 from hiredis import Reader, ReplyError
@@ -26,12 +26,11 @@ from hiredis import Reader, ReplyError
 from stretto.core.errors import StrettoError
 from stretto.redis.commands.descriptions import awaited_keys, consumer_group, named_keys, timeout_of
 from stretto.redis.commands.table import find
+from stretto.redis.gateway.backend import Backend
+from stretto.redis.gateway.coalescer import Done
 from stretto.redis.resp.parser import Command
 from stretto.redis.resp.replies import NO_LIST, CommandError, encode
 from stretto.redis.store import Answer, Turn
-
-if TYPE_CHECKING:
-    from stretto.redis.gateway.connection import Client
 
 RETRY_SECONDS = 10.0
 """The time after which a client is tried again in any case, in seconds: replicas forget keys that nobody has asked for of late."""
@@ -47,13 +46,42 @@ _ATTEMPT_BYTES: Final = 32
 _KINDS: Final = ("list", "sorted-set", "stream")
 _LOOKING: Final = {"list": (b"LLEN",), "sorted-set": (b"ZCARD",), "stream": (b"XINFO", b"GROUPS")}
 _NOTHING: Final = frozenset(encode(reply, protocol) for reply in (None, NO_LIST) for protocol in (2, 3))
+_encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Answer).decode
+
+
+class BlockedClient(Protocol):
+    """The part of a connection that a blocking command uses."""
+
+    database: int
+    protocol: int
+    waiter: Waiter | None
+
+    @property
+    def has_gone(self) -> bool:
+        """Whether the peer has closed the connection."""
+
+    def note_sent(self) -> None:
+        """An attempt is outstanding."""
+
+    def note_answered(self) -> None:
+        """The attempt has its reply."""
+
+    def read_on(self) -> None:
+        """Resume reading, so that a disconnect is noticed."""
+
+    def unblock(self, outcome: bytes | StrettoError) -> None:
+        """Reply to the blocking command, and take the next one."""
+
+    def drop(self, why: str) -> None:
+        """Abort the connection."""
 
 
 class Waiting:
     """The clients of a gateway that wait, by what they wait for."""
 
-    def __init__(self) -> None:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
         self._places: dict[Place, dict[Queue, dict[Waiter, None]]] = {}
         self.count = 0
         self._looking = 0  # questions of `look` without an answer
@@ -81,8 +109,8 @@ class Waiting:
             for queue in tuple(self._places.get(place, {})):
                 self.try_first(place, queue)
 
-    def look(self, call: Callable[[Sequence[Any], Callable[[bytes | StrettoError], None]], None]) -> None:
-        """Read whether there is something of which no event has told. `call`: calls the store."""
+    def look(self) -> None:
+        """Read whether there is something of which no event has told."""
         if self._looking:
             return
         for place, queues in self._places.items():
@@ -95,7 +123,7 @@ class Waiting:
                 else:
                     continue
                 self._looking += 1
-                call(("read", database, 2, [command]), partial(self._on_look, place, queue))
+                self._backend.call(("read", database, 2, [command]), partial(self._on_look, place, queue))
 
     def _on_look(self, place: Place, queue: Queue, outcome: bytes | StrettoError) -> None:
         self._looking -= 1
@@ -103,6 +131,40 @@ class Waiting:
         if waiters and isinstance(outcome, bytes) and not next(iter(waiters)).is_trying:  # else the next might overtake the first
             for waiter in list(islice(waiters, _served(queue, _decode(outcome).reply))):
                 waiter.try_now(woken_at=place)
+
+    def call(self, call: Sequence[Any], done: Done) -> None:
+        """Like `Backend.call`, but the clients that this call may unblock are served right behind it, before any later command."""
+        if call[0] == "run" and (waiters := self.next_for(call[1], call[3][-1])):
+            size = len(_encode(call)) + sum(waiter.size for waiter in waiters)
+            self._backend.liveness.when_alive(size, partial(self._bring, call[1:], done))
+        else:
+            self._backend.call(call, done)
+
+    def _bring(self, turn: Sequence[Any], done: Done) -> None:
+        """Send a turn, and those of the clients that wait for it. `done` is called when all of them have had theirs."""
+        database, _, commands = turn
+        waiters = dict.fromkeys(self.next_for(database, commands[-1]))
+        outcomes: list[bytes | StrettoError] = []
+
+        def end() -> None:
+            """Those for whom there was nothing must wait again before the client's next command is taken."""
+            if outcomes and not waiters:
+                asyncio.get_running_loop().call_soon(done, outcomes[0])
+
+        def on_own(outcome: bytes | StrettoError) -> None:
+            outcomes.append(outcome)
+            end()
+
+        def on_turn(waiter: Waiter, outcome: bytes | StrettoError) -> None:
+            if waiter.was_passed_over(outcome):
+                return self._backend.add_turn(waiter.turn(), partial(on_turn, waiter))
+            waiter.on_turn(outcome)
+            del waiters[waiter]
+            return end()
+
+        self._backend.add_turn(turn, on_own)
+        for waiter in tuple(waiters):
+            self._backend.add_turn(waiter.turn(), partial(on_turn, waiter))
 
     def next_for(self, database: int, command: Command) -> list[Waiter]:
         """The waiting clients that are served first if this command brings an element: at most one for each element."""
@@ -154,11 +216,13 @@ class Waiter:
     `put_off`: the places at which its queue is to be tried after its turn; None if no turn is under way.
     """
 
-    def __init__(self, client: Client, command: Command) -> None:
+    def __init__(self, backend: Backend, waiting: Waiting, client: BlockedClient, command: Command) -> None:
         self.places: tuple[Place, ...] = ()
         self.queue: Queue = None
         self.is_trying = False
         self.put_off: list[Place] | None = None
+        self._backend = backend
+        self._waiting = waiting
         self._client = client
         self.command = command
         self._moves = command[0].upper() in (b"BLMOVE", b"BRPOPLPUSH")
@@ -182,8 +246,7 @@ class Waiter:
         """Let the replicas execute the command, if there is something for it. `woken_at`: where an element has come."""
         if not self.is_trying:
             self.is_trying = True
-            gateway = self._client.gateway
-            gateway.unanswered.when_known(partial(gateway.liveness.when_alive, self.size, partial(self._try, woken_at)))
+            self._backend.unanswered.when_known(partial(self._backend.liveness.when_alive, self.size, partial(self._try, woken_at)))
 
     def resume(self) -> None:
         """Make the first or the last attempt, if a pause has held it back. `Waiting.look` makes up for the others."""
@@ -194,15 +257,15 @@ class Waiter:
         client = self._client
         if client.has_gone:
             client.drop("it has gone while it waited")
-            client.gateway.waiting.wake(self.places)  # it may have been woken in place of another
-        elif client.gateway.pause.holds(self.command):
+            self._waiting.wake(self.places)  # it may have been woken in place of another
+        elif self._backend.pause.holds(self.command):
             self.is_trying = False
             if self._last is not None and not self._is_overdue:
                 self.end(self._last)
         else:
             client.note_sent()
             call = ("attempt", client.database, client.protocol, self.command, bool(self.places))
-            client.gateway.call(call, partial(self._on_attempt, woken_at))
+            self._backend.call(call, partial(self._on_attempt, woken_at))
 
     def _on_attempt(self, woken_at: Place | None, outcome: bytes | StrettoError) -> None:
         self._on_outcome(_decode(outcome) if isinstance(outcome, bytes) else outcome, woken_at)
@@ -224,7 +287,7 @@ class Waiter:
         places, self.put_off = self.put_off or [], None
         self._on_outcome(self._as_attempt(_decode(outcome)) if isinstance(outcome, bytes) else outcome)
         for place in dict.fromkeys(places):
-            self._client.gateway.waiting.try_first(place, self.queue)
+            self._waiting.try_first(place, self.queue)
 
     def _as_attempt(self, answer: Answer) -> Answer:
         """The answer to a turn as that to an attempt. One that says that there is nothing, or nothing of the right type, is no end.
@@ -251,7 +314,7 @@ class Waiter:
             self.end(answer)
             self._pass_on(answer, woken_at)
             return
-        events = client.gateway.events
+        events = self._backend.events
         if answer.executed or self._last is not None:
             self.end(answer.reply if answer.executed or self._last is None else self._last)
             self._pass_on(answer, woken_at)
@@ -267,13 +330,12 @@ class Waiter:
 
     def _pass_on(self, answer: Answer | StrettoError, woken_at: Place | None) -> None:
         """This one waits no more. Try the next ones, where no event may tell them that something is left."""
-        waiting = self._client.gateway.waiting
         if isinstance(self.queue, bytes):  # what a consumer takes is no event
             for place in self.places:
                 if place[-1]:  # it was also at the same place for the end of the stream
-                    waiting.try_first(place, self.queue)
+                    self._waiting.try_first(place, self.queue)
         elif woken_at is not None and (len(self.places) > 1 or not isinstance(answer, Answer) or answer.reply[:1] == b"-"):
-            waiting.try_first(woken_at, self.queue)
+            self._waiting.try_first(woken_at, self.queue)
 
     def _begin(self, event: int) -> None:
         """Wait: there was nothing up to this event."""
@@ -284,9 +346,9 @@ class Waiter:
         kinds = (entry.group,) if group is None else (entry.group, "")
         keys = awaited_keys(entry, self.command)
         self.places = tuple(dict.fromkeys((self._client.database, key, kind) for key in keys for kind in kinds))
-        self._client.gateway.waiting.add(self)
+        self._waiting.add(self)
         self._client.read_on()  # the end of its connection comes behind all that it has sent
-        self._client.gateway.events.follow(event)
+        self._backend.events.follow(event)
         self._again = asyncio.get_running_loop().call_later(RETRY_SECONDS, self._try_again)
         seconds = timeout_of(entry, self.command)
         if seconds:
@@ -324,6 +386,6 @@ class Waiter:
             if timer is not None:
                 timer.cancel()
         if self.places:
-            self._client.gateway.waiting.remove(self)
+            self._waiting.remove(self)
         for tell in self._watchers:
             asyncio.get_running_loop().call_soon(tell, outcome)

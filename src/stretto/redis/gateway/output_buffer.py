@@ -29,8 +29,18 @@ class Outlet(asyncio.Protocol):
     """
 
     __slots__ = (
-        *("_close_unread", "_is_closing", "_is_unread", "_skips", "_transport", "_written"),
-        *("address", "collect", "held", "is_muted", "local_address", "protocol"),
+        "_close_unread",
+        "_is_closing",
+        "_is_unread",
+        "_skips",
+        "_transport",
+        "_written",
+        "address",
+        "collect",
+        "held",
+        "is_muted",
+        "local_address",
+        "protocol",
     )
 
     def __init__(self) -> None:

@@ -3,27 +3,43 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from typing import Any, Protocol
 
 from stretto.redis.commands.arguments import matcher
-from stretto.redis.resp.replies import SHARD
+from stretto.redis.resp.replies import SHARD, Reply
 from stretto.redis.store import News
-
-if TYPE_CHECKING:
-    from stretto.redis.gateway.connection import Client
 
 _MOST_COUNTS = 10_000
 """The number of delivered messages whose receivers stay counted, for a PUBLISH whose answer they have overtaken."""
+
+
+class Subscriber(Protocol):
+    """The part of a connection that its subscriptions use."""
+
+    subscriptions: int
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has no outstanding or queued command."""
+
+    def confirm(self, messages: Iterable[Iterable[Reply]]) -> None:
+        """Reply to a command that subscribes or unsubscribes."""
+
+    def push(self, message: Iterable[Reply]) -> None:
+        """Deliver a published message."""
+
+    def drop(self, why: str) -> None:
+        """Abort the connection."""
 
 
 class Subscriptions:
     """Subscribers by the channels and patterns that they have subscribed to, each with the last event before that."""
 
     def __init__(self) -> None:
-        self.channels: dict[bytes, dict[Client, int]] = {}
-        self.patterns: dict[bytes, dict[Client, int]] = {}
-        self.shards: dict[bytes, dict[Client, int]] = {}
+        self.channels: dict[bytes, dict[Subscriber, int]] = {}
+        self.patterns: dict[bytes, dict[Subscriber, int]] = {}
+        self.shards: dict[bytes, dict[Subscriber, int]] = {}
         self._tables = {b"": self.channels, b"p": self.patterns, b"s": self.shards}
         self._counts: OrderedDict[int, int] = OrderedDict()  # by event: how many got its message
         self._sealed = 0
@@ -31,7 +47,7 @@ class Subscriptions:
     def __bool__(self) -> bool:
         return any(self._tables.values())
 
-    def add(self, client: Client, names: Iterable[bytes], event: int, kind: bytes = b"") -> None:
+    def add(self, client: Subscriber, names: Iterable[bytes], event: int, kind: bytes = b"") -> None:
         """Subscribe to channels, or with `kind` b"p" to patterns, with b"s" to channels of shards, and tell the client so."""
         table, told = self._tables[kind], []
         for name in names:
@@ -42,7 +58,7 @@ class Subscriptions:
             told.append([kind + b"subscribe", name, self._count(client, kind)])
         client.confirm(told)
 
-    def remove(self, client: Client, names: Iterable[bytes], kind: bytes = b"") -> None:
+    def remove(self, client: Subscriber, names: Iterable[bytes], kind: bytes = b"") -> None:
         """Unsubscribe from these names, or from all if there are none, and tell the client so."""
         table, told = self._tables[kind], []
         chosen = list(names) or [name for name, there in table.items() if client in there]
@@ -51,18 +67,18 @@ class Subscriptions:
             told.append([kind + b"unsubscribe", name, self._count(client, kind)])
         client.confirm(told or [[kind + b"unsubscribe", None, self._count(client, kind)]])
 
-    def leave(self, client: Client) -> None:
+    def leave(self, client: Subscriber) -> None:
         """This client wants nothing any more."""
         for table in self._tables.values():
             for name in [name for name, there in table.items() if client in there]:
                 self._drop(client, table, name)
 
-    def _count(self, client: Client, kind: bytes) -> int:
+    def _count(self, client: Subscriber, kind: bytes) -> int:
         """How many subscriptions an answer tells of: those to shards are counted by themselves."""
         ours = sum(client in there for there in self.shards.values())
         return ours if kind == b"s" else client.subscriptions - ours
 
-    def _drop(self, client: Client, table: dict[bytes, dict[Client, int]], name: bytes) -> None:
+    def _drop(self, client: Subscriber, table: dict[bytes, dict[Subscriber, int]], name: bytes) -> None:
         there = table.get(name, {})
         if there.pop(client, None) is not None:
             client.subscriptions -= 1
@@ -85,12 +101,12 @@ class Subscriptions:
         clients = [client for client, since, _ in self._receivers(channel) if since < event]
         return len(clients), all(client.is_idle for client in clients)
 
-    def _receivers(self, channel: bytes) -> list[tuple[Client, int, list[Any]]]:
+    def _receivers(self, channel: bytes) -> list[tuple[Subscriber, int, list[Any]]]:
         """The receivers of a channel's messages: the client, the last event before it subscribed, and what comes before the message."""
         if channel.startswith(SHARD):
             channel = channel.removeprefix(SHARD)
             return [(client, event, [b"smessage", channel]) for client, event in self.shards.get(channel, {}).items()]
-        found: list[tuple[Client, int, list[Any]]] = [
+        found: list[tuple[Subscriber, int, list[Any]]] = [
             (client, event, [b"message", channel]) for client, event in self.channels.get(channel, {}).items()
         ]
         for pattern, there in self.patterns.items():
@@ -98,11 +114,11 @@ class Subscriptions:
                 found += [(client, event, [b"pmessage", pattern, channel]) for client, event in there.items()]
         return found
 
-    def tell(self, news: News, miss: Callable[[Client], None]) -> None:
-        """Hand out messages. `miss` is called with each client that has missed some."""
+    def tell(self, news: News) -> None:
+        """Deliver messages. If some are missing, disconnect all subscribers."""
         if news.has_gap:
             for client in {client for table in self._tables.values() for there in table.values() for client in there}:
-                miss(client)
+                client.drop("it has missed messages: this gateway did not hear of them in time")
         for number, channel, message in news.messages:
             for client, event, beginning in self._receivers(channel):
                 if number > event:

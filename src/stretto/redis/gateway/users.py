@@ -1,29 +1,38 @@
-"""Who may use a gateway, and for what. Users have the roles that clients of a cluster have."""
+"""A gateway's users, their permissions, and the ACL LOG. Users have the same roles as the clients of a cluster."""
 
 from __future__ import annotations
 
 import hmac
 import logging
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from time import time_ns
+from typing import Any, Final, NamedTuple
 
 from stretto.core.errors import ConfigurationError
 from stretto.core.text_files import read_text
 from stretto.redis.commands.table import COMMANDS
 from stretto.redis.gateway.command_table import OWN
 from stretto.redis.resp.parser import Command
+from stretto.redis.resp.replies import Reply
 from stretto.runtime.system.file_reload import Renewed
 
 DEFAULT: Final = b"default"
 """The user of clients that name none."""
 READER, WRITER = ROLES = ("reader", "writer")
 
+_MAX_REFUSALS: Final = 128
 _NOT_FOR_READERS: Final = frozenset(("write", "admin"))
 _CHANGING_OTHERS: Final = (
-    *([b"PUBLISH"], [b"SPUBLISH"], [b"ACL", b"LOG", b"RESET"]),
-    *([b"CLIENT", subcommand] for subcommand in (b"KILL", b"UNBLOCK", b"PAUSE", b"UNPAUSE")),
+    [b"PUBLISH"],
+    [b"SPUBLISH"],
+    [b"ACL", b"LOG", b"RESET"],
+    [b"CLIENT", b"KILL"],
+    [b"CLIENT", b"UNBLOCK"],
+    [b"CLIENT", b"PAUSE"],
+    [b"CLIENT", b"UNPAUSE"],
 )
 """How commands begin that change something for others, though their flags do not say so."""
 
@@ -113,3 +122,45 @@ def read_users(file: Path) -> Users:
     if not users:
         raise ConfigurationError("names no user", file=file)
     return Users(users.values())
+
+
+class Refusals:
+    """The latest refusals, for ACL LOG. Equal ones within a minute are one."""
+
+    def __init__(self) -> None:
+        self._kept: deque[dict[bytes, Any]] = deque(maxlen=_MAX_REFUSALS)
+        self._count = 0
+
+    def add(self, reason: bytes, about: bytes, user: bytes, client: bytes) -> None:
+        """A client was refused a command, or its password was wrong. `client`: its line in CLIENT LIST."""
+        now_ms = time_ns() // 1_000_000
+        for entry in self._kept:
+            same = (entry[b"reason"], entry[b"object"], entry[b"username"]) == (reason, about, user)
+            if same and now_ms - entry[b"timestamp-last-updated"] < 60_000:
+                entry[b"count"] += 1
+                entry[b"timestamp-last-updated"] = now_ms
+                return
+        self._kept.appendleft(
+            {
+                b"count": 1,
+                b"reason": reason,
+                b"context": b"toplevel",
+                b"object": about,
+                b"username": user,
+                b"age-seconds": 0.0,
+                b"client-info": client,
+                b"entry-id": self._count,
+                b"timestamp-created": now_ms,
+                b"timestamp-last-updated": now_ms,
+            }
+        )
+        self._count += 1
+
+    def latest(self, count: int) -> Reply:
+        """The latest ones, as ACL LOG shows them."""
+        now_ms = time_ns() // 1_000_000
+        return [entry | {b"age-seconds": (now_ms - entry[b"timestamp-created"]) / 1_000} for entry in list(self._kept)[: max(count, 0)]]
+
+    def clear(self) -> None:
+        """Forget them."""
+        self._kept.clear()

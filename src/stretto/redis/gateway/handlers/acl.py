@@ -7,17 +7,15 @@ restored backup must not bring back a revoked password.
 from __future__ import annotations
 
 import secrets
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from stretto.redis.commands.arguments import fail, integer
 from stretto.redis.commands.descriptions import categories_of
 from stretto.redis.commands.table import COMMANDS, MANY, Subcommands, call_subcommand
 from stretto.redis.gateway.command_table import OWN, own
+from stretto.redis.gateway.connection import Client
+from stretto.redis.gateway.users import User
 from stretto.redis.resp.replies import OK, CommandError, Reply, shown
-
-if TYPE_CHECKING:
-    from stretto.redis.gateway.connection import Client
-    from stretto.redis.gateway.users import User
 
 _RULES = {"writer": "~* &* +@all", "reader": "~* &* -@all +@read +@connection +@pubsub -publish -spublish"}
 """The roles in the language of ACL."""
@@ -34,14 +32,14 @@ def _flags(user: User) -> list[str]:
 
 
 def _list(client: Client) -> Reply:
-    users = client.gateway.users.by_name
+    users = client.shared.users.by_name
     return [
         f"user {shown(name)} {' '.join(_flags(users[name]))} sanitize-payload {_RULES[users[name].role]}".encode() for name in sorted(users)
     ]
 
 
 def _get(client: Client, name: bytes) -> Reply:
-    user = client.gateway.users.by_name.get(name)
+    user = client.shared.users.by_name.get(name)
     if user is None:
         return None
     rules = _RULES[user.role].split(" ", 2)
@@ -75,7 +73,7 @@ def _generate(client: Client, bits: bytes = b"256") -> Reply:
 
 
 def _try(client: Client, name: bytes, *command: bytes) -> Reply:
-    user = client.gateway.users.by_name.get(name)
+    user = client.shared.users.by_name.get(name)
     if user is None:
         fail(f"ERR User '{shown(name)}' not found")
     if command[0].upper() not in COMMANDS and command[0].upper() not in OWN:
@@ -89,9 +87,9 @@ def _try(client: Client, name: bytes, *command: bytes) -> Reply:
 
 def _log(client: Client, argument: bytes = b"10") -> Reply:
     if argument.upper() == b"RESET":
-        client.gateway.refusals.clear()
+        client.shared.refusals.clear()
         return OK
-    return client.gateway.refusals.latest(integer(argument))
+    return client.shared.refusals.latest(integer(argument))
 
 
 def _unchangeable(client: Client, *_: bytes) -> Reply:
@@ -100,7 +98,7 @@ def _unchangeable(client: Client, *_: bytes) -> Reply:
 
 _ACL: Subcommands = {
     b"WHOAMI": (lambda client: None if client.user is None else client.user.name, 0, 0),
-    b"USERS": (lambda client: sorted(client.gateway.users.by_name), 0, 0),
+    b"USERS": (lambda client: sorted(client.shared.users.by_name), 0, 0),
     b"LIST": (_list, 0, 0),
     b"GETUSER": (_get, 1, 1),
     b"CAT": (_categories, 0, 1),

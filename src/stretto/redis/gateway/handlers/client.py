@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from stretto.redis.commands.arguments import fail, integer, natural
 from stretto.redis.commands.table import MANY, Subcommands, SyntaxFailure, call_subcommand
 from stretto.redis.gateway.command_table import LATER, checked_name, own
+from stretto.redis.gateway.connection import Client
 from stretto.redis.gateway.tracking import Tracking
 from stretto.redis.resp.replies import NO_LIST, OK, Distinct, Failure, Reply, Text, encode, shown
-
-if TYPE_CHECKING:
-    from stretto.redis.gateway.connection import Client
 
 
 @own("CLIENT subcommand [argument ...]", "connection", "noscript", keys=None)
@@ -34,7 +31,7 @@ def _set_info(client: Client, attribute: bytes, value: bytes) -> Reply:
 
 
 def _list_clients(client: Client, *arguments: bytes) -> Reply:
-    clients = client.gateway.clients
+    clients = client.shared.registry.clients
     if arguments[:1] and arguments[0].upper() == b"ID":
         numbers = [integer(text, "ERR Invalid client ID") for text in arguments[1:]]
         return Text(b"".join(clients[number].line() for number in numbers if number in clients))
@@ -52,7 +49,7 @@ def _client_type(text: bytes) -> bytes:
 
 def _kill_clients(client: Client, *arguments: bytes) -> Reply:
     """Close connections: that of an address, which must exist, or all that some filters describe."""
-    clients = list(client.gateway.clients.values())
+    clients = list(client.shared.registry.clients.values())
     if len(arguments) == 1:
         found = [each for each in clients if each.address.encode() == arguments[0]]
         if not found:
@@ -67,7 +64,7 @@ def _kill_clients(client: Client, *arguments: bytes) -> Reply:
             filters[b"TYPE"] = _client_type(filters[b"TYPE"])
         if b"ID" in filters and natural(filters[b"ID"], _BAD_ID) == 0:
             fail(_BAD_ID)
-        if filters.get(b"USER", b"") not in {b"", *client.gateway.users.by_name}:
+        if filters.get(b"USER", b"") not in {b"", *client.shared.users.by_name}:
             fail(f"ERR No such user '{shown(filters[b'USER'])}'")
         keeps_self = filters.pop(b"SKIPME", b"yes").lower() == b"yes"
         found = [
@@ -116,7 +113,7 @@ def _unblock(client: Client, number: bytes, mode: bytes = b"TIMEOUT") -> Reply:
     """End the waiting of a client, as if its time were over, or with an error. The answer is 0 if an element was on its way to it."""
     if mode.upper() not in (b"TIMEOUT", b"ERROR"):
         fail("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    other = client.gateway.clients.get(integer(number))
+    other = client.shared.registry.clients.get(integer(number))
     if other is None or other.waiter is None:
         return 0
     reply = encode(Failure(b"UNBLOCKED client unblocked via CLIENT UNBLOCK") if mode.upper() == b"ERROR" else NO_LIST, other.protocol)
@@ -130,14 +127,14 @@ def _pause(client: Client, timeout: bytes, mode: bytes = b"ALL") -> Reply:
     if mode.upper() not in (b"ALL", b"WRITE"):
         fail("ERR CLIENT PAUSE mode must be WRITE or ALL")
     milliseconds = natural(timeout, "ERR timeout is not an integer or out of range")
-    client.gateway.pause.begin(milliseconds / 1_000, only_writes=mode.upper() == b"WRITE")
-    for other in client.gateway.clients.values():
+    client.backend.pause.begin(milliseconds / 1_000, only_writes=mode.upper() == b"WRITE")
+    for other in client.shared.registry.clients.values():
         other.fence()
     return OK
 
 
 def _resume(client: Client) -> Reply:
-    client.gateway.pause.end()
+    client.backend.pause.end()
     return OK
 
 
@@ -145,7 +142,7 @@ def _track(client: Client, mode: bytes, *options: bytes) -> Reply:
     if mode.upper() not in (b"ON", b"OFF"):
         raise SyntaxFailure
     tracking = Tracking.read(options) if mode.upper() == b"ON" else None
-    if tracking is not None and tracking.redirect and tracking.redirect not in client.gateway.clients:
+    if tracking is not None and tracking.redirect and tracking.redirect not in client.shared.registry.clients:
         fail("ERR The client ID you want redirect to does not exist")
     client.tracking = tracking
     return OK
@@ -194,5 +191,5 @@ _CLIENT: Subcommands = {
 @own("MONITOR", "server", "admin", "noscript", "loading", "stale", keys=None)
 def monitor(client: Client) -> Reply:
     """Shows each command that comes through this gateway, until the connection ends."""
-    client.gateway.monitors.add(client)
+    client.shared.registry.monitors.add(client)
     return OK

@@ -8,13 +8,12 @@ import resource
 import time
 from collections.abc import Sequence
 from importlib.metadata import version
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from stretto.core.config import ClusterConfig
 from stretto.redis.data.keyspace import DATABASES, LONGEST_STRING
+from stretto.redis.gateway.connection import Shared
 from stretto.runtime.host.node_metrics import resident_bytes
-
-if TYPE_CHECKING:
-    from stretto.redis.gateway.server import Gateway
 
 REDIS_VERSION: Final = "7.2.0"
 """The Redis whose commands these are."""
@@ -23,15 +22,10 @@ STRETTO_VERSION: Final = version("stretto")
 """The release that this process runs. The installed one may change meanwhile."""
 
 
-def unix_time() -> int:
-    """Seconds since 1970, by the clock of the gateway's machine."""
-    return int(time.time())
-
-
-def text(gateway: Gateway, sizes: Sequence[tuple[int, int]], wanted: Sequence[str]) -> bytes:
+def info_text(shared: Shared, config: ClusterConfig, sizes: Sequence[tuple[int, int]], wanted: Sequence[str]) -> bytes:
     """The lines of INFO. `sizes`: keys and expiring keys of each database; `wanted`: names of sections, none for all."""
-    memory = gateway.memory or resident_bytes()  # the replicas may not have told theirs yet
-    uptime = int(time.monotonic() - gateway.began)
+    memory = shared.memory.bytes or resident_bytes()  # the replicas may not have told theirs yet
+    uptime = int(time.monotonic() - shared.identity.began)
     usage = resource.getrusage(resource.RUSAGE_SELF)
     sections: dict[str, dict[str, Any]] = {
         "Server": {
@@ -41,22 +35,22 @@ def text(gateway: Gateway, sizes: Sequence[tuple[int, int]], wanted: Sequence[st
             "os": f"{platform.system()} {platform.release()} {platform.machine()}",
             "arch_bits": 64,
             "process_id": os.getpid(),
-            "run_id": gateway.run_id,
-            "tcp_port": gateway.port,
+            "run_id": shared.identity.run_id,
+            "tcp_port": shared.identity.port,
             "server_time_usec": time.time_ns() // 1_000,
             "uptime_in_seconds": uptime,
             "uptime_in_days": uptime // 86_400,
         },
         "Clients": {
-            "connected_clients": len(gateway.clients),
-            "maxclients": gateway.most_clients,
-            "blocked_clients": gateway.waiting.count,
+            "connected_clients": len(shared.registry.clients),
+            "maxclients": shared.registry.most_clients,
+            "blocked_clients": shared.waiting.count,
         },
         "Memory": {
             "used_memory": memory,
             "used_memory_human": f"{memory / 2**20:.2f}M",
             "used_memory_rss": memory,
-            "used_memory_peak": max(gateway.most_memory, memory),
+            "used_memory_peak": max(shared.memory.peak_bytes, memory),
             "used_memory_gateway": resident_bytes(),
             "maxmemory": 0,
             "maxmemory_human": "0B",
@@ -66,16 +60,16 @@ def text(gateway: Gateway, sizes: Sequence[tuple[int, int]], wanted: Sequence[st
             "loading": 0,
             "rdb_changes_since_last_save": 0,
             "rdb_bgsave_in_progress": 0,
-            "rdb_last_save_time": unix_time(),
+            "rdb_last_save_time": int(time.time()),
             "rdb_last_bgsave_status": "ok",
-            "aof_enabled": int(gateway.config.durability == "disk"),
+            "aof_enabled": int(config.durability == "disk"),
         },
         "Stats": {
-            "total_connections_received": gateway.connections,
-            "total_commands_processed": gateway.commands,
-            "rejected_connections": gateway.rejected,
-            "pubsub_channels": len(gateway.subscriptions.channels),
-            "pubsub_patterns": len(gateway.subscriptions.patterns),
+            "total_connections_received": shared.registry.connections,
+            "total_commands_processed": shared.registry.commands,
+            "rejected_connections": shared.registry.rejected,
+            "pubsub_channels": len(shared.subscriptions.channels),
+            "pubsub_patterns": len(shared.subscriptions.patterns),
         },
         "Replication": {"role": "master", "connected_slaves": 0},
         "CPU": {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"},
@@ -92,21 +86,21 @@ def text(gateway: Gateway, sizes: Sequence[tuple[int, int]], wanted: Sequence[st
     return "\r\n".join(parts).encode()
 
 
-def settings(gateway: Gateway) -> dict[bytes, bytes]:
+def current_settings(shared: Shared, config: ClusterConfig) -> dict[bytes, bytes]:
     """The settings of Redis that programs ask for, as they are here."""
     values = {
-        "appendonly": "yes" if gateway.config.durability == "disk" else "no",
+        "appendonly": "yes" if config.durability == "disk" else "no",
         "appendfsync": "always",
-        "bind": gateway.address,
+        "bind": shared.identity.address,
         "databases": DATABASES,
-        "maxclients": gateway.most_clients,
+        "maxclients": shared.registry.most_clients,
         "maxmemory": 0,
         "maxmemory-policy": "noeviction",
         "notify-keyspace-events": "",
-        "port": gateway.port,
+        "port": shared.identity.port,
         "proto-max-bulk-len": LONGEST_STRING,
         "save": "",
         "timeout": 0,
-        **{name.decode(): value for name, value in gateway.changeable.items()},
+        **{name.decode(): value for name, value in shared.slow_log.settings.items()},
     }
     return {name.encode(): str(value).encode() for name, value in values.items()}

@@ -3,26 +3,24 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from stretto.redis.commands.arguments import matcher
 from stretto.redis.commands.table import MANY, Subcommands, call_subcommand
 from stretto.redis.gateway.command_table import LATER, own
+from stretto.redis.gateway.connection import Client
 from stretto.redis.resp.replies import SHARD, Reply, encode
 from stretto.redis.store import Answer
-
-if TYPE_CHECKING:
-    from stretto.redis.gateway.connection import Client
 
 _decode_number: Final = msgspec.msgpack.Decoder(int).decode
 
 
 def _publish(client: Client, name: bytes, channel: bytes, message: bytes, prefix: bytes = b"") -> Reply:
     def answer(done: Answer) -> None:
-        client.gateway.subscriptions.seal(done.last_event)
-        count_receivers = partial(client.gateway.subscriptions.count_receivers, prefix + channel, done.last_event)
+        client.shared.subscriptions.seal(done.last_event)
+        count_receivers = partial(client.shared.subscriptions.count_receivers, prefix + channel, done.last_event)
         count, is_final = count_receivers()
         if done.reply.startswith(b"-"):  # the cluster has an older version, which does not know the command
             client.write(done.reply)
@@ -30,8 +28,8 @@ def _publish(client: Client, name: bytes, channel: bytes, message: bytes, prefix
             client.send(count)
         else:
             client.block()
-            client.gateway.events.catch_up(lambda: client.unblock(encode(count_receivers()[0], client.protocol)))
-        client.gateway.events.note(done.last_event)
+            client.backend.events.catch_up(lambda: client.unblock(encode(count_receivers()[0], client.protocol)))
+        client.backend.events.note(done.last_event)
 
     client.execute((name, channel, message), answer)
     return LATER
@@ -51,10 +49,10 @@ def spublish(client: Client, channel: bytes, message: bytes) -> Reply:
 
 def _subscribe(client: Client, names: tuple[bytes, ...], kind: bytes) -> Reply:
     """Whatever is published after the answer will come. The client has caught up, but not with its transaction's messages."""
-    events = client.gateway.events
+    events = client.backend.events
 
     def begin(event: int) -> None:
-        client.gateway.subscriptions.add(client, names, max(event, events.last or 0), kind)
+        client.shared.subscriptions.add(client, names, max(event, events.last or 0), kind)
         events.follow(event)
 
     if client.collect is not None:
@@ -81,14 +79,14 @@ def psubscribe(client: Client, pattern: bytes, *patterns: bytes) -> Reply:
 @own("UNSUBSCRIBE [channel [channel ...]]", "pubsub", "pubsub", "noscript", "loading", "stale", keys=None)
 def unsubscribe(client: Client, *channels: bytes) -> Reply:
     """Ends subscriptions to channels, or to all of them."""
-    client.gateway.subscriptions.remove(client, channels)
+    client.shared.subscriptions.remove(client, channels)
     return LATER
 
 
 @own("PUNSUBSCRIBE [pattern [pattern ...]]", "pubsub", "pubsub", "noscript", "loading", "stale", keys=None)
 def punsubscribe(client: Client, *patterns: bytes) -> Reply:
     """Ends subscriptions to patterns, or to all of them."""
-    client.gateway.subscriptions.remove(client, patterns, b"p")
+    client.shared.subscriptions.remove(client, patterns, b"p")
     return LATER
 
 
@@ -101,7 +99,7 @@ def ssubscribe(client: Client, channel: bytes, *channels: bytes) -> Reply:
 @own("SUNSUBSCRIBE [shardchannel [shardchannel ...]]", "pubsub", "pubsub", "noscript", "loading", "stale", keys=None)
 def sunsubscribe(client: Client, *channels: bytes) -> Reply:
     """Ends subscriptions of SSUBSCRIBE, or all of them."""
-    client.gateway.subscriptions.remove(client, channels, b"s")
+    client.shared.subscriptions.remove(client, channels, b"s")
     return LATER
 
 
@@ -112,25 +110,25 @@ def pubsub(client: Client, subcommand: bytes, *arguments: bytes) -> Reply:
 
 
 def _channels(client: Client, pattern: bytes = b"*") -> Reply:
-    return [name for name in client.gateway.subscriptions.channels if matcher(pattern).fullmatch(name)]
+    return [name for name in client.shared.subscriptions.channels if matcher(pattern).fullmatch(name)]
 
 
 def _shards(client: Client, pattern: bytes = b"*") -> Reply:
-    return [name for name in client.gateway.subscriptions.shards if matcher(pattern).fullmatch(name)]
+    return [name for name in client.shared.subscriptions.shards if matcher(pattern).fullmatch(name)]
 
 
 def _counts(client: Client, *names: bytes) -> Reply:
-    return [part for name in names for part in (name, len(client.gateway.subscriptions.channels.get(name, ())))]
+    return [part for name in names for part in (name, len(client.shared.subscriptions.channels.get(name, ())))]
 
 
 def _counts_of_shards(client: Client, *names: bytes) -> Reply:
-    return [part for name in names for part in (name, len(client.gateway.subscriptions.shards.get(name, ())))]
+    return [part for name in names for part in (name, len(client.shared.subscriptions.shards.get(name, ())))]
 
 
 _PUBSUB: Subcommands = {
     b"CHANNELS": (_channels, 0, 1),
     b"NUMSUB": (_counts, 0, MANY),
-    b"NUMPAT": (lambda client: len(client.gateway.subscriptions.patterns), 0, 0),
+    b"NUMPAT": (lambda client: len(client.shared.subscriptions.patterns), 0, 0),
     b"SHARDCHANNELS": (_shards, 0, 1),
     b"SHARDNUMSUB": (_counts_of_shards, 0, MANY),
 }

@@ -1,0 +1,156 @@
+"""The gateway's link to the cluster: every call to the store and every event passes through it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence, Sized
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from stretto.client.event_client import EventClient, EventFeed, source_of
+from stretto.client.subscription import Event, Feed
+from stretto.core.config import ClusterConfig
+from stretto.core.errors import ClusterReset, StrettoError
+from stretto.core.protocol import ProtocolDefinition
+from stretto.redis.data.keyspace import MOST_EXPIRED
+from stretto.redis.gateway.backlog import Backlog
+from stretto.redis.gateway.coalescer import Done, Together
+from stretto.redis.gateway.event_feed import Events
+from stretto.redis.gateway.liveness import Liveness
+from stretto.redis.gateway.pause import Pause
+from stretto.redis.gateway.write_fence import Unanswered
+from stretto.redis.store import NEWS, QUERIES, News, RedisStore
+from stretto.runtime.host.client_host import ClientHost
+from stretto.services.service import ServiceCodec
+
+_CALL_BYTES = 64
+"""What a call has besides its commands."""
+_MIN_EARLY_TURNS = 24
+"""The fewest turns that are worth a request of their own before the loop iteration ends."""
+_SILENT_SECONDS = 5
+"""The time between two lines of the log, in seconds, that say that the cluster does not answer."""
+
+logger = logging.getLogger("stretto.redis")
+
+_FAILURE = b"\xc1"
+"""How a result begins that is none."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_codec = ServiceCodec(RedisStore)
+
+
+class Backend:
+    """Calls the cluster's `RedisStore`, and owns the queues and fences that hold calls back.
+
+    - `connections`: the open connections, whose number decides when a batch is sent early;
+    - `on_news`: receives the store's events, as long as `wants_news()`;
+    - `on_reset`: called when the cluster turns out to have been re-created;
+    - `on_unpause`: called when a CLIENT PAUSE has ended.
+    """
+
+    def __init__(
+        self,
+        host: ClientHost,
+        definition: ProtocolDefinition,
+        config: ClusterConfig,
+        *,
+        connections: Sized,
+        on_news: Callable[[News], None],
+        wants_news: Callable[[], bool],
+        on_reset: Callable[[], None],
+        on_unpause: Callable[[], None],
+    ) -> None:
+        self.largest_command = config.limits.max_request_bytes - _CALL_BYTES
+        self.unanswered = Unanswered()
+        self.read_backlog, self.write_backlog = Backlog(), Backlog()  # replicas with full disks still answer reads
+        self.liveness = Liveness(self._probe, self.largest_command, config.limits.client_sessions)
+        self.pause = Pause(on_unpause)
+        self.events = Events(self.call, on_news, wants_news, self._subscribe)
+        self._together = {method: Together(method, self._submit, self.largest_command) for method in ("run", "read")}
+        self._host = host
+        self._definition = definition
+        self._connections = connections
+        self._on_reset = on_reset
+        self._calls = 0  # outstanding
+        self._silent_seconds = 0  # for how long calls have been outstanding without any reply
+        self._unanswered_ticks = 0
+
+    @property
+    def config(self) -> ClusterConfig:
+        """The configuration, with the members that the cluster has now."""
+        return self._host.config
+
+    def call(self, call: Sequence[Any], done: Done) -> None:
+        """Call a method of the store: its name and arguments. `run` and `read` take one turn here."""
+        together = self._together.get(call[0])
+        if together is None:
+            if call[0] not in QUERIES:  # writes leave in order: an earlier one may be of the same program, which has given it up
+                self._together["run"].send()
+            return self._submit(call, done)
+        if together.count >= _MIN_EARLY_TURNS and 2 * together.count >= len(self._connections) and self._host.may_flush:
+            together.send()
+            self._host.flush()  # the replicas execute the commands of one half of the clients while this process reads the other's
+        return together.add(call[1:], done)
+
+    def add_turn(self, turn: Sequence[Any], done: Done) -> None:
+        """Append a turn to the next `run`. Unlike `call`, this sends no batch early, so adjacent turns share a request if they fit."""
+        self._together["run"].add(turn, done)
+
+    def _probe(self, size: int) -> None:
+        """Send an operation of at least `size` bytes, whose command fails."""
+        self._submit(("run", [(0, 2, [[b"SELECT", bytes(size)]])]), lambda _: None)
+
+    def _submit(self, call: Sequence[Any], done: Done) -> None:
+        reads = call[0] in QUERIES
+        self._calls += 1
+        operation = _encode(call)
+        if not reads:
+            self.liveness.expect(len(operation))
+        self._host.call(operation, partial(self._judge, reads, len(operation), done), reads=reads)
+
+    def _judge(self, reads: bool, size: int, done: Done, outcome: bytes | StrettoError) -> None:
+        """Pass an outcome on. What the replicas have refused to execute, as those of another version do, has no result."""
+        self._calls -= 1
+        self._silent_seconds = 0
+        if isinstance(outcome, bytes) and outcome[:1] == _FAILURE:
+            outcome = _codec.failure(outcome)
+        elif isinstance(outcome, ClusterReset):
+            self._begin_anew()
+        if not reads:  # replicas with full disks still answer queries
+            self.liveness.note(size)
+        done(outcome)
+
+    def _begin_anew(self) -> None:
+        """The cluster was re-created, so its events have new numbers."""
+        self.events.close()
+        self._on_reset()
+
+    def _subscribe(self, begun: Callable[[], None], take: Callable[[list[Event]], bool], fail: Callable[[StrettoError], None]) -> Feed:
+        def end(error: StrettoError) -> None:
+            if isinstance(error, ClusterReset):
+                self._begin_anew()
+            else:
+                fail(error)
+
+        source = source_of(self._definition, self._host, None)
+        return EventFeed((NEWS,), None, EventClient(asyncio.get_running_loop(), source), begun, take, end)
+
+    def tick(self) -> None:
+        """Call this once a second. It reports a silent cluster, and removes the expired keys that commands have left."""
+        self._silent_seconds += self._calls > 0
+        if self._silent_seconds and self._silent_seconds % _SILENT_SECONDS == 0:
+            logger.warning("the cluster has not answered for %d s; the commands of clients wait", self._silent_seconds)
+        if not self._unanswered_ticks:
+            self._send_tick()
+
+    def _send_tick(self) -> None:
+        self._unanswered_ticks += 1
+        self.call(("tick",), self._on_ticked)
+
+    def _on_ticked(self, result: bytes | StrettoError) -> None:
+        self._unanswered_ticks -= 1
+        if isinstance(result, bytes) and msgspec.msgpack.decode(result) == MOST_EXPIRED:
+            self._send_tick()

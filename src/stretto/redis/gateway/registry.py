@@ -1,0 +1,64 @@
+"""The open connections of a gateway: admission, counters and MONITOR."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from time import time
+from typing import Generic, TypeVar
+
+from stretto.redis.gateway.output_buffer import Outlet
+from stretto.redis.resp.parser import Command
+from stretto.redis.resp.replies import Status, quoted
+from stretto.runtime.net.listener import allow_connections, allowed_connections
+
+MOST_CLIENTS = 10_000
+_SECRET = (b"AUTH", b"HELLO", b"MONITOR")
+"""Commands that MONITOR does not show."""
+
+C = TypeVar("C", bound=Outlet)
+
+
+class Registry(Generic[C]):
+    """The connections, by client ID. `warn` is given a message whenever one is rejected."""
+
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self.clients: dict[int, C] = {}
+        self.monitors: set[C] = set()
+        self.most_clients = allow_connections(MOST_CLIENTS)
+        self.commands = self.connections = self.rejected = 0  # totals since CONFIG RESETSTAT
+        self._numbers = 0
+        self._warn = warn
+
+    def next_number(self) -> int:
+        """The number of a new client."""
+        self._numbers += 1
+        return self._numbers
+
+    def admit(self, number: int, client: C) -> bool:
+        """Take a new client, unless there are too many."""
+        self.connections += 1
+        self.most_clients = allowed_connections(MOST_CLIENTS)  # an operator may have changed the limit of files
+        if len(self.clients) >= self.most_clients:
+            self.rejected += 1
+            advice = "" if self.most_clients == MOST_CLIENTS else "; raise its limit of open files (ulimit -n)"
+            self._warn(f"refuses new clients, since it has {len(self.clients)}{advice}")
+            return False
+        self.clients[number] = client
+        return True
+
+    def leave(self, number: int) -> None:
+        """A client has gone."""
+        self.clients.pop(number, None)
+
+    def reset_counts(self) -> None:
+        """Count anew."""
+        self.commands = self.connections = self.rejected = 0
+
+    def show(self, database: int, address: str, commands: Sequence[Command]) -> None:
+        """Tell those who have sent MONITOR of these commands, but not of passwords."""
+        origin = f"{time():.6f} [{database} {address}]".encode()
+        for command in commands:
+            if command and command[0].upper() not in _SECRET:
+                line = Status(origin + b"".join(b' "%b"' % quoted(word) for word in command))
+                for monitor in list(self.monitors):
+                    monitor.tell(line)

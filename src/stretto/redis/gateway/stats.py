@@ -1,0 +1,71 @@
+"""The state behind INFO and SLOWLOG."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from secrets import token_hex
+from time import monotonic, time
+from typing import Any
+
+from stretto.core.config import ClusterConfig
+from stretto.runtime.admin.metrics import metrics_or_none
+
+_SLOW_MICROSECONDS = 10_000
+_MOST_SLOW = 128
+_SHOWN_WORDS, _SHOWN_BYTES = 32, 128
+
+
+class Identity:
+    """A gateway's run ID, its start time on the monotonic clock, and its address once it listens."""
+
+    def __init__(self) -> None:
+        self.began = monotonic()
+        self.run_id = token_hex(20)
+        self.address, self.port = "", 0
+
+
+class SlowLog:
+    """The latest slow calls."""
+
+    def __init__(self) -> None:
+        self.entries: deque[tuple[int, int, int, list[bytes], bytes, bytes]] = deque()
+        """Newest first, as SLOWLOG GET shows them."""
+        self.settings = {b"slowlog-log-slower-than": _SLOW_MICROSECONDS, b"slowlog-max-len": _MOST_SLOW}
+        """CONFIG SET may change these."""
+
+    def note(self, call: Sequence[Any], seconds: float, command_name: bytes, address: str, client_name: bytes) -> None:
+        """Record a call if it was slow. `command_name` is shown for a call that carries no commands."""
+        if 0 <= self.settings[b"slowlog-log-slower-than"] <= seconds * 1e6:
+            number = self.entries[0][0] + 1 if self.entries else 0
+            commands = call[-1] if call[0] in ("run", "read", "transact") else ()
+            shown = [word[:_SHOWN_BYTES] for word in (commands[0] if commands else (command_name,))[:_SHOWN_WORDS]]
+            self.entries.appendleft((number, int(time()), round(seconds * 1e6), shown, address.encode(), client_name))
+            while len(self.entries) > self.settings[b"slowlog-max-len"]:
+                self.entries.pop()
+
+
+class ReplicaMemory:
+    """The resident memory of the largest replica, and its peak since the gateway started. Both are 0 until a replica replies."""
+
+    def __init__(self) -> None:
+        self.bytes = self.peak_bytes = 0
+        self._measuring: asyncio.Future[int] | None = None
+
+    def measure(self, config: ClusterConfig) -> None:
+        """Ask the replicas how much memory they have, in a thread of its own, since some may not answer."""
+        if self._measuring is None or self._measuring.done():
+            self._measuring = asyncio.get_running_loop().run_in_executor(None, _replica_bytes, config)
+            self._measuring.add_done_callback(self._on_measured)
+
+    def _on_measured(self, measuring: asyncio.Future[int]) -> None:
+        if not measuring.cancelled() and measuring.exception() is None and measuring.result():
+            self.bytes = measuring.result()
+            self.peak_bytes = max(self.bytes, self.peak_bytes)
+
+
+def _replica_bytes(config: ClusterConfig) -> int:
+    """The memory of the replica that has the most; 0 if none answers."""
+    answers = [metrics_or_none(config, index) for index in range(config.n)]
+    return max((int(metrics["rss_bytes"]) for metrics in answers if metrics is not None), default=0)
