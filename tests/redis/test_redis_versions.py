@@ -2,6 +2,7 @@
 
 import json
 import zlib
+from dataclasses import asdict
 from pathlib import Path
 
 import msgspec
@@ -13,6 +14,7 @@ from stretto.redis.data.keyspace import MOST_EXPIRED
 from stretto.redis.legacy import scripting
 from stretto.redis.lua import functions, runtime
 from stretto.redis.store import Answer, RedisStore
+from stretto.redis.versions import LATEST_VERSION, rules_of
 from stretto.services.service import ServiceMachine
 
 RECORDED = Path(__file__).with_name("recorded") / "version-1.json.zz"
@@ -26,6 +28,21 @@ def test_version_1_answers_as_it_always_did():
         operation = encode(("run", [(0, 2 + place % 2, [words])]))
         result, _ = machine.execute(operation, 1_800_000_000_000_000_000 + place * 1_000_000, place)
         assert result.decode("latin-1") == expected, command
+
+
+def test_no_rule_changes_after_the_latest_version():
+    """Such a rule would never become active, except in a subclass that counts further."""
+    assert asdict(rules_of(1_000)) == asdict(rules_of(LATEST_VERSION)) | {"version": 1_000}
+
+
+def test_a_subclass_may_have_a_later_version():
+    class Extended(RedisStore):
+        version = LATEST_VERSION + 1
+
+    machine = ServiceMachine(Extended)
+    machine.change_version(Extended.version, 0, 0)
+    result, _ = machine.execute(encode(("run", [(0, 2, [(b"EVAL", b"return cjson.decode('007')", b"0")])])), 1, 1)
+    assert b":7\r\n" in result
 
 
 def test_an_upgrade_changes_how_numbers_are_written():

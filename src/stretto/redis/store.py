@@ -36,6 +36,7 @@ from stretto.redis.data.streams import Stream
 from stretto.redis.data.values import List, SortedSet
 from stretto.redis.legacy.numbers import formerly
 from stretto.redis.resp.replies import NO_LIST, OK, CommandError, Failure, encode, write
+from stretto.redis.versions import LATEST_VERSION
 from stretto.services.containers import Cell, Map, SortedMap
 from stretto.services.interruption import keep_whole
 from stretto.services.service import Service, operation, query
@@ -112,15 +113,14 @@ keep_whole(*(f"stretto.redis.data.{name}" for name in ("keyspace", "packed_dict"
 
 
 class RedisStore(Service):
-    """The state of a Redis. Version 2 writes numbers as Redis 7.2 does, and runs scripts by `stretto.redis.lua`. Versions 3 to 9
-    correct rare cases, each of which tests the version.
+    """The state of a Redis. `stretto.redis.versions` lists how its versions differ.
 
     What others may want to know of is an *event*, and gets a number, which only rises: that a marked key has changed, or that a message was
     published. Keys are marked by those who watch them, for whom the number of the last change is the version of a key; and by those who
     wait for an element.
     """
 
-    version = 9
+    version = LATEST_VERSION
 
     def __init__(self) -> None:
         self.scripts = Map[bytes, bytes]()
@@ -180,7 +180,7 @@ class RedisStore(Service):
             if answer is OK:  # the most common one
                 out(b"+OK\r\n")
                 continue
-            write(answer if space.version > 1 else formerly(answer), protocol, out)
+            write(formerly(answer) if space.rules.legacy_numbers else answer, protocol, out)
             size = len(reply) - size
             if size > LARGEST_REPLY_BYTES and command[0].upper() in READING:
                 del reply[-size:]
@@ -206,7 +206,7 @@ class RedisStore(Service):
         reply = bytearray(b"*%d\r\n" % len(commands))
         for command in commands:
             answer = call(space.databases[space.selected], command)
-            write(answer if space.version > 1 else formerly(answer), protocol, reply.extend)
+            write(formerly(answer) if space.rules.legacy_numbers else answer, protocol, reply.extend)
         return self._answer(len(commands), bytes(reply))
 
     @operation
@@ -225,10 +225,10 @@ class RedisStore(Service):
         keys = awaited_keys(entry, command)
         values = [chosen.find(key) for key in keys] if is_waiting and consumer_group(entry, command) is None else []
         fits = [_AWAITED.get(type(value)) == entry.group for value in values if value is not None]
-        is_vain = not all(fits) and not (any(fits) and self.version > 2)
+        is_vain = not all(fits) and not (any(fits) and self.keys.rules.any_ready_key_unblocks)
         reply = None if is_vain else call(chosen, command)
         if reply is not None and reply is not NO_LIST:
-            return self._answer(1, encode(reply if self.keys.version > 1 else formerly(reply), protocol))
+            return self._answer(1, encode(formerly(reply) if self.keys.rules.legacy_numbers else reply, protocol))
         self._mark(database, keys)
         again = streams.without_dollars(chosen, command) if entry.group == "stream" else []
         return Answer(0, database, self.last_event.value, encode(NO_LIST, protocol), again)
@@ -299,7 +299,7 @@ class RedisStore(Service):
         if space.is_out_of_memory:
             self.allow_growth()  # an operation holds the commands of many clients, so each command is judged alone
         space.is_watched = len(self.marks) > 0
-        if space.version > 1:
+        if space.rules.keyspace_notifications:
             flags = self.settings.get(SETTING, b"") if len(self.settings) and not is_reading else b""
             if flags or space.notifications is not None:
                 space.notify(flags)

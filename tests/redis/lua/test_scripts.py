@@ -7,6 +7,7 @@ from oracle import Store
 from stretto.redis.lua import memory, runtime
 from stretto.redis.resp.replies import CommandError
 from stretto.redis.store import Answer, RedisStore
+from stretto.redis.versions import rules_of
 from stretto.services.service import ServiceMachine
 
 LEAVING = (
@@ -127,7 +128,7 @@ def test_a_script_reaches_the_limit_of_memory_at_the_same_place_wherever_its_obj
     for size in range(600, 12_000, 1_000):
         in_the_way.append(bytearray(size))
         with pytest.raises(CommandError, match="too much memory"):
-            runtime.run(RedisStore.version, script, script, [], [], runtime.Host(calls.extend, None, lambda: None))
+            runtime.run(rules_of(RedisStore.version), script, script, [], [], runtime.Host(calls.extend, None, lambda: None))
         ends.add(calls[-1])
     assert len(ends) == 1
 

@@ -20,10 +20,11 @@ LIMITED = ("prlimit", f"--as={1 << 40}")
 SCRIPT = """
 import resource, sys
 from stretto.redis.lua import runtime
+from stretto.redis.versions import rules_of
 
 used = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
 resource.setrlimit(resource.RLIMIT_AS, (used + (60 << 20), resource.RLIM_INFINITY))
-runtime.run(5, b"", sys.argv[1].encode(), [], [], runtime._NOWHERE)
+runtime.run(rules_of(5), b"", sys.argv[1].encode(), [], [], runtime._NOWHERE)
 """
 MANY_COPIES = "local s, t = string.rep('x', 1e6), {} for i = 1, 100 do t[i] = s end "
 

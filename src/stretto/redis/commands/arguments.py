@@ -93,13 +93,13 @@ def read_options(arguments: Sequence[bytes]) -> tuple[dict[bytes, Sequence[bytes
 
 
 @lru_cache(maxsize=256)
-def matcher(pattern: bytes, version: int = 4) -> re.Pattern[bytes]:
+def matcher(pattern: bytes, quirks: bool = True) -> re.Pattern[bytes]:
     """A pattern of *, ?, [a-z], [^a] and backslashes, as a regular expression for the whole of a name.
 
-    From `version` 4 of the store on, it has two quirks of Redis: several stars do not match the empty name, and the ends of a range are
+    With `quirks`, it matches as Redis does: several stars do not match the empty name, and the ends of a range are
     signed bytes, as on x86.
     """
-    parts: list[list[bytes]] = [[b"(?=.)"] if version > 3 and pattern.startswith(b"**") else []]  # between the stars
+    parts: list[list[bytes]] = [[b"(?=.)"] if quirks and pattern.startswith(b"**") else []]  # between the stars
     at = 0
     while at < len(pattern):
         character = pattern[at : at + 1]
@@ -109,7 +109,7 @@ def matcher(pattern: bytes, version: int = 4) -> re.Pattern[bytes]:
         elif character == b"?":
             parts[-1].append(b".")
         elif character == b"[":
-            part, at = _character_class(pattern, at, 0x80 if version > 3 else 0)
+            part, at = _character_class(pattern, at, 0x80 if quirks else 0)
             parts[-1].append(part)
         else:
             if character == b"\\" and at < len(pattern):

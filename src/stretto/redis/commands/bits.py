@@ -20,7 +20,7 @@ _READABLE_BITS = 1 << 32
 
 def _checked(database: Database, offset: int, width: int, only_reads: bool) -> int:
     """The offset of `width` bits. Raises CommandError if it is out of range."""
-    last = _READABLE_BITS - 1 if only_reads and database.space.version > 3 else LONGEST_STRING * 8 - width
+    last = _READABLE_BITS - 1 if only_reads and database.space.rules.reads_all_bit_offsets else LONGEST_STRING * 8 - width
     if not 0 <= offset <= last:
         fail(_BAD_OFFSET)
     return offset
@@ -75,7 +75,7 @@ def bitcount(database: Database, key: bytes, *options: bytes) -> Reply:
     """Returns how many bits of a string, or of a part of it, are set."""
     if database.find(key) is None:
         return 0
-    if database.space.version > 1:
+    if database.space.rules.bit_commands_check_key_first:
         database.view(key)  # Redis checks the type before the range
     if len(options) not in (0, 2, 3):
         raise SyntaxFailure
@@ -93,8 +93,8 @@ def bitpos(database: Database, key: bytes, bit: bytes, *options: bytes) -> Reply
     wanted = integer(bit)
     if wanted not in (0, 1):
         fail("ERR The bit argument must be 1 or 0.")
-    if database.space.version > 1 and not database.view(key) and database.find(key) is None:  # Redis looks at the key before the range
-        options = ()
+    if database.space.rules.bit_commands_check_key_first and not database.view(key) and database.find(key) is None:
+        options = ()  # Redis looks at the key before the range
     if len(options) > 3:
         raise SyntaxFailure
     start = integer(options[0]) if options else 0

@@ -13,6 +13,7 @@ from stretto.redis.data.keyspace import Database, Function
 from stretto.redis.legacy import scripting as first
 from stretto.redis.lua import runtime
 from stretto.redis.resp.replies import OK, Distinct, Reply, Status, shown
+from stretto.redis.versions import Rules
 
 _GROUP = "scripting"
 _NO_WRITES = b"no-writes"
@@ -31,9 +32,9 @@ def _call(database: Database, name: bytes, count: bytes, arguments: tuple[bytes,
         fail("ERR Can not execute a script with write flag using *_ro command.")
     with hosting(database, may_write=_NO_WRITES not in flags, flags=flags) as host:
         called = space.libraries[library], name, arguments[:number], arguments[number:]
-        if space.version == 1:
+        if space.rules.legacy_scripts:
             return first.run_function(*called, first.Host(host.call, host.draw))
-        return runtime.run_function(space.version, *called, host)
+        return runtime.run_function(space.rules, *called, host)
 
 
 @command("FCALL function numkeys [key [key ...]] [arg [arg ...]]", _GROUP, "noscript", "stale", "movablekeys", keys=None)
@@ -91,7 +92,7 @@ def _add(database: Database, libraries: dict[bytes, bytes], replaces_all: bool =
     others = set() if replaces_all else {key for key, (library, _, _, _) in space.functions.items() if library not in libraries}
     found: dict[bytes, Function] = {}
     for library, code in libraries.items():
-        for key, entry in _registered(library, code, space.version).items():
+        for key, entry in _registered(library, code, space.rules).items():
             if key in found or key in others:
                 fail(f"ERR Function {shown(entry[1])} already exists")
             found[key] = entry
@@ -104,10 +105,10 @@ def _add(database: Database, libraries: dict[bytes, bytes], replaces_all: bool =
         space.functions[key] = entry
 
 
-def _registered(library: bytes, code: bytes, version: int) -> dict[bytes, Function]:
+def _registered(library: bytes, code: bytes, rules: Rules) -> dict[bytes, Function]:
     """The functions of a library, by their keys."""
     found: dict[bytes, Function] = {}
-    for name, description, flags in first.functions_of(code) if version == 1 else runtime.functions_of(version, code):
+    for name, description, flags in first.functions_of(code) if rules.legacy_scripts else runtime.functions_of(rules, code):
         if not _NAME(name):
             fail(f"ERR Error registering functions: {_BAD_NAME}")
         if name.lower() in found:
@@ -124,7 +125,7 @@ def _restore(database: Database, data: bytes, policy: bytes = b"APPEND") -> Repl
     policy, libraries = policy.upper(), dict[bytes, bytes]()
     if policy not in (b"APPEND", b"REPLACE", b"FLUSH"):
         fail("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
-    if not rdb_functions.is_whole(data, database.space.version):
+    if not rdb_functions.is_whole(data, database.space.rules):
         fail("ERR DUMP payload version or checksum are wrong")
     try:
         codes = rdb_functions.restore(data)
@@ -177,12 +178,12 @@ def _list(database: Database, *arguments: bytes) -> Reply:
         else:
             fail(f"ERR Unknown argument {shown(word)}")
     space = database.space
-    fold = bytes.lower if space.version > 2 else bytes
+    fold = bytes.lower if space.rules.function_list_ignores_case else bytes
     return [
         {b"library_name": name, b"engine": b"LUA", b"functions": [_described(*space.functions[key]) for key in _functions(database, name)]}
         | ({b"library_code": space.libraries[name]} if with_code else {})
         for name in space.libraries
-        if matcher(fold(pattern), database.space.version).fullmatch(fold(name))
+        if matcher(fold(pattern), database.space.rules.glob_quirks).fullmatch(fold(name))
     ]
 
 

@@ -57,7 +57,7 @@ def hmget(database: Database, key: bytes, field: bytes, *fields: bytes) -> Reply
 def hgetall(database: Database, key: bytes) -> Reply:
     """Returns all fields of a hash with their values, in the order of the fields."""
     table = database.read_all(key, Hash)
-    return Fields(len(table), table.texts()) if database.space.version > 1 else dict(table.pairs())
+    return Fields(len(table), table.texts()) if database.space.rules.hgetall_encodes_directly else dict(table.pairs())
 
 
 @command("HKEYS key", _GROUP, "readonly")
@@ -108,8 +108,8 @@ def hincrby(database: Database, key: bytes, field: bytes, increment: bytes) -> R
 @command("HINCRBYFLOAT key field increment", _GROUP, "write", "denyoom", "fast")
 def hincrbyfloat(database: Database, key: bytes, field: bytes, increment: bytes) -> Reply:
     """Adds a floating-point number to the value of a field."""
-    add_floats(database.space.version, None, increment, "")  # a wrong increment is told before a wrong type
-    total = add_floats(database.space.version, database.read(key, Hash).items.get(field), increment, "ERR hash value is not a float")
+    add_floats(database.space.rules, None, increment, "")  # a wrong increment is told before a wrong type
+    total = add_floats(database.space.rules, database.read(key, Hash).items.get(field), increment, "ERR hash value is not a float")
     hset(database, key, field, total)
     return total
 

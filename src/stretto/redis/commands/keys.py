@@ -51,7 +51,7 @@ def type_(database: Database, key: bytes) -> Reply:
 @command("KEYS pattern", _GROUP, "readonly", keys=None)
 def keys_(database: Database, pattern: bytes) -> Reply:
     """Returns all keys that match a pattern, in the order of their bytes."""
-    matches = matcher(pattern, database.space.version).fullmatch
+    matches = matcher(pattern, database.space.rules.glob_quirks).fullmatch
     return [key for key in database.names() if matches(key)]
 
 
@@ -73,7 +73,7 @@ def scan(database: Database, cursor: bytes, *options: bytes) -> Reply:
     """Returns the next cursor and some keys. A scan from cursor 0 back to 0 gives each key once."""
     place, pattern, count, kind = _scan_options(cursor, options, with_type=True)
     following, found = database.keys.page(place, count)
-    matches = matcher(pattern, database.space.version).fullmatch
+    matches = matcher(pattern, database.space.rules.glob_quirks).fullmatch
     return [
         b"%d" % following,
         [
@@ -90,11 +90,11 @@ def scan_table(database: Database, table: Table[Value], cursor: bytes, options: 
         _cursor(cursor)
         return b"0", []
     place, pattern, count, _ = _scan_options(cursor, options)
-    is_counted = database.space.version > 2 and b"COUNT" in map(bytes.upper, options[::2])
+    is_counted = database.space.rules.scan_honours_small_count and b"COUNT" in map(bytes.upper, options[::2])
     if not is_counted or (count < _WHOLE and _encoding(table) in (b"listpack", b"intset")):
         count = max(count, _WHOLE)
     following, found = table.page(place, count)
-    matches = matcher(pattern, database.space.version).fullmatch
+    matches = matcher(pattern, database.space.rules.glob_quirks).fullmatch
     return b"%d" % following, [name for name in found if matches(name)]
 
 
@@ -224,7 +224,7 @@ _ASKED = (b"ENCODING", b"REFCOUNT", b"IDLETIME", b"FREQ")
 def object_(database: Database, subcommand: bytes, *arguments: bytes) -> Reply:
     """Returns how a real Redis would keep the value of a key (ENCODING), or what is always the same here (REFCOUNT, IDLETIME)."""
     name = subcommand.upper()
-    if name == b"HELP" and database.space.version > 1:
+    if name == b"HELP" and database.space.rules.help_subcommands:
         return help_for(b"object", _ASKED)
     if name in _ASKED and len(arguments) != 1:
         fail(wrong_number(b"object|" + subcommand))

@@ -16,6 +16,7 @@ from stretto.redis.data.keyspace import Database
 from stretto.redis.legacy import scripting as first
 from stretto.redis.lua import headers, runtime
 from stretto.redis.resp.replies import OK, CommandError, Failure, Reply, shown
+from stretto.redis.versions import Rules
 
 _GROUP = "scripting"
 _NOT_ALLOWED = b"ERR This Redis command is not allowed from script"
@@ -31,18 +32,18 @@ _WRONG_NUMBER = b"ERR Wrong number of args calling Redis command from script"
 def _evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[bytes, ...], may_write: bool) -> Reply:
     number = number_of_keys(integer(count), arguments)
     keys, others = arguments[:number], arguments[number:]
-    if database.space.version == 1:
+    if database.space.rules.legacy_scripts:
         with hosting(database, may_write) as host:
             return first.run(script, keys, others, first.Host(host.call, host.draw))
     code, flags = headers.read(script)
     if not may_write and flags is not None and headers.NO_WRITES not in flags:
         fail("ERR Can not execute a script with write flag using *_ro command.")
     with hosting(database, may_write and headers.NO_WRITES not in (flags or ()), flags) as host:
-        return runtime.run(database.space.version, script, code, keys, others, host)
+        return runtime.run(database.space.rules, script, code, keys, others, host)
 
 
 def _keep_and_evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[bytes, ...], may_write: bool) -> Reply:
-    if database.space.version > 2:  # a wrong number of keys is told before a wrong script
+    if database.space.rules.caches_only_valid_scripts:  # a wrong number of keys is told before a wrong script
         number_of_keys(integer(count), arguments)
     _keep(database, script)
     return _evaluate(database, script, count, arguments, may_write)
@@ -70,7 +71,7 @@ def hosting(database: Database, may_write: bool, flags: Collection[bytes] | None
         fail(OOM)
     space.is_out_of_memory = is_out_of_memory and flags is None
     take_back = space.moment()
-    refusal = _first_refusal if space.version == 1 else partial(_refusal, space.version)
+    refusal = _first_refusal if space.rules.legacy_scripts else partial(_refusal, space.rules)
 
     def run(words: Sequence[bytes]) -> Reply:
         entry = COMMANDS.get(words[0]) or COMMANDS.get(words[0].upper())
@@ -79,7 +80,7 @@ def hosting(database: Database, may_write: bool, flags: Collection[bytes] | None
         reply = call(space.databases[space.selected], words)
         if space.is_out_of_memory and entry is not None and "write" in entry.flags and type(reply) is not Failure:
             space.is_out_of_memory = False
-        if type(reply) is Failure and space.version > 1:
+        if type(reply) is Failure and not space.rules.legacy_scripts:
             return Failure(_WRONG_NUMBER if _of_subcommand(reply) else _UNKNOWN if reply.startswith(_NO_SUBCOMMAND) else reply)
         return reply
 
@@ -89,7 +90,7 @@ def hosting(database: Database, may_write: bool, flags: Collection[bytes] | None
         space.selected, space.draw, space.is_out_of_memory = selected, draw, is_out_of_memory
 
 
-def _refusal(version: int, entry: Entry | None, words: Sequence[bytes], may_write: bool) -> bytes | None:
+def _refusal(rules: Rules, entry: Entry | None, words: Sequence[bytes], may_write: bool) -> bytes | None:
     """Why a script may not run a command, if so. Blocking commands on lists and sorted sets take what is there."""
     if entry is None:
         return _UNKNOWN
@@ -97,7 +98,7 @@ def _refusal(version: int, entry: Entry | None, words: Sequence[bytes], may_writ
         return _WRONG_NUMBER
     if "noscript" in entry.flags:
         return _NOT_ALLOWED
-    if not may_write and (not _CHANGING.isdisjoint(entry.flags) or (entry.group == "pubsub" and version > 2)):
+    if not may_write and (not _CHANGING.isdisjoint(entry.flags) or (entry.group == "pubsub" and rules.publish_is_script_write)):
         return _READ_ONLY
     return _WITH_BLOCK % words[0] if entry.group == "stream" and may_wait(entry, words) else None
 
@@ -116,8 +117,8 @@ def _first_refusal(entry: Entry | None, words: Sequence[bytes], may_write: bool)
 def _keep(database: Database, script: bytes) -> bytes:
     name = sha1(script).hexdigest().encode()
     if name not in database.space.scripts:
-        if database.space.version > 2:
-            runtime.check(database.space.version, headers.read(script)[0])
+        if database.space.rules.caches_only_valid_scripts:
+            runtime.check(database.space.rules, headers.read(script)[0])
         database.space.scripts[name] = script
     return name
 
@@ -158,8 +159,8 @@ def script_(database: Database, subcommand: bytes, *arguments: bytes) -> Reply:
     """Keeps scripts for EVALSHA: LOAD, EXISTS and FLUSH."""
     match subcommand.upper(), len(arguments):
         case b"LOAD", 1:
-            if database.space.version == 2:
-                runtime.check(database.space.version, headers.read(arguments[0])[0])
+            if database.space.rules.script_load_always_compiles:
+                runtime.check(database.space.rules, headers.read(arguments[0])[0])
             return _keep(database, arguments[0])
         case b"EXISTS", count if count:
             return [int(name.lower() in database.space.scripts) for name in arguments]
@@ -168,7 +169,7 @@ def script_(database: Database, subcommand: bytes, *arguments: bytes) -> Reply:
                 fail("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
             database.space.scripts.clear()
             return OK
-        case b"HELP", 0 if database.space.version > 1:
+        case b"HELP", 0 if database.space.rules.help_subcommands:
             return help_for(b"script", (b"LOAD", b"EXISTS", b"FLUSH"))
         case b"LOAD" | b"EXISTS" | b"FLUSH", _:
             fail(wrong_number(b"script|" + subcommand))

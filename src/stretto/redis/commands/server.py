@@ -56,7 +56,7 @@ def flushall(database: Database, *options: bytes) -> Reply:
     """Removes all keys of all databases."""
     _check_flush(options)
     for each in database.space.databases:
-        if len(each.keys) or database.space.version == 1:  # replicas compare whether anything has changed
+        if len(each.keys) or not database.space.rules.flushall_skips_empty_databases:  # replicas compare whether anything has changed
             each.clear()
     return OK
 

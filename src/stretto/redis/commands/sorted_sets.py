@@ -66,7 +66,7 @@ def zadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
 
 def _score_setter(database: Database, key: bytes) -> Callable[[bytes, float], bool]:
     table = database.open(key, SortedSet)
-    return table.put_as_in_versions_2_to_7 if 2 <= database.space.version <= 7 else table.put
+    return table.put_as_in_versions_2_to_7 if database.space.rules.equal_score_depends_on_packing else table.put
 
 
 def _may_set(former: float | None, score: float, options: set[bytes]) -> bool:
@@ -80,7 +80,7 @@ def _add_to(database: Database, table: SortedSet, key: bytes, member: bytes, amo
     """Add to the score of a member, and return the sum; None if the options do not allow it."""
     former = table.items.get(member)
     score = amount if former is None else former + amount
-    if isnan(score) and not (b"NX" in options and database.space.version > 1):
+    if isnan(score) and not (b"NX" in options and database.space.rules.zadd_nx_ignores_nan):
         fail(_NOT_A_NUMBER)
     if not _may_set(former, score, options):
         return None
@@ -121,7 +121,7 @@ def zmscore(database: Database, key: bytes, member: bytes, *members: bytes) -> R
 
 
 def _rank(database: Database, key: bytes, member: bytes, options: tuple[bytes, ...], reverse: bool) -> Reply:
-    if len(options) > 1 and database.space.version > 1:
+    if len(options) > 1 and database.space.rules.zrank_checks_arity:
         fail(wrong_number(b"zrevrank" if reverse else b"zrank"))
     if len(options) > 1 or any(option.upper() != b"WITHSCORE" for option in options):
         raise SyntaxFailure
@@ -506,7 +506,7 @@ def _combine(database: Database, name: str, count: bytes, arguments: tuple[bytes
         return {member: score for member, score in first.items() if not any(member in other for other in others)}, with_scores
     found: Scores = {}
     weighed = list(zip(sources, weights, strict=True))
-    if database.space.version > 2:
+    if database.space.rules.aggregates_smallest_set_first:
         weighed.sort(key=lambda pair: len(pair[0]))  # a sum depends on the order, and Redis begins with the smallest set
     for source, weight in weighed:
         for member, score in source.items():

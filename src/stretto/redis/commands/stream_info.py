@@ -48,7 +48,7 @@ def _describe_stream(database: Database, key: bytes, *options: bytes) -> Reply:
 def _lag(database: Database, stream: Stream, group: Group) -> int | None:
     """How many entries a group has still to read. If it has read none of those that are there, they are counted, as in Redis 7.2."""
     first = stream.entries.end()
-    if database.space.version > 1 and (not len(stream) or max(group.last, stream.deleted) < first):
+    if database.space.rules.lag_counts_unread_stream and (not len(stream) or max(group.last, stream.deleted) < first):
         return len(stream)
     return stream.lag(group)
 

@@ -11,6 +11,7 @@ from stretto.redis.commands.table import SyntaxFailure, command, wrong_number
 from stretto.redis.data.keyspace import Database
 from stretto.redis.data.streams import NO_ID, EntryId, Stream
 from stretto.redis.resp.replies import NO_LIST, OK, Reply, Streams
+from stretto.redis.versions import Rules
 
 _GROUP = "stream"
 _LARGEST = (1 << 64) - 1
@@ -47,7 +48,7 @@ def following(entry_id: EntryId) -> EntryId:
 def _new_id(database: Database, stream: Stream, text: bytes) -> EntryId:
     """The ID that an entry gets: what the client asks for, or one after the last."""
     time, number = stream.last
-    if database.space.version > 1 and stream.last == (_LARGEST, _LARGEST):
+    if database.space.rules.xadd_checks_id_overflow and stream.last == (_LARGEST, _LARGEST):
         fail("ERR The stream has exhausted the last possible ID, unable to add more items")
     if text == b"*":
         return max((database.space.now_ms, 0), following(stream.last))
@@ -56,7 +57,7 @@ def _new_id(database: Database, stream: Stream, text: bytes) -> EntryId:
         found = (wanted, number + 1 if wanted == time else 0)
         if wanted == 0 and found == NO_ID:
             found = (0, 1)
-        if database.space.version > 1 and found[1] > _LARGEST:
+        if database.space.rules.xadd_checks_id_overflow and found[1] > _LARGEST:
             fail("ERR Elements are too large to be stored")
     else:
         found = parse_id(text)
@@ -68,7 +69,7 @@ def _new_id(database: Database, stream: Stream, text: bytes) -> EntryId:
 class _Options:
     """The options of XADD or XTRIM. They keep the newest entries, or those from an ID on. `rest`: the arguments that follow them."""
 
-    def __init__(self, arguments: Sequence[bytes], version: int, is_adding: bool) -> None:
+    def __init__(self, arguments: Sequence[bytes], rules: Rules, is_adding: bool) -> None:
         self.must_exist = self._is_rough = False
         self._kind = previous = b""
         self._most_removed: int | None = None
@@ -78,7 +79,7 @@ class _Options:
             if option == b"NOMKSTREAM" and is_adding:
                 self.must_exist = True
             elif option in (b"MAXLEN", b"MINID"):
-                if self._kind and (is_adding or version > 2):
+                if self._kind and (is_adding or rules.trim_options_in_any_order):
                     fail("ERR syntax error, MAXLEN and MINID options at the same time are not compatible")
                 if self._kind or not has_value:
                     raise SyntaxFailure
@@ -90,7 +91,7 @@ class _Options:
                     self._most = integer(arguments[at])
                     if self._most < 0:
                         fail("ERR The MAXLEN argument must be >= 0.")
-            elif option == b"LIMIT" and has_value and (version > 2 or previous in (b"MAXLEN", b"MINID")):
+            elif option == b"LIMIT" and has_value and (rules.trim_options_in_any_order or previous in (b"MAXLEN", b"MINID")):
                 at += 1
                 self._most_removed = integer(arguments[at])
                 if self._most_removed < 0:
@@ -107,11 +108,11 @@ class _Options:
         if self._most_removed is not None and not self._is_rough:
             fail("ERR syntax error, LIMIT cannot be used without the special ~ option")
 
-    def apply(self, stream: Stream, version: int) -> int:
+    def apply(self, stream: Stream, rules: Rules) -> int:
         """Remove the other entries, as far as LIMIT allows, and return how many there were."""
         if not self._kind:
             return 0
-        most = (self._most_removed or None) if version > 2 else None
+        most = (self._most_removed or None) if rules.trim_honours_limit else None
         if self._kind == b"MAXLEN":
             surplus = len(stream) - self._most
             removed = stream.entries.range(NO_ID, LAST_ID, min(surplus, most or surplus)) if surplus > 0 else []
@@ -132,7 +133,7 @@ class _Options:
 )
 def xadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
     """Adds an entry to a stream, and returns its ID."""
-    options = _Options(arguments, database.space.version, is_adding=True)
+    options = _Options(arguments, database.space.rules, is_adding=True)
     wanted, *fields = options.rest or [b"*"]
     is_first = wanted != b"*" and parse_id(wanted.removesuffix(b"-*")) == NO_ID
     options.check()
@@ -146,7 +147,7 @@ def xadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
     entry_id = _new_id(database, stream, wanted)
     stream = database.open(key, Stream)
     stream.add(entry_id, tuple(fields))
-    if options.apply(stream, database.space.version):
+    if options.apply(stream, database.space.rules):
         database.announce(key, "xtrim")
     database.changed(key)
     return id_text(entry_id)
@@ -155,13 +156,13 @@ def xadd(database: Database, key: bytes, *arguments: bytes) -> Reply:
 @command("XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]", _GROUP, "write", least=3)
 def xtrim(database: Database, key: bytes, *arguments: bytes) -> Reply:
     """Removes the oldest entries of a stream, and returns how many."""
-    options = _Options(arguments, database.space.version, is_adding=False)
+    options = _Options(arguments, database.space.rules, is_adding=False)
     if options.rest:
         raise SyntaxFailure
     options.check()
     if not len(database.read(key, Stream)):
         return 0
-    removed = options.apply(database.open(key, Stream), database.space.version)
+    removed = options.apply(database.open(key, Stream), database.space.rules)
     if removed:
         database.changed(key)
     return removed
@@ -207,7 +208,7 @@ def xsetid(database: Database, key: bytes, last_id: bytes, *options: bytes) -> R
         else:
             raise SyntaxFailure
     stream = existing(database, key)
-    if last < stream.deleted and database.space.version > 1:
+    if last < stream.deleted and database.space.rules.xsetid_checks_deleted_id:
         fail("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")
     if last < stream.entries.end(reverse=True):
         fail("ERR The ID specified in XSETID is smaller than the target stream top item")
@@ -294,7 +295,9 @@ def read_request(
     if len(words) < 2 or words[0].upper() != b"STREAMS":
         raise SyntaxFailure
     if len(words) % 2 == 0:
-        called, newest = ("XREAD", "$") if database.space.version == 1 else (f"'{name.lower()}'", "$" if name == "XREAD" else ">")
+        called, newest = "XREAD", "$"
+        if database.space.rules.xread_error_names_command:
+            called, newest = f"'{name.lower()}'", "$" if name == "XREAD" else ">"
         fail(f"ERR Unbalanced {called} list of streams: for each stream key an ID or '{newest}' must be specified.")
     half = len(words) // 2 + 1
     return options, count if count > 0 else None, list(zip(words[1:half], words[half:], strict=True))

@@ -10,6 +10,7 @@ from stretto.redis.commands.expiry import EXPIRY_UNITS, expiry_time
 from stretto.redis.commands.table import SyntaxFailure, command
 from stretto.redis.data.keyspace import LONGEST_STRING, Database
 from stretto.redis.resp.replies import OK, Reply
+from stretto.redis.versions import Rules
 
 _GROUP = "string"
 
@@ -28,7 +29,7 @@ def set_(database: Database, key: bytes, value: bytes, *options: bytes) -> Reply
         return OK
     condition = None
     expiry: tuple[bytes, bytes] | None = None
-    may_repeat = database.space.version > 2
+    may_repeat = database.space.rules.expiry_options_may_repeat
     returns_former = keeps_expiry = False
     remaining = list(reversed(options))
     while remaining:
@@ -101,7 +102,8 @@ def getex(database: Database, key: bytes, *options: bytes) -> Reply:
     """Returns the string value of a key, and changes when the key expires."""
     option = options[0].upper() if options else b""
     size = 2 if option in EXPIRY_UNITS else 1
-    if database.space.version > 2 and len(options) % size == 0 and all(word.upper() == option for word in options[::size]):
+    may_repeat = database.space.rules.expiry_options_may_repeat
+    if may_repeat and len(options) % size == 0 and all(word.upper() == option for word in options[::size]):
         options = options[-size:]  # the last of an option that is repeated
     if options and (option not in EXPIRY_UNITS if len(options) == 2 else options != (options[0],) or option != b"PERSIST"):
         raise SyntaxFailure
@@ -234,19 +236,19 @@ def add_integers(value: bytes | None, amount: int, complaint: str) -> int:
 def incrbyfloat(database: Database, key: bytes, increment: bytes) -> Reply:
     """Adds a floating-point number to the value of a key."""
     value = database.string(key)
-    total = add_floats(database.space.version, value, increment, NOT_A_FLOAT)
+    total = add_floats(database.space.rules, value, increment, NOT_A_FLOAT)
     database.put(key, total, keep_expiry=True)
     return total
 
 
-def add_floats(version: int, value: bytes | None, amount: bytes, complaint: str) -> bytes:
+def add_floats(rules: Rules, value: bytes | None, amount: bytes, complaint: str) -> bytes:
     """The sum of two texts, as a text without an exponent. Raises CommandError, with `complaint` if the first is no number."""
-    added = _number(version, amount, NOT_A_FLOAT)
-    former = _number(version, b"0" if value is None else value, complaint)
+    added = _number(rules, amount, NOT_A_FLOAT)
+    former = _number(rules, b"0" if value is None else value, complaint)
     if former is None or added is None or abs(total := _rounded(former + added)) >= _INFINITE:
         fail("ERR increment would produce NaN or Infinity")
     whole, fraction = divmod(abs(round(total * 10**_DIGITS)), 10**_DIGITS)
-    digits = Decimal(whole) if version > 2 else whole  # Python writes no integer of more than 4,300 digits
+    digits = Decimal(whole) if rules.long_float_increments else whole  # Python writes no integer of more than 4,300 digits
     text = f"{digits}.{fraction:0{_DIGITS}}".rstrip("0").rstrip(".")
     return (text if total >= 0 or text == "0" else f"-{text}").encode()
 
@@ -258,9 +260,9 @@ _LONGEST_NUMBER = 5_119
 """In bytes, as in Redis. The time to read a number grows with the square of its length."""
 
 
-def _number(version: int, text: bytes, complaint: str) -> Fraction | None:
+def _number(rules: Rules, text: bytes, complaint: str) -> Fraction | None:
     """A floating-point number as Redis keeps it while it calculates, which is longer than a float; None if it is infinite."""
-    if version > 2 and len(text) > _LONGEST_NUMBER:
+    if rules.long_float_increments and len(text) > _LONGEST_NUMBER:
         fail(complaint)
     try:
         number = Decimal(text.decode("ascii"))

@@ -128,7 +128,7 @@ Subcommands: TypeAlias = dict[bytes, tuple[Callable[..., Reply], int, int]]
 def call_subcommand(table: Subcommands, name: bytes, caller: Any, subcommand: bytes, arguments: tuple[bytes, ...]) -> Reply:
     """Execute a subcommand of the command `name`, which is a function of the caller and of its arguments. Raises CommandError."""
     found = table.get(subcommand.upper())
-    if found is None and subcommand.upper() == b"HELP" and not (isinstance(caller, Database) and caller.space.version == 1):
+    if found is None and subcommand.upper() == b"HELP" and (not isinstance(caller, Database) or caller.space.rules.help_subcommands):
         return help_for(name, table)
     if found is None:
         raise CommandError(f"ERR unknown subcommand '{shown(subcommand)}'. Try {name.decode().upper()} HELP.")

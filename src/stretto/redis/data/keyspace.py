@@ -16,6 +16,7 @@ from stretto.redis.data.streams import Stream
 from stretto.redis.data.values import Hash, List, Record, Set, SortedSet, Table, Value, weight_of
 from stretto.redis.legacy import numbers as first
 from stretto.redis.resp.replies import CommandError, number_text
+from stretto.redis.versions import rules_of
 from stretto.services.containers import Map, SortedMap
 from stretto.services.snapshot_view import ContainerPast
 from stretto.services.sorted_keys import OrderedKeys
@@ -137,7 +138,7 @@ class Database:
 
     def announce(self, key: bytes, event: str) -> None:
         """Add an event to the notifications of the running command. This is no change for those who watch the key."""
-        if self.space.notifications is not None and self.space.version > 3:
+        if self.space.notifications is not None and self.space.rules.secondary_notifications:
             self.space.notifications.add(self.number, key, event)
 
     def remove(self, key: bytes, table: Table[Any], names: Iterable[bytes]) -> int:
@@ -150,7 +151,7 @@ class Database:
     def put(self, key: bytes, value: Value, *, keep_expiry: bool = False) -> None:
         """Let a key hold this value and nothing else."""
         if key in self._expiries:
-            if self.space.version > 2:
+            if self.space.rules.overwrite_expires_key_first:
                 self.find(key)  # one that has expired is announced, and has no expiry to keep
             if not keep_expiry:
                 self.expire_at(key, None)
@@ -312,7 +313,7 @@ class Keyspace(Container):
     - `is_watched`: whether anyone wants to know of changes, which `on_change(number of the database, key)` is told;
     - `selected`: the number of the database that commands use;
     - `settings`: what commands have set for all gateways; `notifications`: tells of changes, if anyone wants to know;
-    - `version`: that of the store that is active; `number_text`: how it writes floating-point numbers;
+    - `version`: that of the store that is active; `rules`: its rules; `number_text`: how it writes floating-point numbers;
     - `publish(channel, message)`: tells subscribers;
     - `scripts`: those that were run, by their hashes;
     - `libraries`: the code of those that were loaded, by their names; `functions`: theirs, by their names in small letters.
@@ -333,6 +334,7 @@ class Keyspace(Container):
         "number_text",
         "on_change",
         "publish",
+        "rules",
         "scripts",
         "selected",
         "settings",
@@ -368,8 +370,9 @@ class Keyspace(Container):
 
     def set_version(self, version: int) -> None:
         """This version of the store is active."""
+        self.rules = rules_of(version)
         self.version = version
-        self.number_text = first.number_text if version == 1 else number_text
+        self.number_text = first.number_text if self.rules.legacy_numbers else number_text
 
     @property
     def now_ms(self) -> int:

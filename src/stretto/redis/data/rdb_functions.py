@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from stretto.redis.versions import Rules
+
 _LIBRARY: Final = 0xF5
 _VERSION: Final = 10
 _NEWEST: Final = 12
@@ -46,10 +48,11 @@ def dump(libraries: Iterable[bytes]) -> bytes:
     return data + checksum(data)
 
 
-def is_whole(data: bytes, store_version: int) -> bool:
+def is_whole(data: bytes, rules: Rules) -> bool:
     """Whether this was dumped by a version of Redis that this version of the store knows, and is not damaged."""
     version = int.from_bytes(data[-_FOOTER_BYTES:-8], "little")
-    return len(data) >= _FOOTER_BYTES and version <= (_NEWEST if store_version > 2 else _VERSION) and checksum(data[:-8]) == data[-8:]
+    newest = _NEWEST if rules.restores_newer_function_dumps else _VERSION
+    return len(data) >= _FOOTER_BYTES and version <= newest and checksum(data[:-8]) == data[-8:]
 
 
 def restore(data: bytes) -> list[bytes]:

@@ -15,6 +15,8 @@ from typing import Any, Final, NoReturn
 
 from lupa import lua51
 
+from stretto.redis.versions import Rules
+
 _DEEPEST: Final = 100
 """The most levels of tables within each other."""
 _DEEPEST_PACKED: Final = 16
@@ -67,13 +69,13 @@ def _number_in_json(number: float) -> bytes:
     return b"%.14g" % number
 
 
-def _encode(lua: Any, null: Any, arguments: Sequence[Any], version: int = 2) -> bytes:
+def _encode(lua: Any, null: Any, arguments: Sequence[Any], rules: Rules) -> bytes:
     if len(arguments) != 1:
         _fail("bad argument #1 to 'encode' (expected 1 argument)")
-    return b"".join(_json(version, arguments[0], 1))
+    return b"".join(_json(rules, arguments[0], 1))
 
 
-def _json(version: int, value: Any, depth: int) -> Iterator[bytes]:
+def _json(rules: Rules, value: Any, depth: int) -> Iterator[bytes]:
     if value is None or isinstance(value, bool):
         yield {None: b"null", True: b"true", False: b"false"}[value]
     elif isinstance(value, bytes):
@@ -81,25 +83,25 @@ def _json(version: int, value: Any, depth: int) -> Iterator[bytes]:
     elif isinstance(value, int | float):
         yield _number_in_json(value)
     elif (kind := lua51.lua_type(value)) == "table":
-        yield from _table_in_json(version, value, depth)
+        yield from _table_in_json(rules, value, depth)
     elif kind == "userdata":  # cjson.null
         yield b"null"
     else:
         _fail(f"Cannot serialise {kind}: type not supported")
 
 
-def _table_in_json(version: int, table: Any, depth: int) -> Iterator[bytes]:
+def _table_in_json(rules: Rules, table: Any, depth: int) -> Iterator[bytes]:
     if depth > _DEEPEST:
         _fail(f"Cannot serialise, excessive depth ({depth})")
     keys = list(table)
-    if keys and all(map(_is_index, keys)) and (version == 2 or max(keys) < 1 << 31):
+    if keys and all(map(_is_index, keys)) and (not rules.cjson_raw_arrays or max(keys) < 1 << 31):
         last = max(keys)
         if last > _SAFE and last > _SPARSE * len(keys):
             _fail("Cannot serialise table: excessively sparse array")
-        at = dict(table.items()).get if version > 2 else table.__getitem__  # which asks __index about a hole
+        at = dict(table.items()).get if rules.cjson_raw_arrays else table.__getitem__  # which asks __index about a hole
         yield b"["
         for place in range(1, last + 1):
-            yield from _json(version, at(place), depth + 1)
+            yield from _json(rules, at(place), depth + 1)
             yield b"," if place < last else b"]"
         return
     if any(isinstance(key, bool) or not isinstance(key, bytes | int | float) for key in keys):
@@ -107,7 +109,7 @@ def _table_in_json(version: int, table: Any, depth: int) -> Iterator[bytes]:
     separator = b"{"
     for key, item in _items(table):
         yield separator + (_text_in_json(key) if isinstance(key, bytes) else b'"%b"' % _number_in_json(key)) + b":"
-        yield from _json(version, item, depth + 1)
+        yield from _json(rules, item, depth + 1)
         separator = b","
     yield b"}" if keys else b"{}"
 
@@ -431,8 +433,6 @@ def _hex(lua: Any, null: Any, arguments: Sequence[Any]) -> bytes:
 
 LIBRARY: Final[dict[bytes, Callable[[Any, Any, Sequence[Any]], Any]]] = {
     b"sha1hex": lambda lua, null, arguments: sha1(_sha1_text(arguments[0])).hexdigest().encode(),
-    b"encode": _encode,
-    b"decode": _decode,
     b"pack": _pack,
     b"unpack": _unpack,
     b"unpack_one": lambda lua, null, arguments: _unpack_some(lua, arguments, 1, _whole(arguments, 1, 0)),
@@ -453,12 +453,18 @@ LIBRARY: Final[dict[bytes, Callable[[Any, Any, Sequence[Any]], Any]]] = {
 """What each function does with the state of Lua, its null, and the arguments. A tuple stands for several results."""
 
 
-def library_of(version: int) -> dict[bytes, Callable[..., Any]]:
-    """LIBRARY as it is in this version of the store."""
-    if version == 2:
-        return LIBRARY
-    decode = _decode_padded if version > 8 else _decode_shallow if version > 5 else _decode_leniently
-    return LIBRARY | {b"encode": partial(_encode, version=3), b"decode": decode}
+def library_of(rules: Rules) -> dict[bytes, Callable[..., Any]]:
+    """LIBRARY, and the functions of `cjson`, which depend on the store's version."""
+    return LIBRARY | {b"encode": partial(_encode, rules=rules), b"decode": _json_decoder(rules)}
+
+
+def _json_decoder(rules: Rules) -> Callable[..., Any]:
+    """The function behind `cjson.decode`. Each of these wraps the next."""
+    if rules.cjson_pads_final_escape:
+        return _decode_padded
+    if rules.cjson_checks_depth_first:
+        return _decode_shallow
+    return _decode_leniently if rules.cjson_lenient_numbers else _decode
 
 
 def _sha1_text(value: Any) -> bytes:

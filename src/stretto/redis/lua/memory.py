@@ -11,6 +11,8 @@ from __future__ import annotations
 from struct import calcsize
 from typing import Any, Final
 
+from stretto.redis.versions import Rules
+
 MOST_BYTES: Final = 256 << 20
 """The memory of a script, in bytes."""
 KEPT_BYTES: Final = 3 << 20
@@ -88,6 +90,6 @@ class SteadyMemory(Memory):
         self._live_bytes: int = self._lua.get_memory_used()
 
 
-def memory_of(version: int, lua: Any, is_kept: bool) -> Memory:
+def memory_of(rules: Rules, lua: Any, is_kept: bool) -> Memory:
     """The memory of a new state in this version of the store."""
-    return (SteadyMemory if version > 4 else Memory)(lua, is_kept)
+    return (SteadyMemory if rules.lua_deterministic_gc else Memory)(lua, is_kept)

@@ -4,8 +4,6 @@ A state of Lua takes longer to make than most scripts take to run. So one is kep
 sees to it that nothing else is left of a run. Only its memory differs between replicas. So it may use little: a script that needs more is
 taken back, with all that it has changed, and runs once more in a state of its own, whose memory has the same limit everywhere.
 If it reaches that limit, it is taken back too. `memory` has the limits.
-
-`version` is everywhere the active one of the store.
 """
 
 from __future__ import annotations
@@ -27,6 +25,7 @@ from stretto.redis.lua.memory import memory_of
 from stretto.redis.lua.structs import STRUCT
 from stretto.redis.lua.values import error_of, from_lua, reply_to, shown, to_lua
 from stretto.redis.resp.replies import CommandError, Reply
+from stretto.redis.versions import Rules
 
 MOST_INSTRUCTIONS: Final = 100_000_000
 """The most instructions of a script."""
@@ -49,31 +48,31 @@ class Host(NamedTuple):
     take_back: Callable[[], None]
 
 
-def run(version: int, script: bytes, code: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
+def run(rules: Rules, script: bytes, code: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
     """Run the code of a script, and return its answer. Raises CommandError if it fails; what it has done remains."""
-    return _run(version, host, _SCRIPT, code, keys, arguments, name=lambda: sha1(script).hexdigest())
+    return _run(rules, host, _SCRIPT, code, keys, arguments, name=lambda: sha1(script).hexdigest())
 
 
-def check(version: int, script: bytes) -> None:
+def check(rules: Rules, script: bytes) -> None:
     """Raises CommandError unless this can be compiled."""
-    _run(version, _NOWHERE, _SCRIPT, script, None, None)
+    _run(rules, _NOWHERE, _SCRIPT, script, None, None)
 
 
-def run_function(version: int, library: bytes, name: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
+def run_function(rules: Rules, library: bytes, name: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
     """Run a function of a library, and return its answer. Raises CommandError if it fails; what it has done remains."""
-    return _run(version, host, _LIBRARY_OF_FUNCTIONS, b"--" + library, name.lower(), keys, arguments, name=lambda: shown(name))
+    return _run(rules, host, _LIBRARY_OF_FUNCTIONS, b"--" + library, name.lower(), keys, arguments, name=lambda: shown(name))
 
 
-def functions_of(version: int, library: bytes) -> list[tuple[bytes, bytes, list[bytes]]]:
+def functions_of(rules: Rules, library: bytes) -> list[tuple[bytes, bytes, list[bytes]]]:
     """The functions that a library registers: their names, descriptions and flags. Raises CommandError if it cannot be loaded."""
-    return _run(version, _NOWHERE, _LIBRARY_OF_FUNCTIONS, b"--" + library, None)  # type: ignore[no-any-return]
+    return _run(rules, _NOWHERE, _LIBRARY_OF_FUNCTIONS, b"--" + library, None)  # type: ignore[no-any-return]
 
 
 class _State:
     """A state of Lua. `host` belongs to the running script. `failure`: an error of ours, which no script may catch."""
 
-    def __init__(self, version: int, is_kept: bool) -> None:
-        self.version = version
+    def __init__(self, rules: Rules, is_kept: bool) -> None:
+        self.rules = rules
         self.host = _NOWHERE
         self.failure: BaseException | None = None
         self.lua = lua = lua51.LuaRuntime(
@@ -84,9 +83,9 @@ class _State:
             attribute_handlers=(_hide, _hide),
             max_memory=0,  # it is counted, and `sandbox.lua` says when the limit holds
         )
-        self.memory = memory_of(version, lua, is_kept)
+        self.memory = memory_of(rules, lua, is_kept)
         most_bytes = self.memory.most_bytes
-        self._functions = library_of(version) | STRUCT
+        self._functions = library_of(rules) | STRUCT
         self._random: Random | None = None
         self._codes: dict[tuple[int, bytes], Any] = {}  # by kind too: compiled code keeps the name that its errors show
         functions: dict[bytes, Callable[..., Any]] = {
@@ -95,12 +94,12 @@ class _State:
             b"random": self._draw,
             b"seed": self._seed,
             b"library": self._library,
-            b"math": partial(compute, version=version),
+            b"math": partial(compute, rules=rules),
             b"limit": partial(lua.set_max_memory, most_bytes),
             b"unlimit": partial(lua.set_max_memory, 0),
         }
         self.begin = lua.execute(
-            _sandbox(version), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, version, is_kept
+            _sandbox(rules), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, rules.version, is_kept
         )
         self.memory.begin()
 
@@ -118,7 +117,7 @@ class _State:
             return status, None
         if self.failure is not None:
             raise self.failure
-        return status, from_lua(self.version, result, [0]) if status == b"ok" else error_of(result)
+        return status, from_lua(self.rules, result, [0]) if status == b"ok" else error_of(result)
 
     def _raise_shortage(self) -> None:
         """Raise the MemoryError of a call out of Lua, which the script gets as a mere error, and may have caught.
@@ -171,19 +170,19 @@ _kept: list[_State] = []
 """The state that is kept, if there is one."""
 
 
-def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name: Callable[[], str] = str) -> Reply:
+def _run(rules: Rules, host: Host, kind: int, code: bytes, *arguments: Any, name: Callable[[], str] = str) -> Reply:
     """Run one of the functions that the sandbox returns. `name()`: what errors call the script."""
-    if version > 5:
+    if rules.lua_crash_guards:
         require_room()
-    former_locale = use_locale(C_LOCALE if version > 4 else KEEP)
+    former_locale = use_locale(C_LOCALE if rules.lua_c_locale else KEEP)
     try:
         state = _kept.pop() if _kept else None
-        if state is None or state.version != version:
-            state = _State(version, is_kept=True)
+        if state is None or state.rules is not rules:
+            state = _State(rules, is_kept=True)
         status, result = state.run(host, kind, code, *arguments)
         if status == b"memory":
             host.take_back()
-            state = _State(version, is_kept=False)
+            state = _State(rules, is_kept=False)
             status, result = state.run(host, kind, code, *arguments)
             if status == b"memory":
                 bytes(state.memory.most_bytes)  # raises MemoryError if the system, and not the limit, may have refused the memory
@@ -197,7 +196,7 @@ def _run(version: int, host: Host, kind: int, code: bytes, *arguments: Any, name
         use_locale(former_locale)
     if status == b"ok":
         return result
-    if status == b"memory" and version > 3:
+    if status == b"memory" and rules.script_out_of_memory_rolls_back:
         host.take_back()
         raise CommandError("ERR the script needs too much memory; it has changed nothing")
     if status == b"memory":
@@ -217,21 +216,27 @@ def _refuse(*_: Any) -> NoReturn:
 
 _NOWHERE: Final = Host(_refuse, _refuse, lambda: None)
 
-_SOURCES = [
-    (since, Path(__file__).with_name(f"{name}.lua").read_bytes())
-    for since, name in ((1, "sandbox"), (6, "identities"), (6, "guards"), (7, "loading"), (7, "answers"))
-]
-"""The parts of the sandbox, each after the first version that has it. Errors name their lines, so a released part keeps them.
+_SOURCES = {
+    name: Path(__file__).with_name(f"{name}.lua").read_bytes() for name in ("sandbox", "identities", "guards", "loading", "answers")
+}
+"""The parts of the sandbox, in order. Errors name their lines, so a released part keeps them.
 
 They are read now: within an operation, a failure would give this replica another result than the others.
 """
 
 
 @cache
-def _sandbox(version: int) -> bytes:
+def _sandbox(rules: Rules) -> bytes:
     """The program of the sandbox, compiled, since reading it takes longer than most scripts do."""
+    is_included = {
+        "sandbox": True,
+        "identities": rules.lua_object_identities,
+        "guards": rules.lua_crash_guards,
+        "loading": rules.lua_checks_loaded_code,
+        "answers": rules.lua_boxes_replies,
+    }
     end = b"return run_script, run_library\n"
-    source = b"".join(part.removesuffix(end) for since, part in _SOURCES if since <= version) + end
+    source = b"".join(part.removesuffix(end) for name, part in _SOURCES.items() if is_included[name]) + end
     compiled: bytes = lua51.LuaRuntime(encoding=None).execute(b"return string.dump(assert(loadstring(..., '=sandbox')))", source)
     return compiled
 

@@ -22,6 +22,7 @@ from stretto.redis.resp.replies import (
     encode,
     number_text,
 )
+from stretto.redis.versions import Rules
 
 MOST_PARTS: Final = 4 << 20
 """The most parts that the answer of a script has."""
@@ -84,7 +85,7 @@ def to_lua(lua: Any, reply: Reply) -> Any:
     return lua.table_from([part if type(part) is bytes else to_lua(lua, part) for part in reply])
 
 
-def from_lua(version: int, value: Any, count: list[int], depth: int = 0) -> Reply:
+def from_lua(rules: Rules, value: Any, count: list[int], depth: int = 0) -> Reply:
     """What a script returns as an answer. A table is an array up to its first nil, or says what it is. `count`: of the parts so far."""
     if value is None or value is False or isinstance(value, bytes):
         return None if value is False else value
@@ -100,30 +101,30 @@ def from_lua(version: int, value: Any, count: list[int], depth: int = 0) -> Repl
             return kind(text.replace(b"\r", b" ").replace(b"\n", b" "))
     if isinstance(number := value[b"double"], int | float):
         return float(number)
-    if version > 2:
+    if rules.script_resp3_strings:
         if isinstance(text := value[b"big_number"], bytes):
             return BigNumber(text.replace(b"\r", b" ").replace(b"\n", b" "))
         if _is_table(verbatim := value[b"verbatim_string"]) and isinstance(text := verbatim[b"string"], bytes):
             return Text(text)
     if _is_table(pairs := value[b"map"]):
-        return _map_of(version, pairs.items(), lambda part: from_lua(version, part, count, depth + 1))
+        return _map_of(rules, pairs.items(), lambda part: from_lua(rules, part, count, depth + 1))
     if _is_table(members := value[b"set"]):
-        return Distinct(sorted((from_lua(version, member, count, depth + 1) for member in members), key=_rank))
+        return Distinct(sorted((from_lua(rules, member, count, depth + 1) for member in members), key=_rank))
     found: list[Reply] = []
     while (item := value[len(found) + 1]) is not None:
         if isinstance(item, bytes):
             found.append(item)
         else:
-            found.append(from_lua(version, item, count, depth + 1))
+            found.append(from_lua(rules, item, count, depth + 1))
     count[0] += len(found)
     return found
 
 
-def _map_of(version: int, pairs: Iterable[tuple[Any, Any]], convert: Callable[[Any], Reply]) -> Reply:
+def _map_of(rules: Rules, pairs: Iterable[tuple[Any, Any]], convert: Callable[[Any], Reply]) -> Reply:
     """The answer for `{map = ...}`, in an order that does not depend on addresses. Versions before 6 omit some kinds of keys."""
-    if version > 5:
+    if rules.script_maps_keep_all_keys:
         return Pairs(sorted(([convert(key), convert(item)] for key, item in pairs), key=_rank))
-    if version > 2:
+    if rules.script_maps_keep_scalar_keys:
         ordered = sorted((pair for pair in pairs if isinstance(pair[0], bytes | int | float)), key=lambda pair: repr(pair[0]))
         return Pairs([convert(key), convert(item)] for key, item in ordered)
     return dict(sorted(((key, convert(item)) for key, item in pairs if type(key) in (bytes, int)), key=repr))
