@@ -38,7 +38,6 @@ from stretto.redis.legacy.numbers import formerly
 from stretto.redis.resp.replies import NO_LIST, OK, CommandError, Failure, encode, write
 from stretto.redis.versions import LATEST_VERSION
 from stretto.services.containers import Cell, Map, SortedMap
-from stretto.services.interruption import keep_whole
 from stretto.services.service import Service, operation, query
 
 GROUPS: Final = (
@@ -107,9 +106,6 @@ class News(msgspec.Struct, frozen=True, array_like=True, gc=False):
     has_gap: bool
     places: list[tuple[int, bytes, str]]
     messages: list[tuple[int, bytes, bytes]]
-
-
-keep_whole(*(f"stretto.redis.data.{name}" for name in ("keyspace", "packed_dict", "packed_list", "scan_order", "streams", "values")))
 
 
 class RedisStore(Service):

@@ -19,11 +19,14 @@ from itertools import islice, takewhile
 from operator import index as as_index
 from typing import Any, Generic, TypeVar, overload
 
+from stretto.services.interruption import keep_whole
 from stretto.services.sharded_dict import LARGE, PartedDict, enlarged
 from stretto.services.snapshot_view import CellPast, ContainerPast, ListPast, SortedPast, UnsortedPast
 from stretto.services.sorted_keys import OrderedKeys
 from stretto.services.undo_log import UNATTACHED, Container, insert
 from stretto.services.values import ValueType
+
+keep_whole(__name__)
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -18,8 +18,7 @@ from types import CodeType
 from stretto.core.errors import ApplicationError, NotActive, ResultTooLarge
 from stretto.core.results import LARGE
 from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, encode
-from stretto.services.interruption import is_interrupt
-from stretto.services.signatures import RUN
+from stretto.services.interruption import RUN, is_interrupt
 
 _SHALLOW = 100
 """The most nested calls from which an error certainly comes with room left on the stack."""

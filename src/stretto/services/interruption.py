@@ -15,15 +15,17 @@ from types import FrameType
 from typing import Any
 
 from stretto.core.state_machine import Interrupted
-from stretto.services.signatures import RUN
 
-_WHOLE = {f"stretto.services.{name}" for name in ("containers", "undo_log", "sorted_keys", "service", "values")}
+RUN = "<method of a service>"
+"""The file name in the code of every `Method.run`, by which the frame of a running method is known."""
+
+_WHOLE: set[str] = set()
 """The modules whose functions must not be left half done."""
 
 
-def keep_whole(*names: str) -> None:
-    """Never interrupt the modules with these names: they change state, and write into the journal."""
-    _WHOLE.update(names)
+def keep_whole(module: str) -> None:
+    """Never interrupt this module. One that changes state or writes the undo log calls this with its `__name__`."""
+    _WHOLE.add(module)
 
 
 def raise_interrupted(frame: FrameType) -> None:

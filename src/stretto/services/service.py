@@ -39,7 +39,7 @@ from stretto.services.chunks import ServicePast, ServiceRefill
 from stretto.services.deep_stack import on_own_stack, present_variables, with_reserve
 from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, may_hide_overflow, place_of, release_locals
 from stretto.services.growth import growth_of
-from stretto.services.interruption import is_interrupt, raise_interrupted
+from stretto.services.interruption import is_interrupt, keep_whole, raise_interrupted
 from stretto.services.lint import warn_of_definition, warn_of_instance
 from stretto.services.signatures import Mark, Method, Runner, methods_of, restored_of
 from stretto.services.sizes import SizeEstimate
@@ -55,6 +55,8 @@ from stretto.services.versions import (
     since_of,
     written,
 )
+
+keep_whole(__name__)
 
 F = TypeVar("F", bound=Callable[..., Any])
 

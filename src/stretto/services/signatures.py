@@ -13,6 +13,7 @@ from typing import Any, TypeAlias, get_type_hints
 import msgspec
 
 from stretto.core.state_machine import encode
+from stretto.services.interruption import RUN
 from stretto.services.values import (
     check_replicable,
     encode_any,
@@ -24,9 +25,6 @@ from stretto.services.values import (
     lost_fields,
 )
 from stretto.services.versions import tag_of, written
-
-RUN = "<method of a service>"
-"""The file name in the code of every `Method.run`, by which the frame of a running method is known."""
 
 Runner: TypeAlias = Callable[[Any, Any], bytes]
 

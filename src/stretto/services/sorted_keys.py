@@ -12,6 +12,10 @@ from itertools import chain, islice
 from sys import maxsize
 from typing import Any
 
+from stretto.services.interruption import keep_whole
+
+keep_whole(__name__)
+
 _MOST = 512
 _STEP = 8
 """The most keys that `in_order` takes from one list at a time."""

@@ -9,6 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, NoReturn, TypeAlias, get_args
 
+from stretto.services.interruption import keep_whole
+
+keep_whole(__name__)
+
 Step: TypeAlias = tuple[Callable[..., object], Any, *tuple[Any, ...]]
 """A call that undoes one change: a function, the object that it restores, and its other arguments."""
 

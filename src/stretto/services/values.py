@@ -18,7 +18,10 @@ import msgspec
 from msgspec import inspect
 
 from stretto.core.state_machine import encode
+from stretto.services.interruption import keep_whole
 from stretto.services.undo_log import Container
+
+keep_whole(__name__)
 
 _ATOMS = (
     inspect.NoneType,

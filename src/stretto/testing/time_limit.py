@@ -8,8 +8,7 @@ from time import monotonic, thread_time
 from types import FrameType
 from typing import Any
 
-from stretto.services.interruption import raise_interrupted
-from stretto.services.signatures import RUN
+from stretto.services.interruption import RUN, raise_interrupted
 
 _LOOK_SECONDS = 0.1
 """The pause between two looks at what runs, in seconds."""

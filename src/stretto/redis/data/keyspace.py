@@ -18,9 +18,12 @@ from stretto.redis.legacy import numbers as first
 from stretto.redis.resp.replies import CommandError, number_text
 from stretto.redis.versions import rules_of
 from stretto.services.containers import Map, SortedMap
+from stretto.services.interruption import keep_whole
 from stretto.services.snapshot_view import ContainerPast
 from stretto.services.sorted_keys import OrderedKeys
 from stretto.services.undo_log import Container, Journal, roll_back
+
+keep_whole(__name__)
 
 T = TypeVar("T", Hash, List, Set, SortedSet, Stream)
 

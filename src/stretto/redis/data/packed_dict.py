@@ -14,6 +14,10 @@ from typing import Any, Final
 
 import msgspec
 
+from stretto.services.interruption import keep_whole
+
+keep_whole(__name__)
+
 _MOST_BYTES = 384
 """The size of a piece that has more than one name, in bytes."""
 _PLACE_BYTES = 100

@@ -14,6 +14,10 @@ from typing import Final
 
 import msgspec
 
+from stretto.services.interruption import keep_whole
+
+keep_whole(__name__)
+
 _PIECE = 8
 """The number of texts in a piece."""
 

@@ -12,6 +12,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 from zlib import crc32
 
+from stretto.services.interruption import keep_whole
+
+keep_whole(__name__)
+
 _CHUNK = 512
 """The number of names from which a chunk is divided."""
 

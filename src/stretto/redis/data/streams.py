@@ -8,7 +8,10 @@ from sys import getsizeof
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from stretto.redis.data.values import Record, Table, weight_of
+from stretto.services.interruption import keep_whole
 from stretto.services.sorted_keys import OrderedKeys
+
+keep_whole(__name__)
 
 V = TypeVar("V")
 
