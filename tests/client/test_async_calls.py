@@ -54,8 +54,8 @@ async def begun(cluster, call):
 
     task = asyncio.create_task(run())
     await is_sent.wait()
-    cluster._connected()._client.host._served.clear()
-    cluster._connected()._client.host.serve()
+    cluster._connected()._client.host.bursts._served.clear()
+    cluster._connected()._client.host.bursts.serve()
     return task
 
 

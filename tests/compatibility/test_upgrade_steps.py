@@ -17,7 +17,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Timeouts
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from stretto.runtime.system.sd_notify import ANSWERS_S
+from stretto.runtime.server.sd_notify import ANSWERS_S
 from stretto.security.keys import new_ring, write_keys
 from waiting import wait_for
 

@@ -144,7 +144,7 @@ class Driver:
         return True
 
     def _take_socket(self, wakeup: Wakeup) -> None:
-        self._socket, self._poll = self.client.host.sockets.datagrams, select.poll()
+        self._socket, self._poll = self.client.host.transport.sockets.datagrams, select.poll()
         self._poll.register(self._socket, select.POLLIN)
         self._poll.register(wakeup.descriptor, select.POLLIN)
         self._loop.pause(self._socket)
@@ -158,7 +158,7 @@ class Driver:
         sock, self._socket = self._socket, None
         if sock is not None:
             self._wake_caller()
-            if sock is self.client.host.sockets.datagrams:
+            if sock is self.client.host.transport.sockets.datagrams:
                 self._loop.resume(sock)
 
     def _wake_caller(self) -> None:
@@ -185,7 +185,7 @@ class Driver:
 
     def before_sleep(self) -> float | None:
         """Return the seconds until the node's next timer, if the network thread has to fire it."""
-        if self._socket is self.client.host.sockets.datagrams:
+        if self._socket is self.client.host.transport.sockets.datagrams:
             if (outcome := self._outcome) is not None and not outcome.empty():  # as after a result that came over a stream
                 self._wake_caller()
             return None

@@ -42,7 +42,7 @@ class Rig:
         sockets = open_client_sockets(config) if member is None else open_member_sockets(config, member)
         options = {"failed": self.failures.append, "max_messages_per_datagram": most_messages, "send": self._pass_on}
         self.host = NodeHost(loop, config, types, sockets, member=member, report=lambda event, details: None, **options)
-        self.host.streams.send = lambda endpoint, message, frame: self.streamed.append((endpoint, message))
+        self.host.transport.streams.send = lambda endpoint, message, frame: self.streamed.append((endpoint, message))
         self.wire, self.node = self.host.wire, Recorder(self.host)
         self.host.start(self.node)
 
@@ -57,7 +57,14 @@ class Rig:
     def seen(self):
         counters = {name: getattr(self.wire, name) for name in COUNTERS}
         assert not self.host.failures.counts
-        return self.node.got, self.streamed, self.host.refused, counters, sum(self.wire.turn_counts), list(map(repr, self.failures))
+        return (
+            self.node.got,
+            self.streamed,
+            self.host.transport.refused,
+            counters,
+            sum(self.wire.turn_counts),
+            list(map(repr, self.failures)),
+        )
 
 
 @contextmanager
@@ -102,14 +109,14 @@ def test_bad_datagrams_are_heard_and_refused_alike():
 
     def scenario(rig, rng):
         hostile = Hostile(config, CLIENT, rng)
-        rig.host.place({1: CLIENT, 1 << 63: CLIENT})
+        rig.host.peers.place({1: CLIENT, 1 << 63: CLIENT})
         for _ in range(400):
             rig.turn(*((rng.choice((CLIENT, CLIENT, CLIENT + 1, 5)), hostile.datagram()) for _ in range(rng.randrange(6))))
         return rig.sent
 
     rig = both(scenario, config, types=catalog.protocol_for(config).message_types)
     assert rig.node.got
-    assert len(rig.host.refused) >= 5
+    assert len(rig.host.transport.refused) >= 5
 
 
 @pytest.mark.parametrize(("member", "multicast", "most_messages"), [(0, False, None), (0, True, 3), (None, False, 1), (None, True, None)])
@@ -118,7 +125,7 @@ def test_the_same_bytes_leave(member, multicast, most_messages):
     config = local_config(3, multicast=multicast)
 
     def scenario(rig, rng):
-        rig.host.largest_datagram = 300
+        rig.host.transport.largest_datagram = 300
         destinations = [None, -1, 1, 2, rig.host.address, 77, 1 << 70, 230 << 40, *range(CLIENT, CLIENT + 5)]
         for _ in range(150):
             for destination in rng.choices(destinations, k=rng.randrange(4)):
@@ -141,7 +148,7 @@ class Peer:
     """A process with keys that speaks to member 0."""
 
     def __init__(self, config, member, place, rig):
-        self.endpoints, self.at, self.rig, self.heard = dict(rig.host.endpoints), place, rig, []
+        self.endpoints, self.at, self.rig, self.heard = dict(rig.host.peers.endpoints), place, rig, []
         self.seals = Seals(keys_of(config), member, 3, self, os.urandom, lambda: 1)
 
     def send_control(self, endpoint, frame):
@@ -164,7 +171,7 @@ def test_sealed_frames_are_heard_refused_and_answered_alike(tmp_path):
 
     def scenario(rig, rng):
         rig.node.reaction = lambda source, note: rig.host.send(source, note)
-        peer = Peer(config, 1, rig.host.endpoints[1], rig)
+        peer = Peer(config, 1, rig.host.peers.endpoints[1], rig)
         for number in range(600):
             frame = frame_of(config, rng.choice((1, 1, 1, 2, CLIENT)), Note(number))
             frame = rng.choice((frame, frame, frame, frame[:21], b"", frame[:4] + bytes(8) + frame[12:]))
@@ -180,7 +187,9 @@ def test_sealed_frames_are_heard_refused_and_answered_alike(tmp_path):
     rig = both(scenario, config)
     assert len(rig.node.got) > 100
     assert {source for source, _ in rig.node.got} == {1}
-    assert {"sender does not match its key", "sealed frame that came before", "sealed frame that was changed"} <= set(rig.host.refused)
+    assert {"sender does not match its key", "sealed frame that came before", "sealed frame that was changed"} <= set(
+        rig.host.transport.refused
+    )
 
 
 @pytest.mark.parametrize("kind", [PlainWire, Wire])
@@ -190,13 +199,13 @@ def test_a_message_arrives_only_if_the_departures_have_changed(tmp_path, kind, f
     write_keys(tmp_path / "ring", new_ring())
     config = local_config(3, keys=str(tmp_path / "ring"))
     with rigged(kind, config) as rig:
-        peer, before, pass_on = Peer(config, 1, rig.host.endpoints[1], rig), rig.host.departures, rig.wire.pass_on
+        peer, before, pass_on = Peer(config, 1, rig.host.peers.endpoints[1], rig), rig.host.departures, rig.wire.pass_on
         rig.host.send(1, Note(7))
         if fate != "waits":
             rig.wire.pass_on = Mock(side_effect=[{"lost": 1, "refused": 0, "failed": OSError()}[fate]])
             rig.turn()
         rig.wire.pass_on, may_leave = pass_on, rig.host.departures != before
-        rig.sent[:] = [(peer.at, *rig.host.sealing.seals.seal(1, [b"a probe"], again=False))]
+        rig.sent[:] = [(peer.at, *rig.host.transport.sealing.seals.seal(1, [b"a probe"], again=False))]
         peer.listen()
     assert bool(peer.heard) == may_leave == (fate != "refused")
 
@@ -206,7 +215,7 @@ def test_the_usual_case_runs_no_python_but_the_node(tmp_path):
     config = local_config(3, keys=str(tmp_path / "ring"))
     with rigged(Wire, config) as rig:
         rig.node.on_message = rig.host.send
-        peer, called = Peer(config, 1, rig.host.endpoints[1], rig), []
+        peer, called = Peer(config, 1, rig.host.peers.endpoints[1], rig), []
         for number in range(4):
             [sealed] = peer.seals.seal(0, [frame_of(config, 1, Note(number))])
             called.clear()

@@ -126,7 +126,7 @@ def test_a_client_sends_again_as_soon_as_it_knows_that_a_path_is_narrow(play: Pl
         probing.on_frame = lambda source, frame: len(frame) > 1_400 or on_frame(source, frame)  # type: ignore[method-assign]
         sent_again: list[int] = []
         client.retransmissions = 1  # type: ignore[attr-defined]
-        client.send_again = lambda: sent_again.append(client.port.largest_datagram)  # type: ignore[attr-defined]
+        client.send_again = lambda: sent_again.append(client.port.transport.largest_datagram)  # type: ignore[attr-defined]
         await hosting.until(lambda: sent_again)
         assert sent_again == [1_372]
 
@@ -144,13 +144,13 @@ def test_a_client_is_answered_where_its_probes_come_from(play: Play) -> None:
             elsewhere.setblocking(False)
             probe = Probe(False, client.port.address, 1_472, config.common() | {"setting of a later release": 1}, message_version=VERSION)
             elsewhere.sendto(frame_of(probe, 0), endpoint_of(member_endpoint(config, 0)))
-            await hosting.until(lambda: client.port.address in server.port.endpoints)
-            assert server.port.endpoints[client.port.address] == endpoint_to_int(elsewhere.getsockname())
+            await hosting.until(lambda: client.port.address in server.port.peers.endpoints)
+            assert server.port.peers.endpoints[client.port.address] == endpoint_to_int(elsewhere.getsockname())
             server.port.send(client.port.address, Note(1))
             await hosting.until(lambda: server.port.wire.datagrams_sent == 1)
             assert len(elsewhere.recv(2_000)) > 0
         ticking(client)  # it tells where it is itself
-        await hosting.until(lambda: client.port.address not in server.port.endpoints)
+        await hosting.until(lambda: client.port.address not in server.port.peers.endpoints)
         client.port.send(0, Note(2))
         await hosting.until(lambda: client.got)
 

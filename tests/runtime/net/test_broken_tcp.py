@@ -20,7 +20,7 @@ def test_a_connection_may_break_just_when_it_has_room_again(play, monkeypatch):
     async def scenario(hosting):
         one, other = hosting.replica(0), hosting.replica(1)
         one.port.send(1, Note(1, bytes(16_000_000)))
-        await hosting.until(lambda: other.got or (broken and not one.port.streams.peers))
+        await hosting.until(lambda: other.got or (broken and not one.port.transport.streams.peers))
         await asyncio.sleep(0)
 
     monkeypatch.setattr(tcp._Peer, "resume_writing", break_and_resume)

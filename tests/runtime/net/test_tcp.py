@@ -191,7 +191,7 @@ def test_a_frame_is_not_sent_again_while_it_is_on_its_way(play: Play) -> None:
     async def scenario(hosting: Hosting) -> None:
         one, other = hosting.replica(0), hosting.replica(1)
         with socket.create_server(endpoint_of(member_endpoint(config, 2))):  # accepts nothing
-            note, peers = Note(1, bytes(10_000_000)), one.port.streams.peers
+            note, peers = Note(1, bytes(10_000_000)), one.port.transport.streams.peers
 
             def is_connected() -> bool:
                 one.port.send(2, note)
@@ -274,7 +274,7 @@ def test_idle_connections_are_closed_and_opened_again(play: Play, monkeypatch: p
         for number in (1, 2):
             one.port.send(1, Note(number, LARGE))
             await hosting.until(lambda: len(other.got) == number)  # noqa: B023
-            await hosting.until(lambda: not one.port.streams.peers)
+            await hosting.until(lambda: not one.port.transport.streams.peers)
         assert other.numbers() == [1, 2]
 
     play(local_config(3), scenario)
@@ -287,7 +287,7 @@ def test_peers_that_are_down_make_room_for_others(play: Play, monkeypatch: pytes
         one, other = hosting.replica(0), hosting.replica(1)
         for port in range(10, 20):
             one.port.send((127 << 24 | 1) << 16 | port, Note(0, LARGE))
-        peers = one.port.streams.peers
+        peers = one.port.transport.streams.peers
         await hosting.until(lambda: len(peers) == 4 and all(peer.is_down for peer in peers.values()))
         one.port.send(1, Note(1, LARGE))
         await hosting.until(lambda: other.got)
@@ -306,9 +306,9 @@ def test_a_connection_that_was_reset_before_it_is_served_is_refused(play):
             check.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close resets
             check.close()
         accepted.setblocking(False)
-        replica.port.streams.take(accepted)
-        await hosting.until(lambda: replica.port.refused["a connection that ended at once"])
-        assert not replica.port.streams.incoming
+        replica.port.transport.streams.take(accepted)
+        await hosting.until(lambda: replica.port.transport.refused["a connection that ended at once"])
+        assert not replica.port.transport.streams.incoming
 
     play(local_config(1), scenario)
 
@@ -324,8 +324,8 @@ def test_for_a_new_connection_the_one_that_is_silent_for_longest_is_closed(play,
             client.port.send(0, Note(number, bytes(100_000)))
             await hosting.until(lambda number=number: len(replica.got) > number)
         assert replica.numbers() == [*range(6)]
-        await hosting.until(lambda: len(replica.port.streams.incoming) == 3)
-        assert replica.port.refused["too many connections"] == 3
+        await hosting.until(lambda: len(replica.port.transport.streams.incoming) == 3)
+        assert replica.port.transport.refused["too many connections"] == 3
 
     play(local_config(1), scenario)
 
@@ -336,8 +336,8 @@ def test_connections_that_come_all_at_once_do_not_stay_beyond_the_limit(play, mo
     async def scenario(hosting):
         replica = hosting.replica(0)
         idle = [socket.create_connection(hosting.config.places[0]) for _ in range(20)]
-        await hosting.until(lambda: replica.port.refused["too many connections"] == 17)
-        assert len(replica.port.streams.incoming) == 3
+        await hosting.until(lambda: replica.port.transport.refused["too many connections"] == 17)
+        assert len(replica.port.transport.streams.incoming) == 3
         for connection in idle:
             connection.close()
 
@@ -350,7 +350,7 @@ def test_a_connection_that_says_nothing_is_closed(play, monkeypatch):
     async def scenario(hosting):
         replica = hosting.replica(0)
         with socket.create_connection(endpoint_of(replica.port.sockets.endpoint)) as silent:
-            await hosting.until(lambda: replica.port.refused["silent connection"] and not replica.port.streams.incoming)
+            await hosting.until(lambda: replica.port.transport.refused["silent connection"] and not replica.port.transport.streams.incoming)
             with contextlib.suppress(ConnectionResetError):
                 assert silent.recv(1) == b""
 

@@ -22,6 +22,7 @@ from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.host.encryption import Sealing
 from stretto.runtime.host.network_monitor import Upkeep
 from stretto.runtime.host.path_probes import Probe, frame_of
+from stretto.runtime.host.peers import Peers
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.key_file import holding_keys, keys_of
 from stretto.runtime.net.ports import free_ports
@@ -53,26 +54,31 @@ def test_addresses_that_would_cut_a_member_off_are_not_taken_over(tmp_path, host
 def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeypatch, then):
     config = ClusterConfig(tuple(Member(f"127.0.0.{number}", 7000) for number in (1, 2, 3)))
     known, now_ns = Names(config).known(), 10**12
-    for module in ("upkeep", "probes"):
-        monkeypatch.setattr(f"stretto.runtime.{module}.monotonic_ns", lambda: now_ns)
-    host = Mock(address=0, endpoints=dict(known), sealing=None, largest_datagram=1_400, other_replicas=[])
-    host.place, host.bursts.is_deaf = host.endpoints.update, False
-    host.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], answers=0)
+    for module in ("network_monitor", "path_probes"):
+        monkeypatch.setattr(f"stretto.runtime.host.{module}.monotonic_ns", lambda: now_ns)
+    peers = Peers(config, 0, Mock())
+    peers.place(known)
+    transport = Mock(address=0, peers=peers, sealing=None, largest_datagram=1_400, overhead_bytes=0)
+    transport.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], answers=0)
     monkeypatch.setattr("stretto.runtime.host.network_monitor.open_again", lambda *_: None)
-    upkeep, former = Upkeep(host, config), known[1]
+    upkeep, former = Upkeep(transport, Mock(is_deaf=False), version_guard=Mock(), inquiry=Mock()), known[1]
     answer = frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400)
     known[1] += 1
     for _ in range(20):
         upkeep.probing.on_frame(former, answer)
         now_ns += 10**9
         upkeep.run()
-        assert host.endpoints[1] == former
+        assert peers.endpoints[1] == former
     if then == "falls silent":
         now_ns += 10**10
     else:
         upkeep.probing.on_frame(known[1], answer)
     upkeep.run()
-    assert host.endpoints == known
+    assert peers.endpoints == known
+
+
+def client_encryption(config, keys):
+    return Sealing(keys, Peers(config, None, Mock()), Mock(), send=Mock(), listed=Mock(), report=Mock())
 
 
 def test_a_serving_process_keeps_its_keys_until_the_file_has_newer_ones(tmp_path):
@@ -101,7 +107,7 @@ def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
     for history in (rings, [client_key(ring, Role.WRITER, "shop") for ring in rings[:2]]):
         write_keys(file, history[0])
         with holding_keys():
-            sealing = Sealing(Mock(), config, keys_of(config), None)
+            sealing = client_encryption(config, keys_of(config))
             for count, keys in enumerate(history):
                 write_keys(file, keys)
                 sealing.problems = ["read the file, even if its time is the same"]
@@ -167,7 +173,7 @@ def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp
 def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch):
     write_keys(file := tmp_path / "ring", ring := new_ring())
     config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
-    sealing, renewed = Sealing(Mock(), config, ring, None), file_reload.Renewed([file], file.read_text, Mock())
+    sealing, renewed = client_encryption(config, ring), file_reload.Renewed([file], file.read_text, Mock())
     former, answers, looks, mark = renewed.value, Event(), [], file_reload._mark
     write_keys(file, newer := rotated(ring)[0])
     monkeypatch.setattr(file_reload, "_mark", lambda file: (looks.append(file), answers.wait(60), mark(file))[-1])

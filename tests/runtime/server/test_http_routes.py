@@ -41,8 +41,8 @@ from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.message_versions import VersionGuard
 from stretto.runtime.net.ports import free_ports
 from stretto.runtime.server.http_routes import Pages, _NodePages
+from stretto.runtime.server.sd_notify import tell_once_recovered
 from stretto.runtime.system.histogram import Histogram
-from stretto.runtime.system.sd_notify import tell_once_recovered
 from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("http")
@@ -365,8 +365,8 @@ def test_a_replica_tells_its_supervisor_that_it_is_ready(start_stretto: Callable
 def test_a_replica_that_recovers_is_not_ready_before_it_has_the_state(monkeypatch):
     statuses, told = ["normal", "storing", "recovering", "lost state"], []
     monkeypatch.setenv("NOTIFY_SOCKET", "@unused")
-    monkeypatch.setattr("stretto.runtime.system.sd_notify.ANSWERS_S", 600)
-    monkeypatch.setattr("stretto.runtime.system.sd_notify.tell_supervisor", lambda: told.append(list(statuses)))
+    monkeypatch.setattr("stretto.runtime.server.sd_notify.ANSWERS_S", 600)
+    monkeypatch.setattr("stretto.runtime.server.sd_notify.tell_supervisor", lambda: told.append(list(statuses)))
     asyncio.run(tell_once_recovered(statuses.pop, VersionGuard(lambda: False, print)))
     assert told == [[]]
 

@@ -10,20 +10,20 @@ import select
 import socket
 from collections.abc import Callable, Sequence
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from stretto.core.config import ClusterConfig
-from stretto.core.framing import Framing, Refused, other_version_in
+from stretto.core.framing import Refused
 from stretto.core.node import Address, Message, Node
+from stretto.runtime.datadir.disk import Disk
 from stretto.runtime.host.io_loop import Wire
-from stretto.runtime.net.addresses import FIRST_ENDPOINT, LAST_ENDPOINT, endpoint_to_int, text_of
+from stretto.runtime.host.transport import Transport
+from stretto.runtime.net.addresses import FIRST_ENDPOINT, LAST_ENDPOINT, endpoint_to_int
 from stretto.runtime.net.mmsg import Datagram, Receiver
 from stretto.runtime.net.sockets import NodeSockets
-from stretto.security.layout import ALL, BY_STREAM, Why, refusal_in, refusal_of
+from stretto.runtime.system.histogram import Histogram
+from stretto.runtime.system.loop import DatagramLoop
+from stretto.security.layout import ALL
 from stretto.storage.files import NoRoom
-
-if TYPE_CHECKING:
-    from stretto.runtime.host.node_host import NodeHost
 
 _DATAGRAMS_A_CALL = 64
 _BYTES_A_CALL = 131_072
@@ -32,37 +32,55 @@ _UNREADABLE = 20
 """The number of consecutive failed receives after which the sockets are reopened."""
 _MOST_MESSAGES = 0xFFFF
 """The most messages that a frame can count."""
+_COUNTERS = ("bursts", *(f"{unit}_{what}" for unit in ("datagrams", "messages") for what in ("received", "sent", "dropped")))
 
 
 class Bursts:
-    """Gives the node of `host` its input, and sends its messages: the owner of `wire`. The parameters are those of `NodeHost`."""
+    """Gives a node its input from `transport`, and sends its messages: the owner of `wire`.
+
+    `sync_disk()` makes the node's records durable. The other parameters are those of `NodeHost`.
+    """
 
     def __init__(
         self,
-        host: NodeHost,
-        message_types: Sequence[type[Message]],
+        transport: Transport,
+        disk: Disk | None,
+        sync_disk: Callable[[], None],
         max_messages_per_datagram: int | None,
         failed: Callable[[BaseException], None],
     ) -> None:
-        config, group = host.config, host.config.multicast
-        self._host = host
+        peers, address = transport.peers, transport.address
+        config, group = peers.config, peers.config.multicast
+        self.node: Node | None = None
+        self.on_active: Callable[[], None] = lambda: None
+        """Called before each `on_timer`."""
+        self._transport = transport
+        self._peers = peers
+        self._loop = transport.loop
+        self._disk = disk
+        self._sync_disk = sync_disk
         self._on_failed = failed
-        self._message_types = message_types
+        self._served: list[socket.socket] = []
         self._max_messages = min(max_messages_per_datagram or _MOST_MESSAGES, _MOST_MESSAGES)
-        self._group = host.others if group is None else [endpoint_to_int((group.group, group.port))]
+        self._group = peers.others if group is None else [endpoint_to_int((group.group, group.port))]
         # A replica is a member of the group. The network returns its own multicasts to it only if the group has loopback.
-        self._is_replica = host.address < config.n
+        self._is_replica = address < config.n
         self._hears_itself = group is not None and group.loopback
         self._due: asyncio.Handle | None = None
         self.syncs = False
         """Whether the node waits for its disk."""
-        has_disk = host.disk is not None
-        self.wire = Wire(self, host.address, host.endpoints, host.sealing, self._group, has_disk, self._max_messages, self._is_replica)
-        self.wire.framing = Framing(config.digest(), host.address, message_types, host.most_datagram_bytes)
+        has_disk = disk is not None
+        self.wire = Wire(self, address, peers.endpoints, transport.sealing, self._group, has_disk, self._max_messages, self._is_replica)
+        self._update_wire()
+        self._use(transport.sockets)
+        transport.on_change, transport.on_streamed = self._update_wire, self._on_streamed
 
-    def use(self, sockets: NodeSockets) -> None:
+    def _update_wire(self) -> None:
+        self.wire.framing, self.wire.pass_on = self._transport.framing, self._transport.pass_on
+
+    def _use(self, sockets: NodeSockets) -> None:
         """Receive from these sockets, and send through them, from now on."""
-        wire, most_bytes = self.wire, self._host.config.limits.max_datagram_bytes
+        wire, most_bytes = self.wire, self._peers.config.limits.max_datagram_bytes
         self._readable = [sockets.datagrams] if sockets.group is None else [sockets.group, sockets.datagrams]
         wire.datagrams_a_call = max(8, min(_DATAGRAMS_A_CALL, _BYTES_A_CALL // most_bytes))
         receivers = [Receiver(sock, wire.datagrams_a_call, most_bytes + 1) for sock in self._readable]
@@ -78,18 +96,47 @@ class Bursts:
         """Whether the sockets fail again and again, so that the node needs others."""
         return self.wire.unreadable >= _UNREADABLE
 
-    def follow(self, config: ClusterConfig) -> None:
-        """Send and accept the frames of this configuration from now on."""
-        self.wire.framing = Framing(config.digest(), self._host.address, self._message_types, self.wire.framing.max_datagram_bytes)
+    def serve(self) -> None:
+        """Wait for datagrams on all sockets. If the system has no room for that now, the network monitor tries it again."""
+        for sock, turn in self.turns():
+            if sock in self._served:
+                continue
+            try:
+                if isinstance(self._loop, DatagramLoop):
+                    self._loop.serve(sock, turn)
+                else:
+                    self._loop.add_reader(sock, turn)
+            except OSError as error:
+                self._transport.failures.bear("waiting for datagrams", error)
+            else:
+                self._served.append(sock)
+
+    def _leave_sockets(self) -> None:
+        for sock in self._served:
+            if isinstance(self._loop, DatagramLoop):
+                self._loop.unserve(sock)
+            else:
+                self._loop.remove_reader(sock)
+        self._served.clear()
+        self._transport.close()
+
+    def move(self, sockets: NodeSockets) -> None:
+        """Go on with other sockets; the former ones are closed. The node keeps its address. Must not be called during a burst."""
+        self._leave_sockets()
+        self._use(sockets)
+        self._transport.reopen(sockets)
+        self.serve()
 
     def start(self, node: Node) -> None:
         """Begin to drive `node`. The messages of its constructor leave in the first turn."""
-        self.wire.node = node
+        self.serve()
+        self.node = self.wire.node = node
         self.wire.in_burst = False
         self.ask_for_turn()
 
     def close(self) -> None:
-        """Take no more turns."""
+        """Take no more turns, and close the transport."""
+        self._leave_sockets()
         if self._due is not None:
             self._due.cancel()
         self.wire.in_burst = True  # messages that the node still sends are never flushed
@@ -97,6 +144,11 @@ class Bursts:
     def progress(self) -> int | None:
         """A number that changes with each burst, for the watchdog; None while the node is idle. Any thread may call this."""
         return self.wire.begun if self.wire.in_burst else None
+
+    def metrics(self) -> dict[str, Any]:
+        """The counters of the I/O loop, and the durations of its iterations."""
+        counters = {name: getattr(self.wire, name) for name in _COUNTERS}
+        return {**counters, "turn_s": Histogram(self.wire.turn_counts, self.wire.turns_ns).metrics()}
 
     # Failures
 
@@ -109,17 +161,17 @@ class Bursts:
 
     def fail(self, error: BaseException) -> None:
         """Report that the node has failed, or that its records cannot be stored."""
-        self.wire.stopped |= self._host.address < len(self._host.config.members)
+        self.wire.stopped |= self._transport.address < len(self._peers.config.members)
         self._on_failed(error)
 
     def on_receive_error(self, error: Exception) -> None:
         self.wire.unreadable += isinstance(error, OSError)
-        self._host.failures.bear("receiving" if isinstance(error, OSError) else "taking datagrams", error)
+        self._transport.failures.bear("receiving" if isinstance(error, OSError) else "taking datagrams", error)
 
     def on_send_error(self, error: Exception) -> None:
         """See `WireOwner`. There is no retry: it would deliver the node's messages to itself twice."""
         if isinstance(error, OSError):  # the network loses messages too
-            self._host.failures.bear("sending", error)
+            self._transport.failures.bear("sending", error)
         else:  # the node has sent something that cannot be packed
             self.fail(error)
 
@@ -127,7 +179,7 @@ class Bursts:
 
     def ask_for_turn(self) -> None:
         if self._due is None:
-            self._due = self._host.loop.call_soon(self._due_turn)
+            self._due = self._loop.call_soon(self._due_turn)
 
     def _due_turn(self) -> None:
         self._due = None
@@ -150,7 +202,7 @@ class Bursts:
     def on_timer(self, name: str) -> None:
         """A timer of the node fires."""
         if not self.wire.stopped:
-            self._host.upkeep.wake()
+            self.on_active()
             self.call_as_turn(self.wire.node.on_timer, name)
 
     def fire_at_end(self, name: str) -> None:
@@ -162,7 +214,7 @@ class Bursts:
     def catch_up(self) -> None:
         """Take the input that came while the node was busy, or stood still. Its messages leave in the next turn."""
         wire = self.wire
-        if wire.stopped or self._host.node is None:
+        if wire.stopped or self.node is None:
             return
         wire.in_burst = True
         try:
@@ -172,70 +224,39 @@ class Bursts:
         if wire.outbox or wire.group_outbox:
             self.ask_for_turn()
 
-    def on_frame(self, host: int, frame: bytes) -> None:
-        """Handle a frame that arrived over a stream from this IPv4 address."""
-        sealing = self._host.sealing
-        try:
-            if sealing is not None:
-                endpoint, frame = sealing.seals.open_from_stream(frame)
-                host = endpoint >> 16
-            sender, messages = self.wire.framing.unpack(frame)
-        except Refused as refused:
-            return self._host.refuse(refused.reason)
-        if self._host.endpoints.get(sender, sender) >> 16 != host:
-            return self._refuse_stranger(sender, host << 16)
+    def _on_streamed(self, sender: Address, messages: Sequence[Message]) -> None:
         self.wire.messages_received += len(messages)
-        return self.call_as_turn(self.wire.deliver, sender, messages)
+        self.call_as_turn(self.wire.deliver, sender, messages)
 
     # Input
 
     def on_datagram(self, source: int, data: bytes) -> None:
-        sealing = self._host.sealing
-        for place, frame in [(source, data)] if sealing is None else sealing.seals.open([(source, data)], self._host.refuse):
+        sealing = self._transport.sealing
+        for place, frame in [(source, data)] if sealing is None else sealing.seals.open([(source, data)], self._transport.refuse):
             self._on_open_datagram(place, frame)
 
     def on_opened(self, peer: Any, frame: bytes) -> None:
-        assert self._host.sealing is not None
+        assert self._transport.sealing is not None
         try:
-            source = self._host.sealing.seals.source_of(peer, frame)
+            source = self._transport.sealing.seals.source_of(peer, frame)
         except Refused as refused:
-            return self._host.refuse(refused.reason)
+            return self._transport.refuse(refused.reason)
         return self._on_open_datagram(source, frame)
 
     def _on_open_datagram(self, source: int, frame: bytes) -> None:
         try:
             sender, messages = self.wire.framing.unpack(frame)
         except Refused as refused:
-            return self._refuse_datagram(source, frame, refused)
-        if self._host.endpoints.get(sender, sender) != source:
-            return self._refuse_stranger(sender, source)
+            return self._transport.on_undecodable(source, frame, refused.reason)
+        if self._peers.endpoints.get(sender, sender) != source:
+            return self._transport.refuse_stranger(sender, source)
         self.wire.messages_received += len(messages)
         return self.wire.deliver(sender, messages)
-
-    def _refuse_datagram(self, source: int, data: bytes, refused: Refused) -> None:
-        host = self._host
-        if len(data) > host.most_datagram_bytes:
-            host.refuse("datagram larger than max_datagram_bytes")
-        elif (why := refusal_in(data)) is not None:
-            host.upkeep.warn("refused", f"the node at {text_of(source)} does not hear this one: {why.text}")
-        elif (refusal := refusal_of(data)) is not None:
-            host.upkeep.warn("not heard", f"the node at {text_of(source)} is not heard: {Why.HAS_KEYS.text}")
-            self.wire.pass_on(self.wire.socket, [(source, refusal)])
-            host.refuse("sealed")
-        elif source in host.others and (version := other_version_in(data)) is not None:
-            host.version_guard.on_mismatch(text_of(source), version, is_replica=True)
-            host.refuse(refused.reason)
-        elif not host.upkeep.probing.on_frame(source, data):
-            host.refuse(refused.reason)
-
-    def _refuse_stranger(self, sender: Address, source: int) -> None:
-        self._host.upkeep.on_stranger(sender, source)
-        self._host.refuse("sender does not match its address")
 
     def end_burst(self) -> bool:
         messages = self.wire.to_self.copy()
         self.wire.to_self.clear()
-        self.wire.deliver(self._host.address, messages)
+        self.wire.deliver(self._transport.address, messages)
         self._fire_timers()
         return bool(messages)
 
@@ -252,7 +273,7 @@ class Bursts:
 
     def sync(self) -> None:
         """See `WireOwner`. If it fails, whatever the reason, no message leaves any more."""
-        disk = self._host.disk
+        disk = self._disk
         assert disk is not None
         if gathering_ns := disk.gathering_ns:
             self._gather(gathering_ns)
@@ -260,7 +281,7 @@ class Bursts:
             return
         self.syncs = True
         try:
-            self._host.sync_disk()
+            self._sync_disk()
         except NoRoom:  # the process has been told to end while it waited
             self.wire.stopped = True
         except BaseException as error:
@@ -279,32 +300,20 @@ class Bursts:
 
     def pack(self, destination: Address | None, messages: list[Message]) -> list[Datagram]:
         """See `WireOwner`. Messages that are too large for a datagram go over streams, and those for the node itself to `to_self`."""
-        host, wire = self._host, self.wire
-        if destination == host.address:
+        transport, wire = self._transport, self.wire
+        if destination == transport.address:
             wire.to_self.extend(messages)
             return []
-        endpoints = self._group if destination is None else [host.endpoints.get(destination, destination)]
+        endpoints = self._group if destination is None else [self._peers.endpoints.get(destination, destination)]
         if destination is not None and not FIRST_ENDPOINT <= endpoints[0] <= LAST_ENDPOINT:
             wire.messages_dropped += len(messages)
             return []
         frames, oversize = wire.framing.pack(messages, self._max_messages)
-        if host.sealing is not None:
-            frames = host.sealing.seals.seal(ALL if destination is None else destination, frames)
+        if transport.sealing is not None:
+            frames = transport.sealing.seals.seal(ALL if destination is None else destination, frames)
         if oversize:
-            self._stream(oversize, host.other_replicas if destination is None else [destination])
+            transport.stream(oversize, self._peers.other_replicas if destination is None else [destination])
         if destination is None and self._is_replica:
             wire.to_self.extend(oversize if self._hears_itself else messages)
         wire.messages_sent += len(messages)
         return [(endpoint, frame) for endpoint in endpoints for frame in frames]
-
-    def _stream(self, messages: Sequence[Message], nodes: Sequence[Address]) -> None:
-        """Send messages that are too large for a datagram. A message that no stream accepts now is not even packed."""
-        streams, sealing = self._host.streams, self._host.sealing
-        endpoints = {node: self._host.endpoints.get(node, node) for node in nodes}
-        for message in messages:
-            takers = [node for node in nodes if streams.takes(endpoints[node], message)]
-            if takers:
-                frame = self.wire.framing.pack_alone(message)
-                for node in takers:
-                    for sent in [frame] if sealing is None else sealing.seals.seal(node, [frame], BY_STREAM):
-                        streams.send(endpoints[node], message, sent)

@@ -17,22 +17,22 @@ one look at the key file; see `stretto.runtime.system.file_reload.Marks`.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Sequence
-from functools import cached_property, partial
+from functools import cached_property
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
+from stretto.core.framing import other_version_in
 from stretto.core.node import Address, RepeatingClient
 from stretto.runtime.admin.discovery import Inquiry
+from stretto.runtime.host.bursts import Bursts
 from stretto.runtime.host.path_probes import Probing
+from stretto.runtime.host.peers import logger_of
+from stretto.runtime.host.transport import Transport
 from stretto.runtime.net.addresses import endpoint_of, text_of
+from stretto.runtime.net.message_versions import VersionGuard
 from stretto.runtime.net.sockets import exposures, open_again, open_anew
-
-if TYPE_CHECKING:
-    from stretto.runtime.host.node_host import NodeHost
 
 _MS = 1_000_000
 _INTERVAL_NS = 100 * _MS
@@ -49,48 +49,66 @@ _FORMER_NS = 3_000 * _MS
 """The silence at a member's former endpoint after which other members use its new one, in nanoseconds."""
 _MOST_ASKED = 16
 """The most endpoints that may wait to be asked for the present members."""
+_PROBE_REPLY_NS = 2_000 * _MS
+"""For how long a reply to a probe shows that a peer's datagrams arrive. A quiescent member probes about once a second."""
 _CLIENT_PROBES_NS = 2_000 * _MS
 _LOOKUPS_NS = 10_000 * _MS
 
 
 class Upkeep:
-    """The upkeep of the network of `host`."""
+    """The network monitor of a node, for one epoch. It registers with `transport` and `bursts`, in place of the previous monitor."""
 
-    def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
+    def __init__(self, transport: Transport, bursts: Bursts, version_guard: VersionGuard, inquiry: Inquiry) -> None:
         self._due_ns = 0  # when `run` should be called next, by the monotonic clock
         self._timer: asyncio.TimerHandle | None = None
-        self.probing = Probing(host, config, host.failures.warn, self.on_stranger)
+        self.probing = Probing(transport, version_guard, self.inquire)
         self.other_problems: list[str] = []
         """More lines for the metric `warnings`, which other parts of the process keep up to date."""
-        self._host = host
-        self._config = config
-        self._member = host.address if host.address < len(config.members) else None
-        self._log = logging.getLogger("stretto.client" if self._member is None else "stretto.replica")
+        self._transport = transport
+        self._peers = transport.peers
+        self._bursts = bursts
+        self._version_guard = version_guard
+        self._config = transport.peers.config
+        self._member = transport.peers.member
+        self._failures = transport.failures
+        self._log = logger_of(self._member)
+        self._is_quiescent = False
         self._answers = -1  # the number of lookups handled so far
-        self._named = host.sockets.names.known()  # the endpoints that those lookups gave
+        self._named = transport.sockets.names.known()  # the endpoints that those lookups gave
         self._moves: dict[Address, int] = {}  # those of them that are new, and not in use yet
-        self._strangers: dict[Address, int] = {}  # members' addresses used from an unexpected endpoint since the last lookup
-        self._former_strangers: dict[Address, int] = {}  # the same for the interval before
         self._heard = self._heard_ns = self._refused = self._probed_ns = self._placed_ns = 0
         self._repeated = 0  # a client's retransmissions at the last round of probes
         self._looked_up_ns = monotonic_ns()
-        place = config.places[host.address] if host.address < config.n else None
-        go_back, hold = partial(host.go_back, config), partial(host.hold, config)
-        self.inquiry = Inquiry(host.loop, config, host.succeed, go_back, place, hold, partial(self.warn, "unconfirmed members"))
+        self.inquiry = inquiry
         """What asks for the present members."""
         self._to_ask: dict[int, None] = {}
         self._inquired_ns = 0
         self._latest: asyncio.TimerHandle | None = None  # a member's next check, if no timer of its node fires before
         self._set_latest()
+        bursts.on_active = self.wake
+        transport.on_unknown_frame = self._on_unknown_frame
+        if transport.sealing is not None:
+            transport.sealing.on_unlisted = lambda endpoint: self.inquire([endpoint])
+
+    def _on_unknown_frame(self, source: int, frame: bytes) -> bool:
+        if source in self._peers.others and (version := other_version_in(frame)) is not None:
+            self._version_guard.on_mismatch(text_of(source), version, is_replica=True)
+            return False
+        return self.probing.on_frame(source, frame)
 
     def _set_latest(self) -> None:
         if self._member is not None:
-            self._latest = self._host.loop.call_later(_AGAIN_NS / 1e9, self.wake)
+            self._latest = self._transport.loop.call_later(_AGAIN_NS / 1e9, self.wake)
 
     def wake(self) -> None:
         """Schedule the next check of the network, because the node is active."""
         if self._timer is None:
-            self._timer = self._host.loop.call_at(self._due_ns / 1e9, self.look)
+            self._timer = self._transport.loop.call_at(self._due_ns / 1e9, self.look)
+
+    def set_quiescent(self, is_quiescent: bool) -> None:
+        """Probe less often while the node is quiescent."""
+        self._is_quiescent = is_quiescent
+        self.wake()
 
     def look(self) -> None:
         """Check the network. A failure is only counted; the next check tries again."""
@@ -100,7 +118,7 @@ class Upkeep:
         try:
             self.run()
         except Exception as error:
-            self._host.failures.bear("a look at the network", error)
+            self._failures.bear("a look at the network", error)
 
     def close(self) -> None:
         """Cancel the next check."""
@@ -110,30 +128,30 @@ class Upkeep:
 
     def run(self) -> None:
         """Look whether something is wrong, and do what is due."""
-        host, now_ns = self._host, monotonic_ns()
-        if host.wire.messages_received != self._heard:
-            self._heard, self._heard_ns = host.wire.messages_received, now_ns
+        transport, wire, now_ns = self._transport, self._bursts.wire, monotonic_ns()
+        if wire.messages_received != self._heard:
+            self._heard, self._heard_ns = wire.messages_received, now_ns
         elif (idle_ns := now_ns - self._due_ns) > _SILENCE_NS:  # a client adds its silences up: each of its calls may end sooner
             self._heard_ns = self._heard_ns + idle_ns if self._member is None else now_ns
         self._due_ns = now_ns + _INTERVAL_NS
-        host.serve()
-        if host.bursts.is_deaf:
-            host.move(open_anew(self._config, host.sockets))
-        is_wrong = bool(self._strangers) or host.wire.datagrams_dropped != self._refused or now_ns - self._heard_ns > _SILENCE_NS
-        self._refused = host.wire.datagrams_dropped
-        names = host.sockets.names
+        self._bursts.serve()
+        if self._bursts.is_deaf:
+            self._bursts.move(open_anew(self._config, transport.sockets))
+        is_wrong = bool(self._peers.strangers) or wire.datagrams_dropped != self._refused or now_ns - self._heard_ns > _SILENCE_NS
+        self._refused = wire.datagrams_dropped
+        names = transport.sockets.names
         if names.answers != self._answers:
             self._answers = names.answers
             self._note_moves()
         self._place_members()
         if now_ns - self._looked_up_ns >= (_AGAIN_NS if is_wrong else _LOOKUPS_NS):
             self._looked_up_ns = now_ns
-            self._warn_of_strangers()
+            self._peers.warn_of_strangers()
             names.look_up()
-            if host.sealing is not None:
-                host.sealing.read_again()
+            if transport.sealing is not None:
+                transport.sealing.read_again()
         if now_ns - self._heard_ns > _SILENCE_NS:
-            self.inquire_of_members()
+            self.inquire(self._peers.others)
         is_round_due = now_ns - self._probed_ns >= self._round_ns(is_wrong)
         if is_wrong or (self._member is not None and now_ns - self._placed_ns >= _AGAIN_NS):
             self._placed_ns = now_ns
@@ -143,10 +161,6 @@ class Upkeep:
             self._probe()
             self._due_ns = now_ns + _ANSWERS_NS
 
-    def inquire_of_members(self) -> None:
-        """`inquire` of all members."""
-        self.inquire([self._host.endpoints[member] for member in self._host.other_replicas])
-
     def inquire(self, endpoints: Sequence[int]) -> None:
         """Ask the members at these endpoints whether the members have changed, at most once in `_SILENCE_NS`."""
         now_ns = monotonic_ns()
@@ -154,80 +168,51 @@ class Upkeep:
             self._to_ask |= dict.fromkeys(endpoints)
         if self._to_ask and now_ns - self._inquired_ns >= _SILENCE_NS:
             self._inquired_ns = now_ns
-            members = {self._host.endpoints[member] for member in self._host.other_replicas}
-            self.inquiry.begin(self._to_ask, strangers=self._to_ask.keys() - members)
+            self.inquiry.begin(self._to_ask, strangers=self._to_ask.keys() - self._peers.others)
             self._to_ask = {}
 
     # Where the members are
 
-    def on_stranger(self, sender: Address, source: int) -> None:
-        """Note that a frame from the endpoint `source` claims to be from the node `sender`, which is not known to be there.
-
-        A member without a known endpoint is assumed to be at `source`, until a lookup of its name says otherwise. Without keys, other
-        members move only when their names do, since they cannot prove who they are. With multicast and no keys, nothing is assumed:
-        another cluster may share the group and the name.
-        """
-        if sender >= len(self._config.members):
-            return
-        if sender in self._host.endpoints:
-            self._strangers[sender] = source
-        elif source & 0xFFFF and (self._config.keys or self._config.multicast is None):  # a stream gives no port
-            self._host.place({sender: source})
-
     def _note_moves(self) -> None:
         """Note the endpoints of names that resolve differently now. Other members keep their endpoints, which they may have proved."""
-        known = self._host.sockets.names.known()
+        known = self._transport.sockets.names.known()
         self._moves |= {address: endpoint for address, endpoint in known.items() if self._named.get(address) != endpoint}
         self._named = known
         for text in self._unknown_members():
-            self.warn(text, text)
+            self._failures.warn(text, text)
 
     def _place_members(self) -> None:
         """Adopt the new endpoints, except those of members that have not moved."""
         for address, endpoint in tuple(self._moves.items()):
-            former = self._host.endpoints.get(address, endpoint)
+            former = self._peers.endpoints.get(address, endpoint)
             if former == endpoint or not self._has_stayed(address, endpoint):
-                self._host.place({address: self._moves.pop(address)})
-                if former != endpoint:
-                    self.tell_of_move(address, former)
+                self._peers.move(address, self._moves.pop(address))
 
     def _has_stayed(self, member: Address, new: int) -> bool:
         """Whether a peer still answers at its former endpoint and is not heard from the `new` one, as after an edit that it refused."""
         answered_ns = self.probing.answered_ns.get(member)
-        if self._member is None or answered_ns is None or self._strangers.get(member) == new:
+        if self._member is None or answered_ns is None or self._peers.strangers.get(member) == new:
             return False
         return monotonic_ns() - answered_ns < _FORMER_NS
 
     def _unknown_members(self) -> list[str]:
-        names = self._host.sockets.names
+        names = self._transport.sockets.names
         return [f"{self._config.name_of(address)}.host: {problem}" for address, problem in names.problems().items()] + names.refusals
-
-    def _warn_of_strangers(self) -> None:
-        """Warn of endpoints that still claim a member's address, although the last lookup has not placed the member there."""
-        for address, source in self._strangers.items():
-            if self._former_strangers.get(address) == source != self._host.endpoints[address]:
-                member, place = self._config.name_of(address), text_of(self._host.endpoints[address])
-                self.warn(
-                    f"stranger {address}",
-                    f"{text_of(source)} speaks as {member}, and is not heard, since that is at {place} by this configuration:"
-                    " its host is out of date here, or another cluster has the same name and multicast group",
-                )
-        self._former_strangers, self._strangers = self._strangers, {}
 
     # Where this node is
 
     def _follow_own_address(self) -> bool:
         """Open new sockets if this machine's address has changed, and return whether it has. Without an address, a later check retries."""
-        host = self._host
+        transport = self._transport
         try:
-            sockets = open_again(self._config, host.sockets, self._member)
+            sockets = open_again(self._config, transport.sockets, self._member)
         except (ConfigurationError, OSError) as error:
-            self.warn("own address", str(error))
+            self._failures.warn("own address", str(error))
             return False
         if sockets is None:
             return False
-        self._log.info(f"this node is at {text_of(sockets.endpoint)} now; it was at {text_of(host.sockets.endpoint)}")
-        host.move(sockets)
+        self._log.info(f"this node is at {text_of(sockets.endpoint)} now; it was at {text_of(transport.sockets.endpoint)}")
+        self._bursts.move(sockets)
         return True
 
     # What the paths carry
@@ -235,60 +220,56 @@ class Upkeep:
     @cached_property
     def _client(self) -> RepeatingClient | None:
         """The node, if it is a client that retransmits. Cached: this `isinstance` costs more than the rest of a check."""
-        return self._host.node if isinstance(self._host.node, RepeatingClient) else None
+        return self._bursts.node if isinstance(self._bursts.node, RepeatingClient) else None
 
     def _round_ns(self, is_wrong: bool) -> int:
         """The time between two rounds of probes."""
         if any(path.is_in_doubt for path in self.probing.paths.values()):
             return 0
-        if self._host.rests:
+        if self._is_quiescent:
             return _AGAIN_NS
         node = self._client
         repeats = node is not None and node.retransmissions != self._repeated
         return _PROBES_NS if repeats or self._member is not None else _AGAIN_NS if is_wrong else _CLIENT_PROBES_NS
 
     def _probe(self) -> None:
-        node, largest = self._client, self._host.largest_datagram
+        node, largest = self._client, self._transport.largest_datagram
         self.probing.begin_round()
         if node is not None:
-            if self._host.largest_datagram < largest:
-                self._host.call_node(node.send_again)  # oversize requests go over a stream now
+            if self._transport.largest_datagram < largest:
+                self._bursts.call_node(node.send_again)  # oversize requests go over a stream now
             self._repeated = node.retransmissions
-        if self._host.largest_datagram != largest:
+        if self._transport.largest_datagram != largest:
             for text in self._narrow_paths() or ["datagrams of all sizes reach all members again"]:
                 self._log.info(text)
 
     def _narrow_paths(self) -> list[str]:
-        most = self._host.most_datagram_bytes
+        most = self._transport.most_datagram_bytes
         members = [self._config.name_of(address) for address, path in self.probing.paths.items() if path.largest < most]
-        limit = f"datagrams of more than {self._host.largest_datagram} bytes"
+        limit = f"datagrams of more than {self._transport.largest_datagram} bytes"
         return [f"{limit} do not reach {', '.join(members)}; larger messages go over TCP"] if members else []
 
     # Reporting
 
-    def tell_of_move(self, member: Address, former: int) -> None:
-        """Write to the log where a member is now, and where it was."""
-        place = self._host.endpoints[member]
-        self._log.info(f"{self._config.name_of(member)} is at {text_of(place)} now; it was at {text_of(former)}")
-
-    def warn(self, kind: str, text: str) -> None:
-        """Write a warning to the log, of each kind at most one in a minute."""
-        self._host.failures.warn(kind, text)
-
     def metrics(self) -> dict[str, Any]:
-        """`warnings`: what is wrong with the network now, in words. `unlisted`: see `Sealing.unlisted`."""
-        sealing = self._host.sealing
-        keys, unlisted = ([], {}) if sealing is None else (sealing.warnings(), sealing.unlisted())
+        """`warnings`: what is wrong with the network now, in words."""
+        sealing = self._transport.sealing
+        keys = [] if sealing is None else sealing.warnings()
         warnings = self._unknown_members() + self._narrow_paths() + self.exposures() + keys + self.other_problems
-        if mismatch := self._host.version_guard.problem:
+        if mismatch := self._version_guard.problem:
             warnings.append(mismatch)
         return {
             "multicast_silence_s": self.probing.group.silence_s,  # see `GroupProbing`
-            "largest_datagram_bytes": self._host.largest_datagram,
-            "unlisted": unlisted,
+            "datagram_peers": self._datagram_peers(),
             "warnings": warnings,
         }
 
+    def _datagram_peers(self) -> list[int]:
+        """The members that have replied to a probe lately, and are not known to have exited since."""
+        exited = getattr(getattr(self._bursts.node, "group", None), "ended", ())
+        since_ns = monotonic_ns() - _PROBE_REPLY_NS
+        return sorted(peer for peer, replied_ns in self.probing.answered_ns.items() if replied_ns >= since_ns and peer not in exited)
+
     def exposures(self) -> list[str]:
         """Warnings that other machines can reach this node without keys."""
-        return exposures(self._config, endpoint_of(self._host.sockets.endpoint)[0])
+        return exposures(self._config, endpoint_of(self._transport.sockets.endpoint)[0])

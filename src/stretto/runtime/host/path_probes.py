@@ -15,22 +15,19 @@ Members also send probes to their multicast group. If those do not arrive, the r
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable, Sequence
 from time import monotonic, monotonic_ns
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import msgspec
 
-from stretto.core.config import OBSERVER, ClusterConfig
+from stretto.core.config import OBSERVER
 from stretto.core.framing import PROBE_MAGIC, UNSTATED_VERSION, VERSION
 from stretto.core.node import Address
+from stretto.runtime.host.transport import Transport
 from stretto.runtime.net.addresses import FIRST_ENDPOINT, endpoint_to_int, text_of
-from stretto.runtime.net.mmsg import Datagram
+from stretto.runtime.net.message_versions import VersionGuard
 from stretto.security.layout import ALL
-
-if TYPE_CHECKING:
-    from stretto.runtime.host.node_host import NodeHost
 
 _START = PROBE_MAGIC + b"\x01"
 _BODY_OFFSET = len(_START) + 2
@@ -94,8 +91,9 @@ class GroupProbing:
     this member's own probes have come back through the group's loopback.
     """
 
-    def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
-        self._host = host
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+        config = transport.peers.config
         group = config.multicast
         self._group = None if group is None or config.n == 1 else endpoint_to_int((group.group, group.port))
         self._sent_s = self._heard_s = self._others_s = 0.0
@@ -104,7 +102,7 @@ class GroupProbing:
     @property
     def is_used(self) -> bool:
         """Whether this node is a member of a group that others are in too."""
-        return self._group is not None and self._host.multicasts is not None
+        return self._group is not None and self._transport.sockets.group is not None
 
     def due(self) -> int | None:
         """The endpoint of the group, if the next probe is due."""
@@ -166,44 +164,42 @@ class Path:
 
 
 class Probing:
-    """What `host` learns by probes, and what it does with that.
+    """What a node learns by probes, and what it does with that.
 
     - `paths`: those to the other members. The smallest decides how large the host's datagrams are; larger messages go over streams.
     - Clients tell their address and their largest datagram. Answers go to the new address, and larger ones over a stream.
     - Nodes with other settings do not hear each other, and both log the setting.
     - A node of an earlier epoch asks for the present members, and so does a client of a later one.
 
-    `warn(kind, text)` writes to the log, with a rate limit; `on_stranger` is called if a member answers from another endpoint than its own.
+    `inquire(endpoints)` asks the nodes at these endpoints for the present members.
     """
 
-    def __init__(
-        self, host: NodeHost, config: ClusterConfig, warn: Callable[[str, str], None], on_stranger: Callable[[Address, int], None]
-    ) -> None:
-        self._host = host
+    def __init__(self, transport: Transport, version_guard: VersionGuard, inquire: Callable[[Sequence[int]], None]) -> None:
+        config = transport.peers.config
+        self._transport = transport
+        self._peers = transport.peers
+        self._version_guard = version_guard
+        self._inquire = inquire
         self._settings = config.common()
-        self._warn = warn
-        self._on_stranger = on_stranger
-        self._overhead = 0 if host.sealing is None else host.sealing.overhead_bytes
-        others = (address for address in range(len(config.members)) if address != host.address)
-        self.paths = {address: Path(host.largest_datagram, self._overhead) for address in others}
+        self._warn = transport.failures.warn
+        others = (address for address in range(len(config.members)) if address != transport.address)
+        self.paths = {address: Path(transport.largest_datagram, transport.overhead_bytes) for address in others}
         self.answered_ns: dict[Address, int] = {}
         """When each member last answered a probe, by the monotonic clock."""
-        self.group = GroupProbing(host, config)
-        self._pass_on = host.wire.pass_on
+        self.group = GroupProbing(transport)
         self._clients: dict[Address, int] = {}  # endpoints of clients that have moved, or take only small datagrams
-        self._largest: dict[int, int] = {}  # the largest datagrams that they take, by their endpoints
 
     def begin_round(self) -> None:
         """Take note of the answers to the last probes, and send the next ones."""
-        host = self._host
+        transport = self._transport
         rounds = {address: path.begin_round() for address, path in self.paths.items()}
-        host.largest_datagram = min((path.largest for path in self.paths.values()), default=host.largest_datagram)
+        transport.largest_datagram = min((path.largest for path in self.paths.values()), default=transport.largest_datagram)
         probe = self._own_probe(asks=True)
         for member, sizes in rounds.items():
-            if member in host.endpoints:
-                self._send(member, host.endpoints[member], [frame_of(probe, size) for size in sizes])
+            if member in self._peers.endpoints:
+                self._transport.send_probes(member, self._peers.endpoints[member], [frame_of(probe, size) for size in sizes])
         if (group := self.group.due()) is not None:
-            self._send(ALL, group, [frame_of(self._own_probe(asks=False, group=_SENT_THERE), _SMALLEST)])
+            self._transport.send_probes(ALL, group, [frame_of(self._own_probe(asks=False, group=_SENT_THERE), _SMALLEST)])
 
     def on_frame(self, source: int, frame: bytes) -> bool:
         """Handle a datagram that is no frame for the node. Returns whether it is a probe."""
@@ -211,12 +207,12 @@ class Probing:
         if probe is None:
             return False
         if probe.asks:
-            self._send(probe.address, source, [frame_of(self._own_probe(asks=False), len(frame))])
+            self._transport.send_probes(probe.address, source, [frame_of(self._own_probe(asks=False), len(frame))])
         if probe.message_version != VERSION:
             if probe.group != _SENT_THERE:  # other clusters may share the multicast group
-                self._host.version_guard.on_mismatch(text_of(source), probe.message_version, is_replica=source in self._host.others)
+                self._version_guard.on_mismatch(text_of(source), probe.message_version, is_replica=source in self._peers.others)
             return True
-        if probe.address == self._host.address:
+        if probe.address == self._transport.address:
             self.group.echoes += 1
             return True
         if probe.group != _UNUSED:
@@ -225,31 +221,26 @@ class Probing:
             self._tell_of_settings(source, probe.settings)
         elif probe.address >= FIRST_ENDPOINT:
             self._place_client(probe.address, source, probe.largest)
-        elif self._host.endpoints.get(probe.address) != source:
-            self._on_stranger(probe.address, source)
+        elif self._peers.endpoints.get(probe.address) != source:
+            self._peers.on_stranger(probe.address, source)
         elif probe.address in self.paths and not probe.asks:
             self.paths[probe.address].on_answer(len(frame))
             self.answered_ns[probe.address] = monotonic_ns()
-            if self._host.sealing is not None:
-                self._host.sealing.seals.places.hear(probe.address, monotonic_ns())
+            if self._transport.sealing is not None:
+                self._transport.sealing.seals.places.hear(probe.address, monotonic_ns())
         return True
 
     def _own_probe(self, *, asks: bool, group: int | None = None) -> Probe:
         group = group or (_USED if self.group.is_used else _UNUSED)
-        return Probe(asks, self._host.address, self._host.largest_datagram, self._settings, group, VERSION)
-
-    def _send(self, node: Address, endpoint: int, frames: Sequence[bytes]) -> None:
-        sealing = self._host.sealing
-        sealed = frames if sealing is None else sealing.seals.seal(node, frames, again=False)
-        self._pass_on(self._host.sockets.datagrams, [(endpoint, frame) for frame in sealed])
+        return Probe(asks, self._transport.address, self._transport.largest_datagram, self._settings, group, VERSION)
 
     def _tell_of_settings(self, source: int, settings: dict[str, str | int]) -> None:
         epochs = settings.get("epoch", 0), self._settings.get("epoch", 0)
         if epochs[0] != epochs[1]:
             if int(epochs[0]) > int(epochs[1]):
-                self._host.upkeep.inquire([source])
-            elif self._host.address >= FIRST_ENDPOINT:  # a restored cluster counts its epochs anew
-                self._host.upkeep.inquire_of_members()
+                self._inquire([source])
+            elif self._transport.address >= FIRST_ENDPOINT:  # a restored cluster counts its epochs anew
+                self._inquire(self._peers.others)
             return
         who, protocols = f"the node at {text_of(source)}", (settings.get("protocol"), self._settings["protocol"])
         if protocols.count(OBSERVER) == 1:  # the other settings of an observer's place say nothing about its file
@@ -267,31 +258,19 @@ class Probing:
 
         With keys, clients prove where they are (`Sealing.place`), and nothing else is believed.
         """
-        host, clients = self._host, self._clients
-        if host.sealing is not None and host.endpoints.get(client) != endpoint:
+        transport, clients = self._transport, self._clients
+        if transport.sealing is not None and self._peers.endpoints.get(client) != endpoint:
             return
         self._forget_client(client)
-        if (host.sealing is None and endpoint != client) or largest < host.largest_datagram:
+        if (transport.sealing is None and endpoint != client) or largest < transport.largest_datagram:
             if len(clients) >= _MOST_CLIENTS:
                 self._forget_client(next(iter(clients)))
-            clients[client] = host.endpoints[client] = endpoint
-            self._largest[endpoint] = largest + self._overhead
-        host.wire.pass_on = self._pass_on_by_size if clients else self._pass_on
+            clients[client] = self._peers.endpoints[client] = endpoint
+            transport.limit_datagrams(endpoint, largest)
 
     def _forget_client(self, client: Address) -> None:
         endpoint = self._clients.pop(client, None)
         if endpoint is not None:
-            self._largest.pop(endpoint, None)
-            if self._host.sealing is None:
-                del self._host.endpoints[client]
-
-    def _pass_on_by_size(self, sock: socket.socket, datagrams: list[Datagram]) -> int:
-        """Replaces `pass_on` while such clients are known: a datagram that is too large for its client goes over a stream."""
-        passed, largest = [], self._largest
-        for endpoint, frame in datagrams:
-            if len(frame) > largest.get(endpoint, len(frame)):
-                if self._host.streams.takes(endpoint, frame):
-                    self._host.streams.send(endpoint, frame, frame)
-            else:
-                passed.append((endpoint, frame))
-        return len(datagrams) - len(passed) + self._pass_on(sock, passed)
+            self._transport.limit_datagrams(endpoint, None)
+            if self._transport.sealing is None:
+                del self._peers.endpoints[client]

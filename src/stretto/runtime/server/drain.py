@@ -37,9 +37,9 @@ class Leaving:
 
 async def _take_leave(host: NodeHost) -> None:
     """Send the notice, and return when the process may end: a leader, when another one has taken over or `leader_timeout_ms` has passed."""
-    if not host.other_replicas:
+    if not host.peers.other_replicas:
         return
-    for replica in host.other_replicas:
+    for replica in host.peers.other_replicas:
         host.send(replica, Ended(is_leaving=True))
     until_s = host.loop.time() + host.config.timeouts.leader_timeout_ms / 1e3
     has_led = _awaits_successor(host)

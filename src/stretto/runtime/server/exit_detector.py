@@ -106,7 +106,7 @@ class Tripwires:
 
     def _endpoint(self, place: Place) -> int | None:
         assert self._host is not None
-        return self._host.endpoints.get(self._addresses[place])
+        return self._host.peers.endpoints.get(self._addresses[place])
 
     def _tell(self, place: Place) -> None:
         assert self._host is not None

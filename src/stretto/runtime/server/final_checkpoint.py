@@ -11,7 +11,7 @@ from pathlib import Path
 from stretto.core.node import CheckpointingReplica, Node
 from stretto.runtime.datadir.disk import Disk
 from stretto.runtime.server.lifecycle import ended_by_signals, logger, report
-from stretto.runtime.system.sd_notify import extend_timeout
+from stretto.runtime.server.sd_notify import extend_timeout
 from stretto.storage.files import NoRoom, StorageFailure
 
 _WRITING = "writes its final checkpoint"

@@ -27,10 +27,10 @@ from stretto.runtime.server.address_edits import confirmed
 from stretto.runtime.server.busy_responder import answering_on_a_full_disk
 from stretto.runtime.server.exit_detector import Tripwires
 from stretto.runtime.server.lifecycle import Show, ended_by_signals, fail, report, resolve, stop, tell_of_waiting
+from stretto.runtime.server.sd_notify import tell_once_recovered
 from stretto.runtime.system.error_policy import Failures
 from stretto.runtime.system.gc_policy import collected_between_turns
 from stretto.runtime.system.loop import DatagramLoop
-from stretto.runtime.system.sd_notify import tell_once_recovered
 from stretto.security.keys import read_ring
 
 _Joined: TypeAlias = tuple[Membership, int | None] | None
@@ -125,7 +125,7 @@ class Observer:
         answering.disk_metrics = host.disk_metrics
         answering.awaits_membership = self.place in config.places or answering.sockets.endpoint in host.sockets.names.known().values()
         # Members that the file does not name may count this place as theirs. Their probes arrive there.
-        warn = partial(answering.upkeep.warn, "unconfirmed members")
+        warn = partial(answering.failures.warn, "unconfirmed members")
         answering.upkeep.inquiry = Inquiry(loop, config, host.succeed, lambda life: None, self.place, warn=warn)
         client = opened.enter_context(closing(ClientHost(definition, config, loop, failed=failed)))
         self.failures.take_from(loop)

@@ -25,8 +25,8 @@ from stretto.core.config import ClusterConfig
 from stretto.core.framing import Framing
 from stretto.core.node import Busy, SkippingReplica
 from stretto.runtime.host.node_host import NodeHost, Report
-from stretto.runtime.host.node_metrics import occupation
 from stretto.runtime.net.addresses import endpoint_of
+from stretto.runtime.server.activity import occupation
 from stretto.runtime.server.busy_responder import Reception
 
 LONG_SECONDS = 1.0
@@ -173,10 +173,10 @@ class Watchdog:
     def _speak(self, for_ms: int) -> None:
         host = self._host
         frames, _ = self._framing.pack([Busy(for_ms)])
-        for replica in host.other_replicas:
-            for frame in frames if host.sealing is None else host.sealing.seals.seal(replica, frames):
+        for replica in host.peers.other_replicas:
+            for frame in frames if host.transport.sealing is None else host.transport.sealing.seals.seal(replica, frames):
                 with suppress(OSError):  # the next check sends it again
-                    host.sockets.datagrams.sendto(frame, endpoint_of(host.endpoints[replica]))
+                    host.sockets.datagrams.sendto(frame, endpoint_of(host.peers.endpoints[replica]))
 
 
 def _set_alarm(seconds: float) -> None:

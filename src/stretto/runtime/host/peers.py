@@ -1,0 +1,93 @@
+"""The endpoints of the nodes with which a node exchanges messages."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Any
+
+from stretto.core.config import ClusterConfig
+from stretto.core.node import Address
+from stretto.runtime.net.addresses import text_of
+from stretto.runtime.system.error_policy import Failures
+
+
+def logger_of(member: Address | None) -> logging.Logger:
+    """The logger of a member, or that of a client for None."""
+    return logging.getLogger("stretto.client" if member is None else "stretto.replica")
+
+
+class Peers:
+    """Maps addresses to endpoints, and tracks unknown senders that claim a member's address.
+
+    The I/O loop and the encryption hold `endpoints` and `others`, so both only change in place.
+    """
+
+    def __init__(self, config: ClusterConfig, member: Address | None, failures: Failures) -> None:
+        self.config = config
+        """The configuration, with the members that are known now."""
+        self.member = member
+        """This node's address if it is a replica or sequencer; None for a client."""
+        self.endpoints: dict[Address, int] = {}
+        """The members that are known, and clients that have moved. Any other client's address is its endpoint."""
+        self.others: list[int] = []
+        """The endpoints of `other_replicas`."""
+        self.strangers: dict[Address, int] = {}
+        """The unexpected endpoints that have used members' addresses since the last lookup."""
+        self._former_strangers: dict[Address, int] = {}  # the same for the interval before
+        self._failures = failures
+
+    @property
+    def other_replicas(self) -> list[Address]:
+        """The other replicas whose endpoints are known."""
+        return [replica for replica in range(self.config.n) if replica != self.member and replica in self.endpoints]
+
+    def place(self, endpoints: Mapping[Address, int]) -> None:
+        """Record the present endpoints of these nodes."""
+        self.endpoints.update(endpoints)
+        self.others[:] = [self.endpoints[replica] for replica in self.other_replicas]
+
+    def follow(self, config: ClusterConfig) -> None:
+        """Switch to the members of `config`, whose endpoints are unknown until `place` is called."""
+        previous, self.config = self.config, config
+        for member in range(len(previous.members)):
+            self.endpoints.pop(member, None)
+        self.others.clear()
+        self.strangers, self._former_strangers = {}, {}
+
+    def move(self, node: Address, endpoint: int) -> None:
+        """Record a node's endpoint, and log the change if it is a member that had another."""
+        previous = self.endpoints.get(node, endpoint)
+        self.place({node: endpoint})
+        if previous != endpoint and node < len(self.config.members):
+            logger_of(self.member).info(f"{self.config.name_of(node)} is at {text_of(endpoint)} now; it was at {text_of(previous)}")
+
+    def on_stranger(self, sender: Address, source: int) -> None:
+        """Note that a frame from the endpoint `source` claims to be from the node `sender`, which is not known to be there.
+
+        A member without a known endpoint is assumed to be at `source`, until a lookup of its name says otherwise. Without keys, other
+        members move only when their names do, since they cannot prove who they are. With multicast and no keys, nothing is assumed:
+        another cluster may share the group and the name.
+        """
+        if sender >= len(self.config.members):
+            return
+        if sender in self.endpoints:
+            self.strangers[sender] = source
+        elif source & 0xFFFF and (self.config.keys or self.config.multicast is None):  # a stream gives no port
+            self.place({sender: source})
+
+    def warn_of_strangers(self) -> None:
+        """Warn of endpoints that still claim a member's address, although the last lookup has not placed the member there."""
+        for address, source in self.strangers.items():
+            if self._former_strangers.get(address) == source != self.endpoints[address]:
+                member, place = self.config.name_of(address), text_of(self.endpoints[address])
+                self._failures.warn(
+                    f"stranger {address}",
+                    f"{text_of(source)} speaks as {member}, and is not heard, since that is at {place} by this configuration:"
+                    " its host is out of date here, or another cluster has the same name and multicast group",
+                )
+        self._former_strangers, self.strangers = self.strangers, {}
+
+    def metrics(self) -> dict[str, Any]:
+        """The endpoints of the other replicas."""
+        return {"endpoints": {str(member): text_of(self.endpoints[member]) for member in self.other_replicas}}

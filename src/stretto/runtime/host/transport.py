@@ -1,0 +1,267 @@
+"""A node's sockets and TCP streams, with the framing, encryption and size limits of what they carry."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from stretto.core.config import ClusterConfig
+from stretto.core.framing import Framing, Refused, claimed_sender
+from stretto.core.node import Address, Message
+from stretto.runtime.host.encryption import Sealing
+from stretto.runtime.host.peers import Peers
+from stretto.runtime.net.addresses import text_of
+from stretto.runtime.net.admin_frames import Question, Questions
+from stretto.runtime.net.mmsg import BATCHED, Datagram, Send
+from stretto.runtime.net.resolver import Names
+from stretto.runtime.net.sockets import NodeSockets
+from stretto.runtime.net.tcp import Streams, frame_prefix
+from stretto.runtime.system.error_policy import Failures
+from stretto.security.keys import Keys
+from stretto.security.layout import BY_STREAM, Why, refusal_in, refusal_of
+
+_TCP_HEADER_IS_LONGER_BY = 12
+"""The size of a TCP header minus that of a UDP header, in bytes."""
+
+
+class Transport:
+    """Carries frames between a node and its `peers`, and counts the input that it refuses. It never calls the node.
+
+    Parameters:
+
+    - `sockets`: the transport owns them from now on;
+    - `keys`: None for a cluster without encryption;
+    - `send`: passes datagrams to the kernel;
+    - `reply(request)`: returns the reply to an admin request;
+    - `report(event, **details)`: writes to the log.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        peers: Peers,
+        message_types: Sequence[type[Message]],
+        sockets: NodeSockets,
+        failures: Failures,
+        *,
+        keys: Keys | None,
+        send: Send,
+        reply: Callable[[Question], bytes],
+        report: Callable[..., None],
+    ) -> None:
+        self.loop = loop
+        self.peers = peers
+        self.sockets = sockets
+        self.failures = failures
+        self.refused: Counter[str] = Counter()
+        """Refused input, by reason."""
+        self.pass_on = send
+        """Sends datagrams. It is `send` itself unless `limit_datagrams` has set a limit, so the usual case runs no Python."""
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when `framing` or `pass_on` has been replaced."""
+        self.on_streamed: Callable[[Address, Sequence[Message]], None] = lambda sender, messages: None
+        """Called with the messages of each frame that is accepted from a stream."""
+        self.on_unknown_frame: Callable[[int, bytes], bool] = lambda source, frame: False
+        """Called with a datagram that is not for the node. It is refused unless this returns True."""
+        self._message_types = message_types
+        self._send = send
+        self._reply = reply
+        self._limits: dict[int, int] = {}  # the largest datagram by endpoint, in bytes after encryption
+        self._questions = Questions(peers.config.cluster_digest())
+        self.sealing: Sealing | None = None
+        if keys is not None:
+            self.sealing = Sealing(keys, peers, failures, send=self._send_datagram, listed=self._listed_endpoint, report=report)
+        self.overhead_bytes = 0 if self.sealing is None else self.sealing.overhead_bytes
+        """The bytes that encryption adds to a frame."""
+        self.most_datagram_bytes = peers.config.limits.max_datagram_bytes - self.overhead_bytes
+        """The largest datagram that the configuration allows, before encryption."""
+        self.address = self._own_address()
+        self.framing = Framing(peers.config.digest(), self.address, message_types, self.most_datagram_bytes)
+        self.streams = self._open_streams()
+        peers.place(sockets.names.known())
+
+    def _own_address(self) -> Address:
+        if self.peers.member is not None:
+            return self.peers.member
+        return self.sockets.endpoint if self.sealing is None else self.sealing.seals.node
+
+    def _listed_endpoint(self, member: Address) -> int | None:
+        return self.sockets.names.known().get(member)
+
+    def _open_streams(self) -> Streams:
+        config = self.peers.config
+        prefixes = (frame_prefix(config.digest()),) if self.sealing is None else self.sealing.prefixes
+        return Streams(self.loop, self.sockets.streams, prefixes, config.limits.max_stream_bytes, self)
+
+    def close(self) -> None:
+        """Close the streams and the sockets."""
+        try:
+            self.streams.close()
+        except RuntimeError:  # a closed loop cannot close its transports; the garbage collector does
+            if not self.loop.is_closed():
+                raise
+        self.sockets.close()
+
+    def reopen(self, sockets: NodeSockets) -> None:
+        """Continue with other sockets after `close`. The address, the counters and the size limits stay."""
+        self.sockets, counters = sockets, self.streams.counters
+        self.streams = self._open_streams()
+        self.streams.counters = counters
+        self._limit_segments()
+
+    def follow(self, config: ClusterConfig) -> None:
+        """Exchange frames with the members of this configuration from now on."""
+        names = Names(config, former=self.sockets.names)
+        names.look_up()
+        self.peers.follow(config)
+        self.sockets.names = names
+        self.framing = Framing(config.digest(), self.address, self._message_types, self.largest_datagram)
+        self.on_change()
+        if self.sealing is None:
+            self.streams.prefixes = (frame_prefix(config.digest()),)
+        else:
+            self.sealing.seals.follow(len(config.members), config.epoch_number)
+        self.peers.place(names.known())
+
+    def metrics(self) -> dict[str, Any]:
+        """The state of the sockets, the streams and the encryption."""
+        encryption = {"sealed": False, "unlisted": {}} if self.sealing is None else self.sealing.metrics()
+        return {
+            **encryption,
+            **{f"stream_frames_{name}": self.streams.counters[name] for name in ("received", "sent", "dropped", "repeated")},
+            "stream_bytes_queued": self.streams.queued_bytes,
+            "largest_datagram_bytes": self.largest_datagram,
+            "address": self.address,
+            "endpoint": text_of(self.sockets.endpoint),
+            "listed_endpoints": {str(member): text_of(endpoint) for member, endpoint in self.sockets.names.known().items()},
+            "batched_sockets": BATCHED,
+        }
+
+    # Datagram sizes
+
+    @property
+    def largest_datagram(self) -> int:
+        """The largest datagram that is sent, in bytes, without its seal. Larger messages go over streams."""
+        return self.framing.max_datagram_bytes
+
+    @largest_datagram.setter
+    def largest_datagram(self, size: int) -> None:
+        self.framing.max_datagram_bytes = size
+        self._limit_segments()
+
+    def _limit_segments(self) -> None:
+        size = self.largest_datagram
+        self.streams.limit_segments(size - _TCP_HEADER_IS_LONGER_BY if size < self.most_datagram_bytes else 0)
+
+    def limit_datagrams(self, endpoint: int, size: int | None) -> None:
+        """Send frames of more than `size` bytes to this endpoint over a stream. None removes the limit."""
+        if size is None:
+            self._limits.pop(endpoint, None)
+        else:
+            self._limits[endpoint] = size + self.overhead_bytes
+        self.pass_on = self._pass_on_by_size if self._limits else self._send
+        self.on_change()
+
+    def _pass_on_by_size(self, sock: socket.socket, datagrams: list[Datagram]) -> int:
+        """Replaces `pass_on` while there are limits: a datagram that is too large for its endpoint goes over a stream."""
+        passed, largest = [], self._limits
+        for endpoint, frame in datagrams:
+            if len(frame) > largest.get(endpoint, len(frame)):
+                if self.streams.takes(endpoint, frame):
+                    self.streams.send(endpoint, frame, frame)
+            else:
+                passed.append((endpoint, frame))
+        return len(datagrams) - len(passed) + self._send(sock, passed)
+
+    # Sending
+
+    def _send_datagram(self, endpoint: int, datagram: bytes) -> None:
+        self.pass_on(self.sockets.datagrams, [(endpoint, datagram)])
+
+    def send_probes(self, node: Address, endpoint: int, frames: Sequence[bytes]) -> None:
+        """Send frames as datagrams whatever their size. A handshake does not repeat them."""
+        sealed = frames if self.sealing is None else self.sealing.seals.seal(node, frames, again=False)
+        self._send(self.sockets.datagrams, [(endpoint, frame) for frame in sealed])
+
+    def stream(self, messages: Sequence[Message], nodes: Sequence[Address]) -> None:
+        """Send messages that are too large for a datagram. A message that no stream accepts now is not even packed."""
+        streams, sealing = self.streams, self.sealing
+        endpoints = {node: self.peers.endpoints.get(node, node) for node in nodes}
+        for message in messages:
+            takers = [node for node in nodes if streams.takes(endpoints[node], message)]
+            if takers:
+                frame = self.framing.pack_alone(message)
+                for node in takers:
+                    for sent in [frame] if sealing is None else sealing.seals.seal(node, [frame], BY_STREAM):
+                        streams.send(endpoints[node], message, sent)
+
+    # Refused input
+
+    def refuse(self, reason: str) -> None:
+        """Count input that was refused."""
+        self.refused[reason] += 1
+
+    def refuse_stranger(self, sender: Address, source: int) -> None:
+        """Refuse a frame that came from another endpoint than its sender's."""
+        self.peers.on_stranger(sender, source)
+        self.refuse("sender does not match its address")
+
+    def on_undecodable(self, source: int, data: bytes, reason: str) -> None:
+        """Handle a datagram that `framing` has refused for this reason."""
+        if len(data) > self.most_datagram_bytes:
+            self.refuse("datagram larger than max_datagram_bytes")
+        elif (why := refusal_in(data)) is not None:
+            self.failures.warn("refused", f"the node at {text_of(source)} does not hear this one: {why.text}")
+        elif (refusal := refusal_of(data)) is not None:
+            self.failures.warn("not heard", f"the node at {text_of(source)} is not heard: {Why.HAS_KEYS.text}")
+            self._send_datagram(source, refusal)
+            self.refuse("sealed")
+        elif not self.on_unknown_frame(source, data):
+            self.refuse(reason)
+
+    # Input from streams
+
+    def on_frame(self, host: int, frame: bytes) -> None:
+        """Handle a frame that arrived over a stream from this IPv4 address."""
+        sealing = self.sealing
+        try:
+            if sealing is not None:
+                endpoint, frame = sealing.seals.open_from_stream(frame)
+                host = endpoint >> 16
+            sender, messages = self.framing.unpack(frame)
+        except Refused as refused:
+            return self.refuse(refused.reason)
+        if self.peers.endpoints.get(sender, sender) >> 16 != host:
+            return self.refuse_stranger(sender, host << 16)
+        return self.on_streamed(sender, messages)
+
+    def is_from_member(self, header: bytes) -> bool:
+        sender = claimed_sender(header) if self.sealing is None else self.sealing.seals.claimed_sender(header)
+        return sender is not None and sender < self.peers.config.n + len(self.peers.config.sequencers)
+
+    def take(self, connection: socket.socket) -> None:
+        """Serve a connection to `sockets.streams` that another thread has accepted."""
+        try:
+            self.loop.call_soon_threadsafe(self.streams.take, connection)
+        except RuntimeError:  # the loop has ended
+            connection.close()
+
+    @property
+    def questions(self) -> Questions:
+        return self._questions if self.sealing is None else self.sealing.questions
+
+    def question_in(self, asked: bytes) -> Question | None:
+        """The question in a frame that begins like one; None if it is refused."""
+        try:
+            return self.questions.read(asked)
+        except Refused as refused:
+            self.refuse(refused.reason)
+            return None
+
+    def answer(self, asked: bytes) -> bytes:
+        """The reply to an admin request; empty if the request is refused."""
+        question = self.question_in(asked)
+        return b"" if question is None else self._reply(question)

@@ -1,0 +1,52 @@
+"""What a replica is busy with, for the watchdog, and how much work it has done, for the garbage collection policy."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from stretto.core.node import SkippingReplica
+from stretto.core.state_machine import name_in
+from stretto.runtime.admin.status import WAITING_FOR_DISK, WAITING_FOR_ROOM
+from stretto.runtime.host.node_host import NodeHost
+
+_SHOWN_BYTES = 48
+
+
+def occupation(host: NodeHost) -> dict[str, Any]:
+    """Describe what the node is busy with: the disk, a query, or the entry that it executes or has executed last.
+
+    Any thread may call this; the node may move on meanwhile.
+    """
+    if host.bursts.syncs:
+        waits = host.disk is not None and host.disk.ballast.waits
+        return {"with": WAITING_FOR_ROOM if waits else WAITING_FOR_DISK}
+    if isinstance(host.node, SkippingReplica) and (operations := host.node.answering):
+        return {"with": "a query", **_described(operations)}
+    state = getattr(host.node, "state", None)
+    if state is not None and (request := getattr(host.node, "executing", None)) is not None:  # the log does not have it yet
+        return _occupation_with(request, state.log.last + 1)
+    if state is None or state.log.last <= state.log.start:
+        return {"with": "no operation"}
+    try:
+        entry = state.log.entry_at(state.log.last)
+    except (AssertionError, IndexError):
+        return {"with": "rolling back"}
+    return _occupation_with(entry, state.log.last)
+
+
+def _occupation_with(request: Any, position: int) -> dict[str, Any]:
+    place = {"position": position, "session": request.session, "number": request.number}
+    return {"with": "the last operation of the log, or what followed it", **_described(request.operations), **place}
+
+
+def _described(operations: Sequence[bytes]) -> dict[str, Any]:
+    """Describe operations for an operator: the methods that they call, and their first bytes."""
+    methods = ", ".join(dict.fromkeys(map(name_in, operations)))
+    return {"method": methods, "operation": repr([operation[:_SHOWN_BYTES] for operation in operations])}
+
+
+def work_of(host: NodeHost) -> int:
+    """The number of messages that the node has received plus the operations in its log so far: one request may hold a thousand."""
+    state = getattr(host.node, "state", None)
+    return host.wire.messages_received + (0 if state is None else int(state.operations))
