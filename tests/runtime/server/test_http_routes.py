@@ -147,7 +147,7 @@ def test_a_replica_that_waits_for_others_is_not_ready(start_stretto: Callable[..
 
 SLOW_START = """
 import os, time, stretto
-from stretto.runtime import disk
+from stretto.runtime.datadir import disk
 
 def hold(name):
     open(f"{os.path.dirname(__file__)}/in {name}", "w").close()
