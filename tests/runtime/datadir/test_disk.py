@@ -522,9 +522,10 @@ def test_storage_failures_name_file_and_cause(tmp_path: Path, monkeypatch: pytes
 def test_files_are_written_though_the_process_has_too_many_open(tmp_path):
     files = DirectoryFiles(tmp_path / "data")
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    used = {int(name) for name in os.listdir("/proc/self/fd")}
+    lowest_free = os.open(os.devnull, os.O_RDONLY)  # /proc/self/fd omits the descriptor that a blocked accept() has reserved
+    os.close(lowest_free)
     try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (min({*range(1_000)} - used), limits[1]))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (lowest_free, limits[1]))
         files.replace("log", [b"one"])
         files.append("log", b" two")
         files.sync("log")
