@@ -386,5 +386,5 @@ class Client(Node, Protocol):
         `timeout_ns`: after this time without an answer, the call ends with an error; None for the configuration's `request_timeout_ms`.
         `done` may be called before this returns (if the operation is too large), and may itself call `call`.
 
-        Returns None, or a `stretto.replication.clients.calls.Call` through which the host can cancel the call until it is sent.
+        Returns None, or a `stretto.replication.clients.inflight.Call` through which the host can cancel the call until it is sent.
         """

@@ -25,7 +25,7 @@ from stretto.replication.recovery.stale_disk import Resumption
 from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.replica import STATE_RECORDS, Replica
 from stretto.replication.rsm.checkpoint import Checkpoint
-from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.effects import News
 from stretto.replication.rsm.sessions import slot
 from stretto.replication.views.failure_detector import FailureDetector
 from stretto.replication.views.leader_transfer import HandingOver

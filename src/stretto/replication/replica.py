@@ -42,7 +42,7 @@ from stretto.replication.recovery.reclaim import Reclaimer
 from stretto.replication.recovery.replay_check import ReplayCheck
 from stretto.replication.recovery.startup import Startup
 from stretto.replication.rsm.checkpoint import Checkpoint
-from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.effects import News
 from stretto.replication.rsm.sessions import is_of_life
 from stretto.replication.rsm.state import ReplicatedState
 

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import pytest
 
 from stretto.core.config import ClusterConfig, Limits, Member
-from stretto.replication.clients.calls import Call
 from stretto.replication.clients.fanout import Fanout
+from stretto.replication.clients.inflight import Call
 from stretto.replication.clients.query_client import QueryCalls
 from stretto.replication.messages import Query, QueryReply
 from stretto.testing import RecordingPort

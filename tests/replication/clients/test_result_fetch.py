@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from stretto.core.results import reference_to
-from stretto.replication.clients.calls import Call
+from stretto.replication.clients.inflight import Call
 from stretto.replication.clients.result_fetch import ResultFetcher
 from stretto.replication.messages import GetResult, ResultReply
 from stretto.replication.rto import BYTES_A_TICK, Patience

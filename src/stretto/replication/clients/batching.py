@@ -8,8 +8,7 @@ from collections.abc import Collection
 from stretto.core.config import ClusterConfig
 from stretto.core.framing import HEADER_BYTES
 from stretto.core.results import LARGE, MOST_TOGETHER
-from stretto.replication.clients.calls import Call
-from stretto.replication.clients.inflight import OPERATION_BYTES, SentRequest, size_of_calls
+from stretto.replication.clients.inflight import OPERATION_BYTES, Call, SentRequest, size_of_calls
 from stretto.replication.messages import Results
 
 _REQUEST_BYTES = HEADER_BYTES + 64

@@ -16,8 +16,7 @@ from itertools import chain
 from typing import Any
 
 from stretto.replication.clients.batching import Batch, Batching
-from stretto.replication.clients.calls import Call, without_cancelled
-from stretto.replication.clients.inflight import SentRequest
+from stretto.replication.clients.inflight import Call, SentRequest, without_cancelled
 
 _MAX_GROWTH = 1.5
 """The factor by which the open calls may grow behind an old call. A closed loop varies less, by the calls that have just ended."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.replication.clients.calls import Call
+from stretto.replication.clients.inflight import Call
 from stretto.replication.messages import TimeReply
 
 _RECENT_NS = 3_000_000_000

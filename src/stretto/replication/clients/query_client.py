@@ -10,8 +10,8 @@ import msgspec
 
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, OnAnswered, Port
-from stretto.replication.clients.calls import Call, without_cancelled
 from stretto.replication.clients.fanout import Fanout
+from stretto.replication.clients.inflight import Call, without_cancelled
 from stretto.replication.messages import Query, QueryReply
 from stretto.replication.reads.queries import REPLY_BYTES, RESULT_BYTES
 

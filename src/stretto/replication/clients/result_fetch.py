@@ -9,7 +9,7 @@ from typing import Any
 from stretto.core.errors import RequestTimeout, StrettoError
 from stretto.core.node import Address, Port
 from stretto.core.results import has_changed, size_of, stands_for
-from stretto.replication.clients.calls import Call
+from stretto.replication.clients.inflight import Call
 from stretto.replication.messages import GetResult, ResultReply
 from stretto.replication.rto import BYTES_A_TICK, Patience
 

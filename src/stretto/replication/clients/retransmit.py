@@ -11,8 +11,7 @@ from typing import Any
 
 from stretto.core.config import Timeouts
 from stretto.core.node import Port
-from stretto.replication.clients.calls import Call
-from stretto.replication.clients.inflight import SentRequest
+from stretto.replication.clients.inflight import Call, SentRequest
 from stretto.replication.messages import Request
 from stretto.replication.rto import BYTES_A_TICK, Patience
 

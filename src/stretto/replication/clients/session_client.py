@@ -35,10 +35,9 @@ from stretto.core.results import REFERENCE_BYTES, is_reference, size_of
 from stretto.core.state_machine import SKIPPED
 from stretto.replication.clients.batching import Batching
 from stretto.replication.clients.call_queue import CallQueue
-from stretto.replication.clients.calls import Call
 from stretto.replication.clients.clock_estimate import ClientClock
 from stretto.replication.clients.fanout import Fanout
-from stretto.replication.clients.inflight import SentRequest, ended, open_calls
+from stretto.replication.clients.inflight import Call, SentRequest, ended, open_calls
 from stretto.replication.clients.overload import OverloadDetector
 from stretto.replication.clients.query_client import QueryCalls
 from stretto.replication.clients.result_fetch import ResultFetcher

@@ -25,7 +25,7 @@ from stretto.replication.messages import MadeEvents, Published, Subscribe, Waiti
 from stretto.replication.part import Part, Shared
 from stretto.replication.reads.wait_queues import WaitQueues
 from stretto.replication.records import EventHistory, Outcome
-from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.effects import News
 
 _KEPT_BYTES = 16_777_216
 """The bytes of events that a replica keeps."""

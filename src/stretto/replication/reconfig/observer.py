@@ -61,7 +61,7 @@ from stretto.replication.recovery.checkpoint_reader import CheckpointReader
 from stretto.replication.recovery.reclaim import Reclaimer
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
 from stretto.replication.recovery.state_transfer import StateTransfer
-from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.effects import News
 from stretto.replication.rsm.state import ReplicatedState
 
 _PATIENCE = 5

@@ -24,7 +24,7 @@ from typing import Any
 from stretto.core.state_machine import SKIPPED
 from stretto.replication.group import Status
 from stretto.replication.part import Part, Shared
-from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.effects import News
 
 _MOST_SHOWN = 16
 

@@ -23,7 +23,7 @@ from stretto.replication.clocks.clock_sync import ClusterClock
 from stretto.replication.group import Status
 from stretto.replication.messages import CodeVersion, Configuration, GetTicket, TicketReply, Upgrade, UpgradeReply
 from stretto.replication.part import Part, Shared
-from stretto.replication.rsm.commit_batch import News
+from stretto.replication.rsm.effects import News
 
 INTERVAL_NS = 1_000_000_000
 """The time between two CodeVersion messages of a replica, in nanoseconds."""

@@ -1,19 +1,21 @@
 """The effects of executed log entries: their results, their times and their undo data.
 
-`ReplicatedState` executes an entry and appends its effects. This module looks them up by position.
+`ReplicatedState` executes an entry and appends its effects. `Effects` looks them up by position.
+`News` is a commit batch: it collects the committed changes for the replica's parts.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from operator import itemgetter
 from zlib import crc32
 
 import msgspec
 
 from stretto.core.state_machine import FAILURE, Undo, comparable
-from stretto.replication.messages import OPEN_SESSION, Request, Results
+from stretto.replication.messages import OPEN_SESSION, MadeEvents, Request, Results
 from stretto.replication.rsm.checkpoint import Checkpoint
 from stretto.replication.rsm.log import Log
 from stretto.replication.rsm.sessions import SessionRecord, SessionTable, SessionUndo, session_name, slot
@@ -138,3 +140,22 @@ class Effects:
         assert self.outcomes[0][0] == log.start
         assert self.outcomes[-1][0] <= log.last
         assert log.start <= min(self.times) <= max(self.times) <= log.last
+
+
+@dataclass(slots=True)
+class News:
+    """The changes since the news was last taken. They cannot be undone, so the parts may learn of them later.
+
+    - `installed`: a checkpoint of another replica has taken the place of the log up to this position; 0 if none has.
+    - `events`: what committed entries have published, by position; after `installed`, if that is set.
+    - `newer_version`: the version of a configuration that was not executed, since the machine's code is too old; else 0.
+    - `configured`: the results of the configurations that were executed. `skipped`: the requests that they have skipped.
+    - `checkpoint`: whether a checkpoint that was taken here has been committed.
+    """
+
+    installed: int = 0
+    events: list[tuple[int, MadeEvents]] = field(default_factory=list)
+    newer_version: int = 0
+    configured: list[bytes] = field(default_factory=list)
+    skipped: list[tuple[int, int]] = field(default_factory=list)
+    checkpoint: bool = False

@@ -33,9 +33,8 @@ from stretto.replication.messages import CONFIGURATION, OPEN_SESSION, Configurat
 from stretto.replication.records import Committed, Outcome, RolledBack
 from stretto.replication.rsm.checkpoint import Arrival, Checkpoint, Head, as_record
 from stretto.replication.rsm.checkpoint_policy import BYTES_PER_OPERATION, BYTES_PER_OPERATION_READ, LOG_BYTES, Checkpoints
-from stretto.replication.rsm.commit_batch import News
 from stretto.replication.rsm.config_entries import configuration_in
-from stretto.replication.rsm.effects import Effects
+from stretto.replication.rsm.effects import Effects, News
 from stretto.replication.rsm.execution import execute
 from stretto.replication.rsm.log import Log, hash_of_former
 from stretto.replication.rsm.sessions import SessionRecord, SessionTable, SessionUndo, session_name
