@@ -72,10 +72,17 @@ class FirstStartView(Message, frozen=True, array_like=True, tag=14, gc=False):
 
 
 FIRST_RECORDS: tuple[type[Message], ...] = (
-    *(FirstRequest, FirstKnown, FirstCheckpoint, FirstStartView),
-    *(Bootstrap, RolledBack, Committed, Matched, StartViewChange),
+    FirstRequest,
+    FirstKnown,
+    FirstCheckpoint,
+    FirstStartView,
+    Bootstrap,
+    RolledBack,
+    Committed,
+    Matched,
+    StartViewChange,
 )
-"""The records of the first format. The types in the second line have not changed."""
+"""The records of the first format. The types without the prefix `First` have not changed."""
 
 
 class _Opening(msgspec.Struct, frozen=True, array_like=True, gc=False):

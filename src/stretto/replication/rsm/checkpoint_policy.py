@@ -65,9 +65,29 @@ class Checkpoints:
     """
 
     __slots__ = (
-        *("_bytes_per_operation", "_freed", "_operations", "clock", "droppable", "due_bytes", "due_operations"),
-        *("effects", "has_work", "kept_after", "longest_pause_ns", "most_replaced", "newest", "readers", "replaced", "size"),
-        *("uncommitted", "upgrade_written", "without_undo", "_extra", "_last_regular", "_measured_log_bytes", "_replaced_before"),
+        "_bytes_per_operation",
+        "_extra",
+        "_freed",
+        "_last_regular",
+        "_measured_log_bytes",
+        "_operations",
+        "_replaced_before",
+        "clock",
+        "droppable",
+        "due_bytes",
+        "due_operations",
+        "effects",
+        "has_work",
+        "kept_after",
+        "longest_pause_ns",
+        "most_replaced",
+        "newest",
+        "readers",
+        "replaced",
+        "size",
+        "uncommitted",
+        "upgrade_written",
+        "without_undo",
     )
 
     def __init__(self, effects: Effects, operations: int, bytes_per_operation: int) -> None:
