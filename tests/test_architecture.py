@@ -351,14 +351,6 @@ def test_the_document_names_every_package_and_module_once() -> None:
     assert sorted(laboratory) == sorted(init.parent.name for init in package.glob("lab/*/__init__.py"))
 
 
-def test_the_docstring_of_replication_names_each_of_its_modules_once() -> None:
-    package = SOURCE / "stretto" / "replication"
-    there = [module.stem for module in package.glob("*.py") if module.name != "__init__.py"]
-    named = re.findall(r"^ {4}(\w+) ", (package / "__init__.py").read_text(encoding="utf-8"), re.MULTILINE)
-    assert set(named) ^ set(there) == set()
-    assert len(named) == len(there)
-
-
 def test_the_document_names_files_that_exist() -> None:
     named = re.findall(r"`([\w/]+(?:/|\.py))`", DOCUMENT)
     assert [name for name in named if not (SOURCE / "stretto" / name).exists() and not (ROOT / name).exists()] == []

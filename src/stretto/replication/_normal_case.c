@@ -12,7 +12,7 @@
 
 enum Column { ENTRIES, HASHES, SIZES, RESULTS, MACHINE_UNDOS, SESSION_UNDOS, COLUMNS };
 
-/* `normal.Terms`; its tuple owns the objects. */
+/* `normal_case.Terms`; its tuple owns the objects. */
 typedef struct {
     long long until, until_bytes, limit_ns, clients_from, due_ns;
     PyObject *state, *log, *records, *times, *columns[COLUMNS], *made_events, *execute, *send, *reply, *view, *rest;

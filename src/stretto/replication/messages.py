@@ -518,7 +518,7 @@ class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
     """The answer. Times are nanoseconds since 1970, and 0 if the sender does not know them.
 
     - `wall_ns`: the sender's wall clock; `median_ns`: the median of all replicas' wall clocks;
-    - `cluster_ns`, `quality`, `era`: the cluster's time, how reliable it is, and when a leader took it over (see `timekeeping`);
+    - `cluster_ns`, `quality`, `era`: the cluster's time, how reliable it is, and when a leader took it over (see `clocks.cluster_time`);
     - `life`, `committed`: in this life of the cluster, the log is committed up to this position;
     - `age_ns`: how long ago the cluster's time was last confirmed to the sender;
     - `replicas`: the number of members, which the digest of a later epoch does not cover;

@@ -7,8 +7,9 @@ A client has a few sessions, each with at most one request outstanding. A call l
 wait, and leave together when one is idle again. So the cost of a request is paid once for all calls that are made at the same time, and an
 idle system adds no delay.
 
-The client's parts: `call_queue` orders the waiting calls, `batching` sizes requests, `pacing` times retransmissions, `fanout` chooses
-between multicast and unicast, `client_clock` stamps, `query_calls` makes calls that only read, and `fetching` gets large results.
+The client's parts: `call_queue` orders the waiting calls, `batching` sizes requests, `retransmit`
+times retransmissions, `fanout` chooses between multicast and unicast, `clock_estimate` gives
+timestamps, `query_client` makes calls that only read, and `result_fetch` gets large results.
 """
 
 from __future__ import annotations

@@ -37,6 +37,7 @@ _MESSAGE_BYTES = 65_536
 """The bytes of events after which an answer takes no more. The events of one position are never split."""
 
 _MOST_SUBSCRIBERS = 1_024
+"""The subscribers that may wait at a replica. Beyond it, the oldest is dropped until it retransmits."""
 
 _EXPIRY = 100
 """The interval at which silent subscribers are dropped, as a multiple of `client_retransmit_ms`. A live one asks ten times as often."""

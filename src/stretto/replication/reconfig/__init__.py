@@ -1,4 +1,5 @@
-"""Changes of the configuration: members, observers, service versions and skipped requests.
+"""Changes of the configuration: members, service versions, skipped requests and the memory alarm.
 
-Every replica applies a change at the same log position.
+Every replica applies a change at the same log position. Observers are here too: they follow the
+committed log without a vote, and may become members.
 """

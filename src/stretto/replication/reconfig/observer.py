@@ -73,6 +73,7 @@ _MARK_INTERVAL_NS = 1_000_000_000
 """The longest time between two marks, in nanoseconds. Reads that may be older than that need not wait."""
 
 _MOST_WAITING = 16_384
+"""The stale reads that may wait for a fresher state. Further ones are dropped, and their clients retransmit."""
 
 _STARTED_ANEW = "the cluster was started anew, or has lost what this observer has; start it again"
 

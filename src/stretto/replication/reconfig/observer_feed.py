@@ -18,6 +18,7 @@ from stretto.replication.part import Part, Shared
 from stretto.replication.recovery.state_transfer import StateTransfer
 
 _MOST_FOLLOWERS = 256
+"""The observers that may wait for commits at a replica. Beyond it, the oldest is dropped until it retransmits."""
 
 
 class Following(Part):

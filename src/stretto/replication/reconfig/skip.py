@@ -27,6 +27,7 @@ from stretto.replication.part import Part, Shared
 from stretto.replication.rsm.effects import News
 
 _MOST_SHOWN = 16
+"""The number of recent skips whose outcomes are kept for operators."""
 
 
 class Skipping(Part):

@@ -37,6 +37,7 @@ _ATTEMPTS = 5
 """The number of times that a question is repeated. Then the replicas decide by the answers that have come."""
 
 _MOST_PATIENCE = 512
+"""The longest back-off after a comparison without a majority, as a multiple of `retransmit_ms`."""
 
 _SHOWN_BYTES = 48
 """The bytes of an operation, and of its results, that are shown."""
