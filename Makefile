@@ -30,6 +30,7 @@ test: setup
 lint: setup
 	$(BIN)/ruff check $(CODE) $(SCRIPTS)
 	$(BIN)/ruff format --check $(CODE) $(SCRIPTS)
+	$(BIN)/lint-imports --no-logo --no-cache
 	$(BIN)/mypy
 	$(BIN)/codespell src tests examples docs deploy *.md .ci
 

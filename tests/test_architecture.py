@@ -1,4 +1,4 @@
-"""Who may import whom, and what the pure packages may not touch: read from the source, wherever an import stands."""
+"""The rules of the architecture that `.importlinter` cannot state; above all, what pure packages may not use."""
 
 from __future__ import annotations
 
@@ -7,60 +7,18 @@ import re
 import subprocess
 import sys
 from collections.abc import Container, Iterator
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 
+import grimp
 import pytest
 
 from stretto.catalog import protocol, protocol_names
-
-pytestmark = pytest.mark.xdist_group("architecture")  # they share the parsed source
 
 ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / "src"
 DOCUMENT = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
 
-ANYTHING = None
-MAY_IMPORT: dict[str, set[str] | None] = {
-    "core": {"moved"},
-    "security": {"core"},
-    "services": {"core"},
-    "replication": {"core"},
-    "multicast": {"core"},
-    "apps": {"core", "services"},
-    "lab.verify": {"core"},
-    "protocols": {"core", "replication"},
-    "storage": {"core"},
-    "lab.simulation": {"core", "multicast", "lab.packets", "security", "storage", "lab.verify"},
-    "lab.exploration": {"core", "storage", "lab.verify"},
-    "lab.fuzzing": {"core", "lab.simulation", "lab.verify"},
-    "runtime": {"core", "moved", "security", "storage"},
-    "client": {"core", "replication", "services", "runtime"},
-    "batteries": {"core", "services", "client"},
-    "transactions": {"core", "services", "client"},
-    "checkup": {"core", "replication", "runtime", "security"},
-    "lab.testbed": {"core", "multicast", "lab.packets", "runtime"},
-    "lab.torture": {"core", "services", "apps", "runtime", "client", "batteries", "redis", "transactions", "lab.verify"},
-    "lab.demo": {"", "apps", "cli", "core", "runtime"},
-    "dashboard": {"core", "runtime"},
-    "redis": {"core", "services", "runtime", "client"},
-    "testing": {"core", "services"},
-    "catalog": {"core", "services", "protocols", "apps"},
-    "": {"core", "services", "client", "catalog", "moved"},  # stretto/__init__.py, which offers what users need
-    "__main__": {"cli"},
-    "lab.bench": {
-        *("", "core", "services", "apps", "multicast", "lab.packets", "lab.verify", "runtime", "lab.simulation", "lab.testbed"),
-        *("client", "batteries", "redis", "transactions", "lab.torture", "catalog"),
-    },
-    "lab.calibration": {"core", "replication", "protocols", "runtime", "lab.simulation", "catalog", "lab.bench"},
-    "lab.reproduction": {"core", "multicast", "lab.packets", "lab.simulation", "lab.testbed", "catalog", "lab.bench", "lab.calibration"},
-    "lab.mutants": ANYTHING,
-    "cli": ANYTHING,
-    "moved": set(),
-    "lab": set(),
-    "lab.cli": ANYTHING,
-    "lab.packets": {"core", "multicast"},
-}
 PURE = {
     "core",
     "services",
@@ -68,6 +26,7 @@ PURE = {
     "protocols",
     "apps",
     "multicast",
+    "lab.models",
     "lab.packets",
     "storage",
     "lab.verify",
@@ -76,38 +35,48 @@ PURE = {
     "redis",
 }
 OUTSIDE_THE_RULES = {
-    *("stretto.services.interruption", "stretto.services.deep_stack"),
-    *(
-        "stretto.redis.gateway.server",
-        "stretto.redis.gateway.connection",
-        "stretto.redis.gateway.handlers.info",
-        "stretto.redis.gateway.event_feed",
-        "stretto.redis.gateway.blocked",
-    ),
-    *(
-        "stretto.redis.migrate",
-        "stretto.redis.gateway.coalescer",
-        "stretto.redis.gateway.pause",
-        "stretto.redis.gateway.acl_log",
-        "stretto.redis.gateway.handlers.acl",
-    ),
-    *(
-        "stretto.redis.gateway.backlog",
-        "stretto.redis.gateway.output_buffer",
-        "stretto.redis.gateway.write_fence",
-        "stretto.redis.gateway.tracking",
-        "stretto.redis.lua.c_stack",
-    ),
+    "stretto.redis.gateway",
+    "stretto.redis.lua.c_stack",
+    "stretto.redis.migrate",
+    "stretto.services.deep_stack",
+    "stretto.services.interruption",
 }
-"""Modules of pure packages that use what is forbidden there, so that nothing else has to: their docstrings say why."""
+"""Parts of pure packages that use what is forbidden there, so that nothing else has to: their docstrings say why."""
 CORE_DEPENDENCIES = {"msgspec"}
 
 IMPURE_MODULES = {
-    *("time", "datetime.datetime.now", "datetime.datetime.utcnow", "datetime.datetime.today", "datetime.date.today"),
-    *("socket", "socketserver", "select", "selectors", "ssl", "http", "urllib", "signal", "subprocess", "multiprocessing"),
-    *("threading", "_thread", "concurrent", "queue", "asyncio", "contextvars", "sched"),
-    *("secrets", "uuid", "os.urandom", "os.getrandom", "os.times", "os.fork", "random", "numpy.random"),
-    *("importlib", "runpy"),  # an import that this test could not read
+    "time",
+    "datetime.datetime.now",
+    "datetime.datetime.utcnow",
+    "datetime.datetime.today",
+    "datetime.date.today",
+    "socket",
+    "socketserver",
+    "select",
+    "selectors",
+    "ssl",
+    "http",
+    "urllib",
+    "signal",
+    "subprocess",
+    "multiprocessing",
+    "threading",
+    "_thread",
+    "concurrent",
+    "queue",
+    "asyncio",
+    "contextvars",
+    "sched",
+    "secrets",
+    "uuid",
+    "os.urandom",
+    "os.getrandom",
+    "os.times",
+    "os.fork",
+    "random",
+    "numpy.random",
+    "importlib",  # an import that this test could not read
+    "runpy",  # an import that this test could not read
 }
 """Modules, or single names of modules, whose use a pure package may not make; everything below them is meant too."""
 SEEDED = {"random.Random"} | {
@@ -184,30 +153,19 @@ class Module:
                 yield node.lineno, "importlib"
 
 
-def edge_problems(module: Module) -> Iterator[str]:
-    """The imports of ours that this module may not have."""
-    if module.part not in MAY_IMPORT:
-        yield f"{module.name}: nothing says what {module.part!r} may import; add it to MAY_IMPORT"
+def dependency_problems(module: Module) -> Iterator[str]:
+    """The third-party imports that core may not have."""
+    if module.part != "core":
         return
-    allowed = MAY_IMPORT[module.part]
+    allowed = {"stretto", *CORE_DEPENDENCIES, *sys.stdlib_module_names}
     for line, name in module.imports:
-        parts = name.split(".")
-        if parts[0] != "stretto":
-            if module.part == "core" and parts[0] not in sys.stdlib_module_names | CORE_DEPENDENCIES:
-                yield f"{module.name}:{line}: core imports {parts[0]}"
-            continue
-        target = room(name) if room(name) in MAY_IMPORT else ""
-        if target.startswith("lab.") and not module.part.startswith("lab."):
-            yield f"{module.name}:{line}: only the laboratory imports {target}"
-        if target != module.part and allowed is not ANYTHING and target not in allowed:
-            yield f"{module.name}:{line}: {module.part or 'stretto'} imports {target or 'stretto'}"
-        if target == module.part == "protocols" and len(parts) > 2 and parts[2] != module.name.split(".")[2]:
-            yield f"{module.name}:{line}: the protocol imports another protocol, {parts[2]}"
+        if name.partition(".")[0] not in allowed:
+            yield f"{module.name}:{line}: core imports {name}"
 
 
 def purity_problems(module: Module) -> Iterator[str]:
     """The uses of clocks, sockets, threads and global randomness, if the module belongs to a pure package."""
-    if module.part not in PURE or module.name in OUTSIDE_THE_RULES:
+    if module.part not in PURE or any(f"{module.name}.".startswith(f"{exempt}.") for exempt in OUTSIDE_THE_RULES):
         return
     found: set[tuple[int, str]] = set()
     for line, name in module.uses():
@@ -226,10 +184,9 @@ def purity_problems(module: Module) -> Iterator[str]:
 
 def problems(module: Module) -> list[str]:
     """Everything that is wrong with one module."""
-    return [*edge_problems(module), *purity_problems(module)]
+    return [*dependency_problems(module), *purity_problems(module)]
 
 
-@cache
 def modules() -> list[Module]:
     """All of the package."""
     found = []
@@ -242,22 +199,24 @@ def modules() -> list[Module]:
 
 
 @pytest.mark.thorough
-def test_every_import_is_allowed_and_the_pure_packages_are_pure() -> None:
+def test_the_pure_packages_are_pure() -> None:
     read = modules()
     assert len(read) > 20, "the source was not found"
     assert [problem for module in read for problem in problems(module)] == []
 
 
-@pytest.mark.thorough
-def test_no_circles_in_replication_and_protocols() -> None:
-    """A part knows the parts it is built with, and none that is built with it: not even for the type checker."""
-    known = {module.name: module for module in modules() if module.part in ("replication", "protocols")}
-    imports = {name: {target.rpartition(".")[0] for _, target in module.imports} & known.keys() for name, module in known.items()}
-    assert len(known) > 40
-    done: set[str] = set()
-    while ready := {name for name in known.keys() - done if imports[name] <= done | {name}}:
-        done |= ready
-    assert sorted(known.keys() - done) == [], "these import each other, or a module that does"
+def test_no_import_cycle_passes_through_the_init_of_a_package() -> None:
+    """import-linter finds cycles between siblings, but none between a package and its own modules."""
+    graph = grimp.build_graph("stretto", cache_dir=None)
+    packages = {module.rpartition(".")[0] for module in graph.modules} - {""}
+    assert "stretto.replication.views" in packages
+    cycles = [
+        (package, *chain)
+        for package in packages
+        for imported in graph.find_modules_directly_imported_by(package) - {package}
+        if (chain := graph.find_shortest_chain(imported, package))
+    ]
+    assert cycles == []
 
 
 @pytest.mark.parametrize("name", protocol_names())
@@ -272,18 +231,8 @@ def test_a_replica_inherits_only_from_the_shared_bases(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "source", "expected"),
     [
-        ("stretto.core.node", "import stretto.replication.rsm.log", "core imports replication"),
-        ("stretto.core.node", "from stretto import runtime", "core imports runtime"),
-        ("stretto.core.node", "from stretto import connect", "core imports stretto"),
         ("stretto.core.node", "import numpy", "core imports numpy"),
-        ("stretto.core.node", "from ..runtime import loop", "core imports runtime"),
-        ("stretto.apps.kv", "from stretto.replication import log", "apps imports replication"),
-        ("stretto.runtime.system.loop", "def f():\n    from stretto.protocols.speculative import SPECULATIVE", "runtime imports protocols"),
-        ("stretto.lab.simulation.world", "if TYPE_CHECKING:\n    import stretto.protocols", "simulation imports protocols"),
-        ("stretto.lab.simulation.world", "import stretto.catalog", "simulation imports catalog"),
-        ("stretto.protocols.fast.replica", "from stretto.protocols.slow import merge", "another protocol, slow"),
-        ("stretto.protocols.fast.replica", "from ..slow import merge", "another protocol, slow"),
-        ("stretto.newcomer.a", "", "nothing says what 'newcomer' may import"),
+        ("stretto.redis.data.keyspace", "import time", "uses time"),
         ("stretto.core.node", "import time", "uses time"),
         ("stretto.core.node", "from time import monotonic_ns", "uses time.monotonic_ns"),
         ("stretto.core.node", "def f():\n    import asyncio.events", "uses asyncio.events"),
@@ -316,9 +265,8 @@ def test_the_checker_finds_what_is_planted(name: str, source: str, expected: str
 @pytest.mark.parametrize(
     ("name", "source"),
     [
-        ("stretto.lab.simulation.world", "from stretto.core.node import Node\nfrom stretto.lab.verify import history\nfrom . import links"),
-        ("stretto.protocols.fast.replica", "from stretto.protocols.fast import merge\nfrom . import messages"),
-        ("stretto.protocols.fast.replica", "from stretto.replication import log\nimport stretto.core.node"),
+        ("stretto.core.a", "import msgspec, struct\nfrom . import time"),
+        ("stretto.redis.gateway.server", "import asyncio"),
         ("stretto.apps.a", "from datetime import datetime, timedelta\ndatetime(2000, 1, 1)"),
         ("stretto.apps.a", "import random\nfrom random import Random\nrandom.Random(7).random()\nRandom(7).shuffle([])"),
         ("stretto.multicast.a", "import numpy as np\nrng = np.random.default_rng(7)\nrng.poisson(3)\nx: np.random.Generator"),
@@ -354,15 +302,3 @@ def test_the_document_names_every_package_and_module_once() -> None:
 def test_the_document_names_files_that_exist() -> None:
     named = re.findall(r"`([\w/]+(?:/|\.py))`", DOCUMENT)
     assert [name for name in named if not (SOURCE / "stretto" / name).exists() and not (ROOT / name).exists()] == []
-
-
-def test_the_document_says_what_may_import_what() -> None:
-    rows = re.findall(r"^\| ([\w.]+) \| ([\w., ]+?) \| (yes|) *\|$", DOCUMENT, re.MULTILINE)
-    documented = {package: (set(allowed.split(", ")), pure == "yes") for package, allowed, pure in rows}
-    nothing, anything = {"nothing"}, {"anything"}
-    expected = {
-        name or "stretto": (anything if allowed is ANYTHING else {other or "stretto" for other in allowed} or nothing, name in PURE)
-        for name, allowed in MAY_IMPORT.items()
-    }
-    packages = documented.keys() | expected.keys()
-    assert {name: (documented.get(name), expected.get(name)) for name in packages if documented.get(name) != expected.get(name)} == {}
