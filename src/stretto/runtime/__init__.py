@@ -1,1 +1,4 @@
-"""Runs nodes on real sockets, one process per node: event loop, UDP and TCP, the replica process, the client library."""
+"""Runs nodes on real sockets, disks and clocks. It knows no protocol.
+
+Begin with `host.node_host`, which drives one node, and then `server.replica`, the process around it.
+"""

@@ -179,7 +179,7 @@ class ClientHost:
         certain.
 
         `timeout_ns`: how long this call may take, by default as long as this client's calls may. `order`, `reads`:
-        see `stretto.core.node.Client.call`. `is_cancelled`: see `stretto.replication.clients.calls.Call`.
+        see `stretto.core.node.Client.call`. `is_cancelled`: see `stretto.replication.clients.inflight.Call`.
 
         The request leaves at the end of this turn of the loop at the latest. Calls made from within `done` share its burst's datagrams.
         """
