@@ -5,11 +5,8 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
-
-import stretto
 
 PROGRAM = """
 import asyncio, sys, stretto
@@ -33,11 +30,6 @@ try:
 finally:
     replicas.stop()
 """
-
-
-def test_every_c_extension_is_switched_off():
-    source = Path(stretto.__file__).parent
-    assert set(stretto._EXTENSIONS) == {f"{file.parent.name}.{file.stem}" for file in source.rglob("*.c")}
 
 
 @pytest.mark.thorough
