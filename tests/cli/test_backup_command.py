@@ -223,7 +223,7 @@ def test_a_backup_does_not_wait_for_a_leader_that_is_cut_off(monkeypatch):
     """Its log is the longest, and nobody will commit its end."""
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     answers = [serving | {"view": 0, "leader": 0, "committed": 8, "last_position": 20}, serving, serving]
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: answers[index])
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 5.0)
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
 
@@ -245,14 +245,14 @@ def test_a_backup_waits_for_entries_that_a_busy_replica_has_just_rolled_back(mon
     busy = behind | {"committed": committed, "last_position": committed, "busy": {"for_s": 0.1}, "rolled_back_from": 12}
     done = behind | {"committed": 20, "last_position": 20, "rolled_back_from": 12}
     answers = iter([None, behind, busy, None, behind, done])
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: next(answers))
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: next(answers))
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 20, b"\xaa")
 
 
 def test_no_backup_is_made_from_an_observer_of_another_life(monkeypatch):
     """Its log is longer than that of the restored cluster, and lacks all calls since."""
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: serving)
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: serving)
     monkeypatch.setattr("stretto.runtime.admin.metrics.fetch_metrics", lambda config, index: {"life": "bb", "committed": 500})
     with pytest.raises(stretto.StrettoError, match="the observer has the state of another life"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), ("127.0.0.1", 1))
@@ -306,7 +306,7 @@ def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoc
     late = {"status": "view change", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     late |= {"epoch": 1, "membership": began}
     answers = [None, late, late]
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: answers[index])
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="backup rescue"):
         _wait_until_committed(config, None)
@@ -439,7 +439,7 @@ def test_a_restore_that_is_refused_for_one_replica_with_state_does_not_go_on(tmp
 def test_a_backup_is_not_made_from_a_member_of_another_life(monkeypatch):
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     answers = [serving | {"life": "bb", "view": 5, "leader": 2, "committed": 90, "last_position": 90}, serving, serving]
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: answers[index])
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
 
 
@@ -447,7 +447,7 @@ def test_a_majority_of_the_former_members_gives_no_backup_of_a_cluster_that_has_
     grown = loopback_config(5, "adaptive", SERVICE)
     cut_off = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 22, "last_position": 22}
     cut_off["membership"] = msgspec.to_builtins(Membership(1, grown.cluster_digest(), b"\xaa", grown.places, (1, 2, 3, 4, 5), 0, 20, b""))
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: cut_off if index < 2 else None)
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: cut_off if index < 2 else None)
     with pytest.raises(stretto.ClusterUnavailable, match="members have changed"):
         _wait_until_committed(msgspec.structs.replace(grown, replicas=grown.replicas[:3]), None)
 
@@ -460,7 +460,7 @@ def test_replicas_that_have_missed_the_end_of_their_epoch_do_not_say_how_far_a_b
     sealed = {"status": "sealed", "in_service": True, "life": "aa", "view": 1, "leader": 1, "epoch": 0, "committed": 9, "last_position": 10}
     behind = sealed | {"epoch": 2, "membership": msgspec.to_builtins(members), "committed": 20, "last_position": 20}
     answers = chain([sealed, sealed, None], cycle([sealed, behind, None]))
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: next(answers))
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: next(answers))
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 1.0)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(config.with_members(members) if has_present_file else config, None)
@@ -469,7 +469,7 @@ def test_replicas_that_have_missed_the_end_of_their_epoch_do_not_say_how_far_a_b
 def test_a_replica_that_two_names_lead_to_is_no_majority_for_a_backup(monkeypatch):
     cut_off = {"address": 1, "status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1}
     cut_off |= {"committed": 12, "last_position": 12}
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: cut_off if index < 2 else None)
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: cut_off if index < 2 else None)
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
@@ -478,7 +478,9 @@ def test_a_replica_that_two_names_lead_to_is_no_majority_for_a_backup(monkeypatc
 def test_no_backup_is_made_from_members_that_are_still_storing_the_end_of_their_epoch(monkeypatch):
     """Their disks hang. The member that stays has answered calls since, and is silent now."""
     ending = {"status": "sealed", "in_service": True, "life": "aa", "view": 3, "leader": 0, "committed": 12, "last_position": 12}
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda _, index: ending | {"is_ending": True} if index else None)
+    monkeypatch.setattr(
+        "stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: ending | {"is_ending": True} if index else None
+    )
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
@@ -487,7 +489,7 @@ def test_no_backup_is_made_from_members_that_are_still_storing_the_end_of_their_
 def test_two_processes_that_were_replaced_in_turn_are_no_majority_for_a_backup(monkeypatch):
     woken = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     answers = [woken | {"incarnations": [1, 1, 1]}, woken | {"incarnations": [2, 1, 1]}, None]
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda _, index: answers[index])
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
     monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)

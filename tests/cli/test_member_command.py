@@ -34,6 +34,7 @@ from stretto.core.membership import Membership
 from stretto.replication.clients.admin import IN_DOUBT
 from stretto.replication.messages import ReconfigureReply
 from stretto.runtime.admin.discovery import Inquiry, life_in_earlier_epoch, members_to_follow, present_members
+from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.admin.status import former_leaders
 from stretto.runtime.local.cluster import loopback_config
@@ -486,7 +487,7 @@ def test_later_members_are_followed_unless_a_majority_serves_another_life_on_pur
     config = parse(tomllib.loads(TABLES))
     later = Membership(1, config.cluster_digest(), b"real", (("c", 3), ("d", 4), ("e", 5)), (1, 2, 3), 0, 0, b"")
     answers = [{"in_service": True, "life": "aa", **majority}] * 2 + [{"life": later.life.hex(), "membership": msgspec.to_builtins(later)}]
-    assert members_to_follow(config, answers) == (later if follows else None)
+    assert members_to_follow(config, list(map(decode_status, answers))) == (later if follows else None)
 
 
 @pytest.mark.parametrize(
@@ -505,10 +506,10 @@ def test_an_empty_member_follows_no_stranger_while_a_peer_may_have_another_life(
     """The stranger is a member from before a restore, whose machine was down then."""
     config, followed, stranger = parse(tomllib.loads(TABLES)), [], 1 << 16
     later = Membership(1, config.cluster_digest(), life, (("a", 1), ("b", 2), ("d", 4)), (1, 2, 3), 0, 0, b"")
-    told = {"serves": {"in_service": True, "status": "normal", "life": b"present".hex()}, "empty": {"status": "lost state"}, "silent": {}}
+    told = {"serves": {"in_service": True, "status": "normal", "life": b"present".hex()}, "empty": {"status": "lost state"}}
     first, third = map(told.get, peers.split())
     monkeypatch.setattr("stretto.runtime.admin.discovery.ask", lambda *_: {"epoch": 1, "membership": msgspec.to_builtins(later)})
-    monkeypatch.setattr("stretto.runtime.admin.discovery._answers", lambda _: [first, {}, third])
+    monkeypatch.setattr("stretto.runtime.admin.discovery._answers", lambda _: list(map(decode_status, [first, None, third])))
     inquiry = Inquiry(SimpleNamespace(call_soon_threadsafe=lambda news: news()), config, followed.append, print, ("b", 2))
     inquiry._ask([stranger], [stranger])
     assert followed == [later] * follows
@@ -558,7 +559,7 @@ def test_nobody_follows_a_member_with_the_directory_of_a_clone_whose_members_hav
 def test_a_client_goes_back_only_with_a_majority_that_serves_in_an_earlier_epoch(monkeypatch, statuses, has_begun_anew):
     """Members that have not yet seen the end of their epoch do not count."""
     answers = {index: {"status": status, "epoch": 0, "life": "aa"} for index, status in enumerate(statuses.split())}
-    monkeypatch.setattr("stretto.runtime.admin.discovery.metrics_or_none", lambda config, index, timeout_s: answers.get(index))
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers.get(index))
     config = msgspec.structs.replace(parse(tomllib.loads(TABLES)), epoch=Epoch(1, "0123456789abcdef"))
     assert bool(life_in_earlier_epoch(config)) == has_begun_anew
 
@@ -652,7 +653,7 @@ def test_the_only_member_that_an_old_file_names_is_replaced(monkeypatch, tmp_pat
         known.append(msgspec.structs.replace(first, epoch=2, replicas=(("d", 4), *first.replicas[1:])))
         return ReconfigureReply(0, "", None)
 
-    monkeypatch.setattr("stretto.runtime.admin.discovery.metrics_or_none", metrics_of)
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", metrics_of)
     monkeypatch.setattr(member_command, "ask_leader", begins)
     monkeypatch.setattr(member_command, "_call_nothing", completes)
     monkeypatch.setattr(member_command, "_await_state", lambda *_: "")
@@ -978,7 +979,7 @@ def test_an_observer_of_a_former_life_is_not_made_a_member(monkeypatch, life, sa
     """It was paused during a restore, and answers only when the leader has been asked once."""
     config, asked = parse(tomllib.loads(TABLES)), []
 
-    def metrics_of(own, _):
+    def metrics_of(own, *_):
         return {"life": life if own.places == (("e", 5),) else "aa"} if asked else None
 
     async def answers(*_):
@@ -1006,7 +1007,7 @@ def test_a_file_of_a_former_life_is_refused(monkeypatch, tmp_path, read, epoch, 
     present = msgspec.structs.replace(named, replicas=tuple((host, ord(host) - 96) for host in hosts))
     metrics = {"status": "normal", "epoch": epoch, "membership": msgspec.to_builtins(present) if epoch else None}
     monkeypatch.setattr(
-        "stretto.runtime.admin.discovery.metrics_or_none",
+        "stretto.runtime.admin.metrics.metrics_or_none",
         lambda config, index, *_: metrics if config.places[index][0] in answering else None,
     )
     with pytest.raises(ConfigurationError, match="names other members") if is_refused else nullcontext():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from threading import Thread
@@ -18,7 +19,7 @@ from stretto.checkup.measuring import measure_links, measure_sync
 from stretto.checkup.responder import answering
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterUnavailable, ConfigurationError
-from stretto.runtime.admin.metrics import fetch_metrics
+from stretto.runtime.admin.metrics import fetch_status
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -109,10 +110,11 @@ async def _place_after(config: ClusterConfig, address: int, before: int) -> Plac
 
 async def _place_of(config: ClusterConfig, address: int) -> Place:
     """What a member has measured until now. Raises ClusterUnavailable if it does not answer."""
-    metrics = await asyncio.to_thread(fetch_metrics, config, address)
-    if "place" in metrics:
-        return msgspec.convert(metrics["place"], Place)
-    links = {config.name_of(int(peer)): Link(round_trip_ms=Spread(**times)) for peer, times in metrics.get("round_trips_ms", {}).items()}
-    syncs_us = metrics.get("fsync_us", {})
-    sync_ms = Spread(syncs_us["p50"] / 1e3, syncs_us["p99"] / 1e3) if syncs_us.get("p50") is not None else None
-    return Place(links, sync_ms, status=None if metrics.get("in_service", True) else metrics["status"])
+    status = await asyncio.to_thread(fetch_status, config, address)
+    if status.checkup is not None:
+        with suppress(msgspec.ValidationError):  # a user's protocol may use the key otherwise
+            return msgspec.convert(status.checkup, Place)
+    links = {config.name_of(peer): Link(round_trip_ms=Spread(times.p50, times.p99)) for peer, times in status.round_trips_ms.items()}
+    syncs_us = status.fsync_us
+    sync_ms = None if syncs_us.p50 is None or syncs_us.p99 is None else Spread(syncs_us.p50 / 1e3, syncs_us.p99 / 1e3)
+    return Place(links, sync_ms, status=None if status.is_up else status.status)

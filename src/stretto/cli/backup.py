@@ -126,9 +126,9 @@ def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered 
 
 def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:
     """Raise StrettoError if the cluster was started anew during a copy."""
-    from stretto.runtime.admin.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import status_or_silent
 
-    told = ((metrics_or_none(config, (source + step) % config.n) or {}).get("life") for step in range(config.n))
+    told = (status_or_silent(config, (source + step) % config.n).life for step in range(config.n))
     if next(filter(None, told), life.hex()) != life.hex():
         raise StrettoError("the cluster was started anew during the copy; nothing was written")
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from stretto.cli.asking import load_present
 from stretto.core.errors import ClusterUnavailable, StrettoError
@@ -13,9 +13,10 @@ if TYPE_CHECKING:
 
     from stretto.core.config import ClusterConfig
     from stretto.core.membership import Place
+    from stretto.runtime.admin.member_status import MemberStatus
 
-_Answers: TypeAlias = dict[int, dict[str, Any]]
-"""The metrics of some replicas, by index."""
+_Answers: TypeAlias = "dict[int, MemberStatus]"
+"""The status of some replicas, by index."""
 
 _PAUSE_SECONDS = 0.02
 """The time between two looks at what the replicas have committed, in seconds."""
@@ -46,7 +47,7 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
     With an `observer`, that has it too. Only the latest epoch counts: replicas that have missed the end of an earlier one know nothing of
     the calls since.
     """
-    from stretto.runtime.admin.metrics import fetch_metrics
+    from stretto.runtime.admin.metrics import fetch_status
 
     target: int | None = None
     epoch = config.epoch_number
@@ -54,43 +55,43 @@ def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tupl
     deadline = time.monotonic() + _PATIENCE_SECONDS
     while time.monotonic() < deadline:
         known = _of_these_members(config, _in_service(config))
-        if (latest := max((metrics.get("epoch", 0) for metrics in known.values()), default=0)) > epoch:
+        if (latest := max((status.epoch for status in known.values()), default=0)) > epoch:
             epoch, target = latest, None
-        known = _most_advanced(config, {index: metrics for index, metrics in known.items() if metrics.get("epoch", 0) == epoch})
+        known = _most_advanced(config, {index: status for index, status in known.items() if status.epoch == epoch})
         if target is None and len(known) > config.n // 2:
             target = max(map(_last_position, known.values()))
         if target == 0:
             raise StrettoError("the cluster has executed nothing yet, so there is nothing to copy")
         # What is not committed may be rolled back, so that no log reaches the target. Then all logs end at one committed position.
-        ends = {position for metrics in known.values() for position in (metrics["committed"], _last_position(metrics))}
+        ends = {position for status in known.values() for position in (status.committed, _last_position(status))}
         is_quiet = len(known) > config.n // 2 and len(ends) == 1
-        for index, metrics in sorted(known.items(), key=lambda item: item[0] == item[1]["leader"]):
-            if target is not None and (metrics["committed"] >= target or is_quiet):
+        for index, status in sorted(known.items(), key=lambda item: item[0] == item[1].leader):
+            if target is not None and (status.committed >= target or is_quiet):
                 if observer is None:
-                    return index, metrics["committed"], bytes.fromhex(metrics["life"])
-                observed = fetch_metrics(config.observed_at(observer), 0)
-                if observed["life"] not in ("", metrics["life"]):
+                    return index, status.committed, bytes.fromhex(status.life)
+                observed = fetch_status(config.observed_at(observer), 0)
+                if observed.life not in ("", status.life):
                     raise StrettoError("the observer has the state of another life of the cluster; start it again, or leave out --from")
-                if observed["committed"] >= metrics["committed"]:
-                    return 0, observed["committed"], bytes.fromhex(metrics["life"])
-                problem = f"the observer stays at position {observed['committed']:,}, behind the members; leave out --from"
+                if observed.committed >= status.committed:
+                    return 0, observed.committed, bytes.fromhex(status.life)
+                problem = f"the observer stays at position {observed.committed:,}, behind the members; leave out --from"
         time.sleep(_PAUSE_SECONDS)
     raise ClusterUnavailable(problem)
 
 
-def _last_position(metrics: dict[str, Any]) -> int:
+def _last_position(status: MemberStatus) -> int:
     """Where a replica's log ends, at most. One that is busy may have rolled back entries of answered calls, and be about to redo them."""
-    return int(max(metrics["last_position"], metrics["rolled_back_from"] if metrics.get("busy") else 0))
+    return max(status.last_position, status.rolled_back_from if status.busy else 0)
 
 
 def _in_service(config: ClusterConfig) -> _Answers:
     """Ask the replicas. Returns those that are in service in the life of a majority."""
     from stretto.runtime.admin.discovery import majority_life
-    from stretto.runtime.admin.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import status_or_silent
 
-    known = {index: metrics for index in range(config.n) if (metrics := metrics_or_none(config, index)) and metrics["in_service"]}
+    known = {index: status for index in range(config.n) if (status := status_or_silent(config, index)).in_service}
     life = majority_life(config, known.values())
-    return {index: metrics for index, metrics in known.items() if metrics["life"] == life}
+    return {index: status for index, status in known.items() if status.life == life}
 
 
 def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:
@@ -98,15 +99,13 @@ def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:
 
     A replica counts only under its own index: an outdated record of another's name may lead to it too.
     """
-    from stretto.runtime.admin.discovery import members_in
-
     epoch = config.epoch_number
-    named = {index: members for index, metrics in known.items() if (members := members_in(metrics)) is not None}
+    named = {index: members for index, status in known.items() if (members := status.membership) is not None}
     later = {index for index, members in named.items() if members.epoch > epoch and members.replicas != config.places}
     if later and len(known) - len(later) <= config.n // 2:
         raise _MembersChanged("the members have changed meanwhile; try again")
-    later |= {index for index, metrics in known.items() if metrics.get("is_ending")}
-    return {index: metrics for index, metrics in known.items() if index not in later and metrics.get("address", index) == index}
+    later |= {index for index, status in known.items() if status.is_ending}
+    return {index: status for index, status in known.items() if index not in later and status.address in (None, index)}
 
 
 def _most_advanced(config: ClusterConfig, known: _Answers) -> _Answers:
@@ -115,20 +114,17 @@ def _most_advanced(config: ClusterConfig, known: _Answers) -> _Answers:
     Every majority has each call that has returned, and a replica that is cut off may have entries that are never committed. A member that
     lacks the state with which its epoch began is in no majority.
     """
-    from stretto.runtime.admin.discovery import lacks_beginning, members_in
-    from stretto.runtime.admin.metrics import is_normal
-
-    began = max((members.position for members in map(members_in, known.values()) if members is not None), default=0)
+    began = max((status.membership.position for status in known.values() if status.membership is not None), default=0)
     counting = [
-        (index, metrics)
-        for index, metrics in known.items()
-        if metrics["committed"] >= began and not lacks_beginning(metrics, metrics["committed"]) and not _is_superseded(index, known)
+        (index, status)
+        for index, status in known.items()
+        if status.committed >= began and not status.precedes_epoch(status.committed) and not _is_superseded(index, known)
     ]
-    counting.sort(key=lambda item: (is_normal(item[1]), item[1]["view"], item[1]["committed"]), reverse=True)
+    counting.sort(key=lambda item: (item[1].is_normal, item[1].view, item[1].committed), reverse=True)
     return dict(counting[: config.n // 2 + 1])
 
 
 def _is_superseded(index: int, known: _Answers) -> bool:
     """Whether a replica of its epoch knows a later incarnation of this one. A machine that hung and was replaced may wake and run on."""
-    own = known[index]
-    return "incarnations" in own and any(other["incarnations"][index] > own["incarnations"][index] for other in known.values())
+    incarnations = {other: status.incarnations[index] for other, status in known.items() if index < len(status.incarnations)}
+    return index in incarnations and max(incarnations.values()) > incarnations[index]

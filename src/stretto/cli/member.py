@@ -21,6 +21,7 @@ from stretto.core.errors import IN_TURN, ClusterUnavailable, StrettoError
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
     from stretto.core.membership import Place
+    from stretto.runtime.admin.member_status import MemberStatus
 
 _PAUSE_SECONDS = 0.02
 _PATIENCE_SECONDS = 10.0
@@ -79,24 +80,25 @@ def show(config_file: Path, write: bool, as_json: bool) -> None:
 
 def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]:
     """By place, what is known of the members and observers that may not have the state."""
-    from stretto.runtime.admin.discovery import lacks_beginning
+    from stretto.runtime.admin.member_status import decode_status
     from stretto.runtime.admin.status import DOING, ask_members, ask_observers
 
     members, lacking = ask_members(config), {}
     for member in members[: config.n]:
-        metrics = member["metrics"]
-        if metrics is None:
+        status = decode_status(member["metrics"])
+        if not status.has_replied:
             lacking[member["address"]] = "does not answer"
-        elif metrics["status"] in DOING:
-            lacking[member["address"]] = DOING[metrics["status"]]
-        elif metrics.get("epoch", 0) < config.epoch_number:
+        elif status.status in DOING:
+            lacking[member["address"]] = DOING[status.status]
+        elif status.epoch < config.epoch_number:
             lacking[member["address"]] = "has not learned of the last change of members"
-        elif lacks_beginning(metrics, metrics["committed"]):
+        elif status.precedes_epoch(status.committed):
             lacking[member["address"]] = DOING["recovering"]
     for observer in ask_observers(config, members) if observers else ():
-        if (fetched := observer["metrics"].get("fetched_bytes")) is not None:
-            lacking[observer["address"]] = f"{DOING['observer']}: {fetched / 1e6:,.0f} MB so far"
-        elif not observer["metrics"]["in_service"]:
+        status = decode_status(observer["metrics"])
+        if status.fetched_bytes is not None:
+            lacking[observer["address"]] = f"{DOING['observer']}: {status.fetched_bytes / 1e6:,.0f} MB so far"
+        elif not status.in_service:
             lacking[observer["address"]] = DOING["observer"]
     return lacking
 
@@ -242,17 +244,17 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
     """
     from stretto.replication.clients.admin import IN_DOUBT
     from stretto.replication.messages import Reconfigure, ReconfigureReply
-    from stretto.runtime.admin.status import ask_members
+    from stretto.runtime.admin.status import ask_members, statuses_of
 
     question = partial(Reconfigure, epoch=config.epoch_number, replicas=places)
     reason = "a member that stays did not confirm it in time: see stretto status, or raise view_change_timeout_ms for slow disks or links"
     shows_at = time.monotonic()
     new = [place for place in places if place not in config.places]
     members = ask_members(config)
-    said = [member["metrics"] or {} for member in members]
+    said = statuses_of(members)
     _refuse_moved_members(config, members, places)
     _refuse_edited_addresses(config, said)
-    lives = {metrics.get("life", "") for metrics in said} - {""} if new else set()
+    lives = {status.life for status in said} - {""} if new else set()
     failure = StrettoError
     while patience.left_s > 0:
         if lives and (others := _of_other_lives(config, new, lives)):
@@ -285,11 +287,11 @@ def _refuse_moved_members(config: ClusterConfig, members: Sequence[dict[str, Any
             )
 
 
-def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[dict[str, Any]]) -> None:
+def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[MemberStatus]) -> None:
     """Raise StrettoError if the replicas know the members by different addresses. One that stays could believe that it was removed."""
-    known = {index: each["places"] for index, each in enumerate(said) if "places" in each and each["epoch"] == config.epoch_number}
-    if len(set(map(tuple, known.values()))) > 1:
-        present = list(map(_text, config.places))
+    known = {index: each.places for index, each in enumerate(said) if each.places and each.epoch == config.epoch_number}
+    if len(set(known.values())) > 1:
+        present = tuple(map(_text, config.places))
         outdated = ", ".join(present[index] for index, places in known.items() if places != present)
         raise StrettoError(
             f"the replicas were started with different addresses: first restart {outdated} with this file, {IN_TURN}. If a member's"
@@ -299,19 +301,19 @@ def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[dict[str, Any
 
 def _of_other_lives(config: ClusterConfig, new: Sequence[Place], lives: set[str]) -> list[str]:
     """The new members that have observed none of the members' `lives`. They would end as soon as they noticed."""
-    from stretto.runtime.admin.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import status_or_silent
     from stretto.runtime.system.threads import side_by_side
 
-    said = side_by_side(lambda index: metrics_or_none(config.observed_at(new[index]), 0) or {}, range(len(new)))
-    return [_text(place) for place, metrics in zip(new, said, strict=True) if metrics.get("life", "") not in {"", *lives}]
+    said = side_by_side(lambda index: status_or_silent(config.observed_at(new[index]), 0), range(len(new)))
+    return [_text(place) for place, status in zip(new, said, strict=True) if status.life not in {"", *lives}]
 
 
 def _held_up(config: ClusterConfig, places: Sequence[Place]) -> str:
     """What the new members among `places` say that they wait for. The leader does not hear one whose disk is full."""
-    from stretto.runtime.admin.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import status_or_silent
 
-    said = {place: (metrics_or_none(config.observed_at(place), 0) or {}).get("busy") for place in places if place not in config.places}
-    return "; ".join(f"the process at {_text(place)} is {busy['with']}" for place, busy in said.items() if busy)
+    said = {place: status_or_silent(config.observed_at(place), 0).busy for place in places if place not in config.places}
+    return "; ".join(f"the process at {_text(place)} is {busy.activity}" for place, busy in said.items() if busy)
 
 
 def _await_state(config: ClusterConfig, new: Sequence[str], timeout_s: float) -> str:

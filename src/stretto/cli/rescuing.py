@@ -82,16 +82,17 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
 
     from stretto.core.config import Epoch, Member
     from stretto.core.config_http import host_and_port
-    from stretto.runtime.admin.metrics import ask, metrics_or_none
+    from stretto.runtime.admin.member_status import decode_status
+    from stretto.runtime.admin.metrics import ask, status_or_silent
     from stretto.runtime.net.addresses import endpoint_of, member_endpoint
 
-    if (metrics_or_none(observed := config.observed_at(place), 0) or {}).get("status") == "observer":  # also at a member's place
+    if status_or_silent(observed := config.observed_at(place), 0).is_observer:  # also at a member's place
         return observed
     with suppress(StrettoError):
-        metrics = ask(config, "the replica", endpoint_of(member_endpoint(observed, 0)), 1.0)
-        places = [host_and_port(text, "member") for text in metrics.get("places", ())]
-        if place in places and (place not in config.places or metrics["epoch"] != config.epoch_number):
-            epoch = Epoch(metrics["epoch"], config.cluster_digest().hex()) if metrics["epoch"] else None
+        status = decode_status(ask(config, "the replica", endpoint_of(member_endpoint(observed, 0)), 1.0))
+        places = [host_and_port(text, "member") for text in status.places]
+        if place in places and (place not in config.places or status.epoch != config.epoch_number):
+            epoch = Epoch(status.epoch, config.cluster_digest().hex()) if status.epoch else None
             return replace(config, replicas=tuple(Member(*each) for each in places), epoch=epoch)
     if place in config.places:
         return config
@@ -102,40 +103,39 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
 def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
     """Copy all that the replica at `place` has into `file`."""
     from stretto.catalog import protocol_for
-    from stretto.runtime.admin.discovery import lacks_beginning
-    from stretto.runtime.admin.metrics import fetch_metrics, require_admin
+    from stretto.runtime.admin.metrics import fetch_status, require_admin
     from stretto.storage.backup import BackupWriter
 
     require_admin(config, "copy the state")
     asked = _reaching(config, place)
     index = asked.places.index(place)
-    before = fetch_metrics(asked, index)
-    position = before["last_position"]
-    counts_as_lost = before["status"] in ("lost state", "recovering")  # after a change of members, it may still have a log
-    sends = before["in_service"] or before["status"] == "observer" or counts_as_lost
-    if before["status"] == "resuming":
+    before = fetch_status(asked, index)
+    position = before.last_position
+    counts_as_lost = before.status in ("lost state", "recovering")  # after a change of members, it may still have a log
+    sends = before.in_service or before.is_observer or counts_as_lost
+    if before.status == "resuming":
         raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
-    if before["status"] == "storing":
+    if before.status == "storing":
         raise StrettoError(f"replica {index} has state, and waits for its disk: keep it running, make room if that is full, and try again")
     if not sends or not position:
-        who = f"the observer at {place[0]}:{place[1]}" if before["status"] == "observer" else f"replica {index}"
+        who = f"the observer at {place[0]}:{place[1]}" if before.is_observer else f"replica {index}"
         advice = "leave it out, or if its data directory is a former member's, end it and name that"
-        raise StrettoError(f"{who} has no state to copy: its status is {before['status']}, at position {position}; {advice}")
-    header = header_for(config, bytes.fromhex(before["life"]), position)
+        raise StrettoError(f"{who} has no state to copy: its status is {before.status}, at position {position}; {advice}")
+    header = header_for(config, bytes.fromhex(before.life), position)
     with BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
         asyncio.run(copy_state(asked, protocol_for(config).message_types, index, position, writer, progress, rescues=True))
-        after = fetch_metrics(asked, index)
-        may_be_redoing = before.get("busy") and before["last_position"] != after["last_position"]  # what it has just rolled back
-        if may_be_redoing or any(before[key] != after[key] for key in ("life", "rolled_back_operations")):
+        after = fetch_status(asked, index)
+        may_be_redoing = before.busy and before.last_position != after.last_position  # what it has just rolled back
+        if may_be_redoing or before.life != after.life or before.rolled_back_operations != after.rolled_back_operations:
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
-    if before["status"] == "observer" and "fsyncs" not in before:
+    if before.is_observer and not before.has_disk:
         reason = f"the observer at {place[0]}:{place[1]} has only what it has copied since it started"
         echo(f"warning: {reason}. If it was a member, its data directory may have more: name a copy of that too", err=True)
-    if before["status"] == "observer" or counts_as_lost or lacks_beginning(before, position):  # it has the log of no view
-        return Rescued(writer.size, position, Entered(), before["committed"], 0)
-    entered = Entered(before.get("epoch", 0), before["last_normal_view"])
-    return Rescued(writer.size, position, entered, before["committed"], before.get("matched", 0))
+    if before.is_observer or counts_as_lost or before.precedes_epoch(position):  # it has the log of no view
+        return Rescued(writer.size, position, Entered(), before.committed, 0)
+    entered = Entered(before.epoch, before.last_normal_view)
+    return Rescued(writer.size, position, entered, before.committed, before.matched)
 
 
 def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Rescued:

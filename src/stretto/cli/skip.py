@@ -76,14 +76,14 @@ def command(operation: str | None, config_file: Path, timeout: float, as_json: b
 
 def _find(config: ClusterConfig) -> dict[str, Stuck]:
     """The operations that replicas are busy with, by SESSION:NUMBER."""
-    from stretto.runtime.admin.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import status_or_silent
 
     found: dict[str, Stuck] = {}
     for index in range(config.n):
-        busy = (metrics_or_none(config, index, _PROBE_SECONDS) or {}).get("busy") or {}
-        if "session" in busy:
-            stuck = Stuck(busy["session"], busy["number"], busy["method"], {})
-            found.setdefault(f"{stuck.session}:{stuck.number}", stuck).replicas[index] = busy["for_s"]
+        busy = status_or_silent(config, index, _PROBE_SECONDS).busy
+        if busy is not None and busy.session is not None:
+            stuck = Stuck(busy.session, busy.number, busy.method, {})
+            found.setdefault(f"{stuck.session}:{stuck.number}", stuck).replicas[index] = busy.for_s
     return found
 
 
@@ -110,15 +110,14 @@ def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> s
 
     Raises StrettoError if that does not happen in time.
     """
-    from stretto.runtime.admin.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import status_or_silent
 
     request = stuck.session, stuck.number
     deadline = time.monotonic() + timeout_s
     while True:
-        known = [metrics_or_none(config, index, _PROBE_SECONDS, request) or {} for index in range(config.n)]
-        reasons: list[str | None] = [metrics["skipped"][name] for metrics in known if name in metrics.get("skipped", {})]
-        busy = [metrics.get("busy") or {} for metrics in known]
-        inside = [str(index) for index, what in enumerate(busy) if (what.get("session"), what.get("number")) == request]
+        known = [status_or_silent(config, index, _PROBE_SECONDS, request) for index in range(config.n)]
+        reasons = [status.skipped[name] for status in known if name in status.skipped]
+        inside = [str(index) for index, status in enumerate(known) if status.busy and (status.busy.session, status.busy.number) == request]
         if None in reasons and not inside:
             return None
         if reasons and None not in reasons:
@@ -128,7 +127,7 @@ def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> s
         time.sleep(_PAUSE_SECONDS)
     state = "is skipped" if reasons else f"is not skipped after {timeout_s:g} seconds, and may be yet"
     if inside:
-        have_disks = all("fsyncs" in known[int(index)] for index in inside)  # the file may have been edited since they started
+        have_disks = all(known[int(index)].has_disk for index in inside)  # the file may have been edited since they started
         advice = "end these replicas, and start them again" if have_disks else _IN_MEMORY
         raise StrettoError(f"{stuck} {state}, but cannot be interrupted on {', '.join(inside)}: {advice}")
     raise StrettoError(f"{stuck} {state}: the replicas have not agreed; see stretto cluster status")

@@ -56,11 +56,11 @@ def command(config_file: Path, without: tuple[int, ...], timeout: float, as_json
 
 def _is_newest(config: ClusterConfig, active: int, members: list[int]) -> bool:
     """Whether the code of none of these members knows a later version than the active one, and they are enough to say so."""
-    from stretto.runtime.admin.metrics import metrics_or_none
+    from stretto.runtime.admin.metrics import status_or_silent
 
     known: dict[str, int] = {}
     for member in members:
-        known |= (metrics_or_none(config, member) or {}).get("code_versions", {})
+        known |= status_or_silent(config, member).code_versions
     return len(members) > config.n // 2 and all(known.get(str(member), active + 1) <= active for member in members)
 
 
@@ -69,16 +69,16 @@ def _wait_until_active(config: ClusterConfig, version: int, timeout_s: float) ->
 
     The change begins the leader's next view. Until a replica serves in that, a failure that it knows of is an earlier one.
     """
-    from stretto.runtime.admin.metrics import is_normal, metrics_or_none
+    from stretto.runtime.admin.metrics import status_or_silent
 
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
-        known = [metrics for member in range(config.n) if (metrics := metrics_or_none(config, member)) is not None]
-        if sum(metrics.get("version", 0) >= version for metrics in known) > config.n // 2:
+        known = [status for member in range(config.n) if (status := status_or_silent(config, member)).has_replied]
+        if sum(status.version >= version for status in known) > config.n // 2:
             return ""
-        view = max((metrics["view"] for metrics in known), default=0)
-        done = [metrics for metrics in known if metrics["view"] == view and is_normal(metrics) and not metrics.get("busy")]
-        if sum(metrics.get("attempted_version", 0) >= version > metrics.get("version", version) for metrics in done) > config.n // 2:
+        view = max((status.view for status in known), default=0)
+        done = [status for status in known if status.view == view and status.is_normal and not status.busy]
+        if sum(status.attempted_version >= version > status.version for status in done) > config.n // 2:
             return f"the service's upgrade to version {version} failed and changed nothing; the replicas' logs say why"
         time.sleep(_PAUSE_SECONDS)
     return f"version {version} is not active after {timeout_s:g} seconds, and may still become so; see stretto status"

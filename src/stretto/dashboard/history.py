@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from stretto.core.config import ClusterConfig
+from stretto.runtime.admin.member_status import SILENT, MemberStatus
 from stretto.runtime.admin.metrics import spoken_name
-from stretto.runtime.admin.status import leader_of, one_round_trip_share
+from stretto.runtime.admin.status import leader_of, one_round_trip_share, statuses_of
 
 MOST_ROWS = 3_600
 MOST_EVENTS = 200
 
 Members = Sequence[dict[str, Any]]
 """As `stretto.runtime.admin.status.ask_members` returns them."""
+
+_Counter = Callable[[MemberStatus], int | None]
 
 
 class Row(NamedTuple):
@@ -51,6 +54,7 @@ class History:
         self.events: deque[Event] = deque(maxlen=MOST_EVENTS)
         self.state: tuple[ClusterConfig, Members] = (config, ())
         self._leader: tuple[int, int, int] | None = None  # with its epoch and view
+        self._statuses: dict[str, MemberStatus] = {}  # those of `state`, by HOST:PORT
         self._asked_s = 0.0
 
     def add(
@@ -60,25 +64,24 @@ class History:
         former = {member["address"]: member for member in self.state[1]}
         if former:
             self.events += _changes(time_s, config, former, members)
-        self.events += self._new_leader(time_s, config, members)
+        statuses = statuses_of(members)
+        addresses = [member["address"] for member in members]
+        self.events += self._new_leader(time_s, config, statuses)
         if former and time_s > self._asked_s:
-            pairs = [
-                (before["metrics"], metrics)
-                for member in members[: config.n]
-                if (metrics := member["metrics"]) and (before := former.get(member["address"])) and before["metrics"]
-            ]
+            pairs = [(self._statuses.get(addresses[index], SILENT), status) for index, status in enumerate(statuses[: config.n])]
             operations, queries, rolled_back = _rates(pairs, time_s - self._asked_s, own_calls)
             share = one_round_trip_share(config, members)
             self.rows.append(Row(time_s, operations, queries, *latency_ms, None if share is None else 1 - share, rolled_back))
         self.state, self._asked_s = (config, members), time_s
+        self._statuses = dict(zip(addresses, statuses, strict=True))
 
-    def _new_leader(self, time_s: float, config: ClusterConfig, members: Members) -> Iterator[Event]:
-        address = leader_of(config, members)
+    def _new_leader(self, time_s: float, config: ClusterConfig, statuses: Sequence[MemberStatus]) -> Iterator[Event]:
+        address = leader_of(config, statuses)
         if address is not None:
-            metrics = members[address]["metrics"]
-            former, self._leader = self._leader, (metrics.get("epoch", 0), metrics["view"], address)
+            status = statuses[address]
+            former, self._leader = self._leader, (status.epoch, status.view, address)
             if former not in (None, self._leader):
-                yield Event(time_s, "view", f"replica {address} leads view {metrics['view']}")
+                yield Event(time_s, "view", f"replica {address} leads view {status.view}")
 
 
 def _changes(time_s: float, config: ClusterConfig, former: dict[str, dict[str, Any]], members: Members) -> Iterator[Event]:
@@ -95,23 +98,28 @@ def _changes(time_s: float, config: ClusterConfig, former: dict[str, dict[str, A
             yield Event(time_s, "back" if is_back else "lost", f"{spoken_name(config, address)} {what}")
 
 
-def _rates(replicas: Sequence[tuple[dict[str, Any], dict[str, Any]]], seconds: float, own_calls: int) -> tuple[float | None, ...]:
-    """Operations, queries and rollbacks per second. `replicas`: the metrics of each that answered both times, then and now."""
-    same = [(former, metrics) for former, metrics in replicas if former["pid"] == metrics["pid"]]
+def _rates(replicas: Sequence[tuple[MemberStatus, MemberStatus]], seconds: float, own_calls: int) -> tuple[float | None, ...]:
+    """Operations, queries and rollbacks per second. `replicas`: the status of each, then and now."""
+    same = [(former, status) for former, status in replicas if former.pid == status.pid]
 
-    def grown(name: str) -> float | None:
+    def both(counter: _Counter) -> list[tuple[int, int]]:
+        """The count then and now, of each process that reported it both times."""
+        counts = ((counter(former), counter(status)) for former, status in same)
+        return [(before, now) for before, now in counts if before is not None and now is not None]
+
+    def grown(counter: _Counter) -> float | None:
         """The cluster's own count is that of the replica which has the most. Others may be catching up."""
-        counts = [(former[name], metrics[name]) for former, metrics in same if name in former and name in metrics]
+        counts = both(counter)
         return max(0.0, max(now for _, now in counts) - max(before for before, _ in counts)) if counts else None
 
-    def counted(name: str) -> list[float]:
+    def counted(counter: _Counter) -> list[float]:
         """By how much the count of each process has grown."""
-        return [metrics[name] - former[name] for former, metrics in same if name in former and name in metrics]
+        return [now - before for before, now in both(counter)]
 
-    operations = grown("operations")
-    if grown("committed") == 0:
+    operations = grown(lambda status: status.operations)
+    if grown(lambda status: status.reported_committed) == 0:
         operations = 0.0  # they are in a log, and nobody has committed them
-    queries, rolled_back = counted("queries"), counted("rolled_back_operations")
+    queries, rolled_back = counted(lambda status: status.queries), counted(lambda status: status.rolled_back_operations)
     return (
         None if operations is None else max(0.0, operations - own_calls) / seconds,
         max(queries) / seconds if queries else None,

@@ -81,9 +81,7 @@ def test_an_empty_process_at_a_members_former_address_does_not_become_it(monkeyp
     members = Membership(1, bytes(8), bytes(16), ((host, 1), PLACE, ("127.0.0.2", 1)), (1, 1, 1), 0, 5, bytes(16))
     config = msgspec.structs.replace(loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore"), keys="ring").with_members(members)
     said = {"membership": msgspec.to_builtins(members), "places": [f"{started_with}:1"], "listed_endpoints": {"0": f"{resolved}:1"}}
-    monkeypatch.setattr(
-        "stretto.runtime.server.address_edits.metrics_or_none", lambda config, index, timeout_s: said if index == 2 else None
-    )
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: said if index == 2 else None)
     monkeypatch.setattr(_Member, "_keep", Mock(side_effect=ConfigurationError("it starts")))
     with pytest.raises(ConfigurationError, match="former address of replica 0" if is_refused else "it starts"):
         _Member(ADAPTIVE, NullMachine, (host, 1), None, None, None, None, None).run(None, config, Start(membership=members))

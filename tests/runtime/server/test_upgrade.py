@@ -80,7 +80,7 @@ def test_an_upgrade_that_is_tried_again_is_not_judged_by_its_former_failure(monk
     failed = {"status": "normal", "view": 4, "version": 1, "attempted_version": 2}
     begun = [failed | {"status": "view change", "view": 5}, failed, failed]
     answers = iter([*begun, *[failed | {"status": "sealed", "view": 5}] * 3, *[failed | {"view": 5, "version": version}] * 3])
-    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index: next(answers))
+    monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: next(answers))
     said = _wait_until_active(loopback_config(3, "adaptive", "inventory:Inventory"), 2, 60)
     assert (reason in said, bool(said), list(answers)) == (True, bool(reason), [])
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Literal, NamedTuple
 
 from stretto.runtime.admin.health import KINDS, Warned
+from stretto.runtime.admin.member_status import decode_status
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -107,11 +108,12 @@ class Exposition:
         """These metrics in the text format, version 0.0.4, with how many warnings there are of each kind."""
         counts = Counter(kind.name for kind, _ in found)
         values = {**metrics, "warnings": len(found), "warned": {kind.name: counts[kind.name] for kind in KINDS}}
-        if "incarnations" in metrics:
-            values["replicas"] = len(metrics["incarnations"])
-        if metrics.get("in_service") and "operations" in metrics:
-            self._count("operations", metrics["operations"])
-            self._count("appended", metrics["last_position"] + metrics["rolled_back_operations"])
+        status = decode_status(metrics)
+        if status.incarnations:
+            values["replicas"] = len(status.incarnations)
+        if status.in_service and status.operations is not None:
+            self._count("operations", status.operations)
+            self._count("appended", status.last_position + (status.rolled_back_operations or 0))
         values |= {name: self._most[name] - first for name, first in self._first.items()}
         return "".join(line for metric in METRICS for line in _lines(metric, values))
 

@@ -30,7 +30,8 @@ from stretto.core.config import FILE_NAME, KEYS_VARIABLE, ClusterConfig, Durabil
 from stretto.core.config_http import Http
 from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.text_files import read_text
-from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none, spoken_name
+from stretto.runtime.admin.member_status import decode_status
+from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none, spoken_name, status_or_silent
 from stretto.runtime.admin.status import DOING
 from stretto.runtime.datadir.disk import has_records, is_damaged
 from stretto.runtime.datadir.epoch_file import EPOCH
@@ -104,7 +105,7 @@ def loopback_config(
 
 def in_service(metrics: dict[str, Any] | None) -> bool:
     """Whether a replica or sequencer with these metrics takes part in the protocol. None means that it did not answer."""
-    return metrics is not None and bool(metrics.get("in_service", True))
+    return decode_status(metrics).is_up
 
 
 def _await_exit(process: PidFile, signalled_s: float) -> None:
@@ -205,7 +206,7 @@ class LocalCluster:
             members = range(len(self.config.members))
             addresses = [address for address in members if self.state(address) != "running" and self._metrics_of_joined(address) is None]
             dead = [address for address in addresses if address < self.config.n]
-            answers = (metrics_or_none(self.config, index, PROBE_SECONDS) or {} for index in range(self.config.n) if index not in dead)
+            answers = (status_or_silent(self.config, index, PROBE_SECONDS) for index in range(self.config.n) if index not in dead)
             present = with_latest_members(self.config, self.data, answers)
             self._refuse_if_replaced(dead, present)
             self._refuse_taken_ports(addresses)
@@ -363,7 +364,7 @@ class LocalCluster:
     def with_another_durability(self) -> list[int]:
         """The replicas that run with another durability than the configuration has now."""
         found = enumerate(map(self._metrics, range(self.config.n)))
-        return [index for index, metrics in found if metrics is not None and ("fsyncs" in metrics) != self._on_disk]
+        return [index for index, metrics in found if metrics is not None and decode_status(metrics).has_disk != self._on_disk]
 
     def last_line(self, address: int, start: int = 0) -> str:
         """The last line of a process's log after the byte `start`, and the path of the log."""
@@ -400,7 +401,7 @@ class LocalCluster:
     def _metrics(self, address: int) -> dict[str, Any] | None:
         """The metrics of the process started here. A process of another cluster at the same address does not count."""
         metrics = metrics_or_none(self.config, address, PROBE_SECONDS)
-        return metrics if metrics is not None and metrics.get("pid") == self.pid_files[address].pid() else None
+        return metrics if decode_status(metrics).pid == self.pid_files[address].pid() else None
 
     def _version_mismatch(self, address: int) -> str | None:
         """The error text if a process uses another message version; else None."""
@@ -469,10 +470,11 @@ class LocalCluster:
                     waiting.remove(address)
                     tell(f"{self.name(address)} is up")
                 else:
-                    without_state |= metrics is not None and metrics["status"] == _LOST_STATE
+                    status = decode_status(metrics).status
+                    without_state |= status == _LOST_STATE
                     has_state = address < self.config.n and _holds_state(self.data[address])
                     silent = "loads its data" if has_state else "is starting"
-                    awaited.append(f"{self.name(address)}, which {DOING.get(metrics['status'], metrics['status']) if metrics else silent}")
+                    awaited.append(f"{self.name(address)}, which {DOING.get(status, status) if metrics else silent}")
             if spare < 0 or (ended and sum(self.state(index) != "running" for index in replicas) > spare):
                 waiting += [address for address in starts.keys() - ended - set(waiting) if address >= self.config.n]  # sequencers
                 break
@@ -488,11 +490,11 @@ class LocalCluster:
         """Begin a cluster if all replicas run and a majority has no state. Raises ClusterFailure if that would lose anything."""
         from stretto.runtime.host.bootstrap import LISTEN_S, begin  # commands that start nothing do without a host
 
-        answers = [self._metrics(index) or {} for index in range(self.config.n)]
-        if has_run and self.config.n == 1 and answers[0].get("uptime_s", 0) < LISTEN_S:
+        answers = [decode_status(self._metrics(index)) for index in range(self.config.n)]
+        if has_run and self.config.n == 1 and answers[0].uptime_s < LISTEN_S:
             return  # the cluster may have grown by another copy of the file; then its members speak up
-        statuses = [None if metrics.get("epoch") else metrics.get("status") for metrics in answers]  # only the first epoch can be begun
-        if all(statuses) and statuses.count(_LOST_STATE) > self.config.n // 2 and self.config.epoch is None:
+        statuses = [each.status for each in answers if each.has_replied and not each.epoch]  # only the first epoch can be begun
+        if len(statuses) == self.config.n and statuses.count(_LOST_STATE) > self.config.n // 2 and self.config.epoch is None:
             try:
                 backup = begin(self.config)
             except StrettoError as error:

@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import Any
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Place
-from stretto.runtime.admin.discovery import later_members, members_in
+from stretto.runtime.admin.discovery import later_members
+from stretto.runtime.admin.member_status import MemberStatus
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.datadir.epoch_file import read_epoch
 from stretto.runtime.net.addresses import endpoint_of, member_endpoint
@@ -37,10 +37,10 @@ def is_of_removed_member(data: Path) -> bool:
     return epoch is not None and epoch.place is not None and epoch.place not in epoch.membership.replicas
 
 
-def with_latest_members(config: ClusterConfig, data: Iterable[Path], answers: Iterable[dict[str, Any]] = ()) -> ClusterConfig:
-    """The configuration with the latest members that these directories or metrics name. Raises ConfigurationError for damage."""
+def with_latest_members(config: ClusterConfig, data: Iterable[Path], answers: Iterable[MemberStatus] = ()) -> ClusterConfig:
+    """The configuration with the latest members that these directories or statuses name. Raises ConfigurationError for damage."""
     recorded = (epoch.membership for epoch in map(read_epoch, data) if epoch is not None)
-    later = later_members(config, [*map(members_in, answers), *recorded])
+    later = later_members(config, [*(status.membership for status in answers), *recorded])
     return config if later is None else config.with_members(later)
 
 

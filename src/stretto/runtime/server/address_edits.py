@@ -15,9 +15,9 @@ import msgspec
 from stretto.core.config import ClusterConfig, is_ipv4
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership, Place
-from stretto.runtime.admin.discovery import members_in, served_life
-from stretto.runtime.admin.metrics import metrics_or_none
-from stretto.runtime.admin.status import ask_members
+from stretto.runtime.admin.discovery import served_life
+from stretto.runtime.admin.metrics import status_or_silent
+from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.datadir.epoch_file import LastEpoch
 from stretto.runtime.net.addresses import member_endpoint, text_of
 from stretto.runtime.system.threads import side_by_side
@@ -40,7 +40,7 @@ def has_left_former_life(config: ClusterConfig, place: Place, known: LastEpoch) 
 
 def ask_life(config: ClusterConfig) -> str:
     """The `served_life` of the replicas of `config`."""
-    return served_life(config, [member["metrics"] or {} for member in ask_members(config)])
+    return served_life(config, statuses_of(ask_members(config)))
 
 
 def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: Path | None) -> ClusterConfig:
@@ -66,12 +66,12 @@ def refuse_former_address(config: ClusterConfig, place: Place, membership: Membe
         return
     index, own = config.places.index(place), f"{place[0]}:{place[1]}"
     others = [other for other in range(config.n) if other != index]
-    for metrics in side_by_side(lambda other: metrics_or_none(config, other, _PATIENCE_S), others):
-        if metrics is None or "places" not in metrics or members_in(metrics) != membership:
+    for status in side_by_side(lambda other: status_or_silent(config, other, _PATIENCE_S), others):
+        if index >= len(status.places) or status.membership != membership:
             continue
-        if not is_ipv4(place[0]) and metrics["places"][index] == own:  # a name may resolve to a former address for a while
+        if not is_ipv4(place[0]) and status.places[index] == own:  # a name may resolve to a former address for a while
             continue
-        listed = metrics["listed_endpoints"].get(str(index))
+        listed = status.listed_endpoints.get(str(index))
         if listed not in (None, text_of(member_endpoint(config, index))):
             raise ConfigurationError(
                 f"{own} is a former address of replica {index}, which another member's file has at {listed}; give all the present file",
@@ -88,8 +88,8 @@ async def confirmed(config: ClusterConfig, place: Place, endpoint: str) -> Membe
     index = str(config.places.index(place))
     while True:
         with suppress(RuntimeError, OSError):  # there is no thread or file now
-            answers = [member["metrics"] or {} for member in await asyncio.to_thread(ask_members, config)]
-            known = [members_in(metrics) for metrics in answers if metrics.get("listed_endpoints", {}).get(index) == endpoint]
+            answers = statuses_of(await asyncio.to_thread(ask_members, config))
+            known = [status.membership for status in answers if status.listed_endpoints.get(index) == endpoint]
             moved = [each for each in known if each is not None and place not in each.replicas and config.with_members(each) == config]
             if len(moved) > config.n // 2:
                 return moved[0]

@@ -22,6 +22,7 @@ import msgspec
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ClusterUnavailable, ConfigurationError
 from stretto.runtime.admin.health import Warned, completes_calls, warned
+from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.admin.metrics import ask, spoken_name
 from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
 from stretto.runtime.admin.status import DOING, ask_present_members, role_of
@@ -192,15 +193,16 @@ class _NodePages:
 
     def _ready(self, metrics: dict[str, Any], found: list[Warned]) -> Page:
         """The page `/readyz`. A member is ready if it serves in a cluster in which calls complete. All warnings follow the first line."""
-        role = role_of(self._config, self._host.address, metrics)
+        member = decode_status(metrics)
+        role = role_of(self._config, self._host.address, member)
         texts = [text for _, text in found]
-        if role == "observer" and metrics.get("busy"):
-            first, is_ready = f"{self._name} is not ready: it is {metrics['busy']['with']}", False
+        if role == "observer" and member.busy:
+            first, is_ready = f"{self._name} is not ready: it is {member.busy.activity}", False
         elif role == "observer" and self._host.awaits_membership:
             reason = "its file names it as a member, but the members do not yet, or --at spells its address differently"
             first, is_ready = f"{self._name} is not ready: {reason}", False
-        elif role not in ("leader", "follower", "sequencer") and not (role == "observer" and metrics["in_service"]):
-            first, is_ready = f"{self._name} is not ready: {DOING.get(metrics['status'], metrics['status'])}", False
+        elif role not in ("leader", "follower", "sequencer") and not (role == "observer" and member.in_service):
+            first, is_ready = f"{self._name} is not ready: {DOING.get(member.status, member.status)}", False
         else:
             is_ready = completes_calls(found) and all(kind.name != "observer_behind" for kind, _ in found)
             first = "ready" if is_ready else "not ready"
@@ -213,7 +215,7 @@ class _NodePages:
     def _status(self, metrics: dict[str, Any], found: list[Warned]) -> Page:
         shown = {
             "name": self._name,
-            "role": role_of(self._config, self._host.address, metrics),
+            "role": role_of(self._config, self._host.address, decode_status(metrics)),
             "calls_complete": completes_calls(found),
             "warnings": [text for _, text in found],
             "metrics": metrics,
