@@ -10,7 +10,7 @@ from time import monotonic, time
 from typing import Any
 
 from stretto.core.config import ClusterConfig
-from stretto.runtime.admin.metrics import metrics_or_none
+from stretto.runtime.admin.metrics import status_or_silent
 
 _SLOW_MICROSECONDS = 10_000
 _MOST_SLOW = 128
@@ -67,5 +67,4 @@ class ReplicaMemory:
 
 def _replica_bytes(config: ClusterConfig) -> int:
     """The memory of the replica that has the most; 0 if none answers."""
-    answers = [metrics_or_none(config, index) for index in range(config.n)]
-    return max((int(metrics["rss_bytes"]) for metrics in answers if metrics is not None), default=0)
+    return max(status_or_silent(config, index).rss_bytes for index in range(config.n))

@@ -276,6 +276,11 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
         """Whether it runs with the durability "disk"."""
         return self.fsyncs is not None
 
+    @property
+    def has_state(self) -> bool:
+        """Whether it is in service, and has the state with which its epoch began. A new member may be in service before that."""
+        return bool(self.in_service) and not self.precedes_epoch(self.committed)
+
     def precedes_epoch(self, position: int) -> bool:
         """Whether its log up to `position` lacks the state with which its epoch began."""
         return self.membership is not None and position < self.membership.position

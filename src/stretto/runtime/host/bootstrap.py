@@ -11,7 +11,7 @@ from time import monotonic, sleep
 from stretto.core.bootstrap import Begin, Beginning, BeginReply
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterUnavailable, StrettoError
-from stretto.runtime.admin.metrics import fetch_metrics, require_admin
+from stretto.runtime.admin.metrics import fetch_status, require_admin
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.sockets import open_client_sockets
 
@@ -50,12 +50,12 @@ def begin(
 
 def _why_not_ready(config: ClusterConfig, node: Beginning, member: int) -> str:
     try:
-        metrics = fetch_metrics(config, member)
+        status = fetch_status(config, member)
     except StrettoError as error:
         return str(error)
     if member in node.answers:
         return f"replica {member} has not answered for long enough; try again"
-    return "; ".join([f"replica {member} answers over TCP, and not over UDP", *metrics["warnings"]])
+    return "; ".join([f"replica {member} answers over TCP, and not over UDP", *status.warnings])
 
 
 @contextmanager

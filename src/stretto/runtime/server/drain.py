@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import cast
 
 from stretto.core.node import Ended, Replica
+from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.host.node_host import NodeHost
 
 _LEAST_S = 0.005
@@ -57,4 +58,4 @@ def _awaits_successor(host: NodeHost) -> bool:
         return False
     replica = cast(Replica, host.node)
     standing = replica.standing
-    return standing is not None and standing.led and len(replica.metrics().get("unresponsive", ())) < n // 2
+    return standing is not None and standing.led and len(decode_status(replica.metrics()).unresponsive) < n // 2
