@@ -154,7 +154,7 @@ class _Lookout:
 
     def _where_members_are(self) -> ClusterConfig:
         """The configuration with the addresses that the node uses now."""
-        config, endpoints = self._config, self._host.endpoints | {self._host.address: self._host.sockets.endpoint}
+        config, endpoints = self._config, self._host.peers.endpoints | {self._host.address: self._host.sockets.endpoint}
         members = tuple(
             Member(*endpoint_of(endpoints[address])) if address in endpoints else member for address, member in enumerate(config.members)
         )
