@@ -22,7 +22,7 @@ Run it, in the folder above this one:
     $ python -m chain sockets
     three replica processes on this machine: b'hello'
     $ python -m chain simulate
-    198 operations with lost, duplicated and delayed messages and power cuts: violation none
+    200 operations with lost, duplicated and delayed messages and power cuts: violation none
     $ python -m chain explore
     every order of 2 calls, 1 timer and 1 crash: exhausted yes, violation none
 """
