@@ -27,6 +27,7 @@ def is_stored(client, number):
 
 
 @pytest.mark.thorough
+@pytest.mark.own_python
 @pytest.mark.parametrize("durability", ["memory", "disk"])
 def test_full_cluster_refuses_writes_until_keys_are_deleted(tmp_path, clusters, durability):
     config = loopback_config(1, "unreplicated", "stretto.apps.kv:KeyValueStore", durability=durability)
@@ -38,9 +39,12 @@ def test_full_cluster_refuses_writes_until_keys_are_deleted(tmp_path, clusters, 
     with stretto.connect(cluster.file) as client, ThreadPoolExecutor(16) as pool:
         put = partial(is_stored, client)
         assert all(pool.map(put, [0] * TOO_MANY)), "the log of a small state has raised the alarm"
-        outcomes = pool.map(put, range(TOO_MANY * 3 // 2))  # the refused writes must not fill the log
+        outcomes = []  # more than FREE_BYTES may fit, in address space that the process had mapped before
+        while outcomes.count(False) < TOO_MANY // 2:  # the refused writes must not fill the log
+            assert len(outcomes) < 20 * TOO_MANY, "the alarm was not raised"
+            outcomes += pool.map(put, range(len(outcomes), len(outcomes) + TOO_MANY // 4))
         stored = [number for number, outcome in enumerate(outcomes) if outcome]
-        assert TOO_MANY // 8 < len(stored) < TOO_MANY
+        assert len(stored) > TOO_MANY // 8
         assert list(pool.map(lambda number: int(client.call(KeyValueStore.get, b"%d" % number)), stored)) == stored
         assert all(pool.map(partial(client.call, KeyValueStore.delete), [b"%d" % number for number in stored if number % 4]))
         deadline = time.monotonic() + 30
