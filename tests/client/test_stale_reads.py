@@ -22,7 +22,7 @@ from hosting import local_config
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries import Counters, Records
 from stretto.catalog import protocol
-from stretto.client.stale_reads import Observers
+from stretto.client.observers import Observers
 from stretto.core.config import Timeouts, load_config
 from stretto.core.errors import ClusterClosed, ClusterUnavailable
 from stretto.core.membership import short_life
@@ -299,7 +299,7 @@ def test_a_read_ends_if_the_system_refuses_its_sockets(monkeypatch):
     def refuse(_):
         raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr("stretto.client.stale_reads.present_members", lambda *_: (None, [("127.0.0.1", 1)]))
-    monkeypatch.setattr("stretto.client.stale_reads.open_client_sockets", refuse)
+    monkeypatch.setattr("stretto.client.observers.present_members", lambda *_: (None, [("127.0.0.1", 1)]))
+    monkeypatch.setattr("stretto.client.observers.open_client_sockets", refuse)
     with stretto.connect(local_config(1)) as cluster, pytest.raises(OSError, match="open files"):
         cluster.late().call(KeyValueStore.get, b"key")

@@ -13,7 +13,7 @@ from typing import Any
 from stretto.client.calls import other_life
 from stretto.client.connection import CLOSED, UNUSED_CHECK_S, AsyncConnection, aborted_error, closed_error, running_loop
 from stretto.client.event_client import EventClients, EventFeed, WakeupFeed, source_of
-from stretto.client.stale_reads import Observers
+from stretto.client.observers import Observers
 from stretto.client.subscription import AsyncSubscription, Event, Feed, Interest
 from stretto.client.timeouts import at_most
 from stretto.core.errors import ClusterClosed, StrettoError

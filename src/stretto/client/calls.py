@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Any
 
 import msgspec
 
-from stretto.core.errors import ClusterReset, OperationFailed, OutcomeUnknown
+from stretto.core.errors import ApplicationError, ClusterReset, OperationFailed, OutcomeUnknown
 from stretto.core.state_machine import FAILURE
 from stretto.services.service import Service, ServiceCodec
 from stretto.services.signatures import Method
 
-ServiceLoader = Callable[[], type[Service]]
+ServiceLoader = Callable[[], type[Service] | None]
+"""Returns the class that the cluster replicates; None if this program does not know it."""
 
 
 def other_life() -> ClusterReset:
@@ -27,20 +28,34 @@ def _qualified_names(service: type, name: str) -> list[str]:
     return [getattr(getattr(base, name, None), "__qualname__", "") for base in owner.__mro__]
 
 
+def _services_with(function: Callable[..., Any]) -> list[type[Service]]:
+    """The imported services that have this function as an operation or query, base classes first."""
+    services = Service.__subclasses__()
+    for service in services:
+        services += service.__subclasses__()
+    return [service for service in dict.fromkeys(services) if _names_of(function, service)]
+
+
+def _names_of(function: Callable[..., Any], service: type[Service]) -> list[str]:
+    """The names under which a service has this function. They may differ from its `__name__`, as for the functions of a factory."""
+    return [name for name in service.__stretto_methods__ if getattr(service, name) is function]
+
+
 class Calls:
-    """Encodes the calls of one service, and decodes their results. `load_service` is called at the first call."""
+    """Encodes the calls of a service, and decodes their results.
+
+    `load_service` is called at the first call. If it returns None, each method is encoded as its own class declares it.
+    """
 
     def __init__(self, load_service: ServiceLoader) -> None:
         self._load_service = load_service
         self._methods: dict[Callable[..., Any], Method] = {}  # the methods called so far, by function
+        self._services: dict[type, list[type[Service]]] = {}  # by `Method.call_type`, the classes that may declare its errors
+        self._codec_of: Callable[[type[Service]], ServiceCodec] = cache(ServiceCodec)
 
     @cached_property
-    def _service(self) -> type[Service]:
+    def _service(self) -> type[Service] | None:
         return self._load_service()
-
-    @cached_property
-    def _codec(self) -> ServiceCodec:
-        return ServiceCodec(self._service)
 
     def _decode(self, method: Method, result: bytes) -> Any:
         """Return what a call of `method` has returned, or raise its error."""
@@ -49,11 +64,20 @@ class Calls:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):  # a failure is not valid MessagePack; the codec knows all cases
             pass
         try:
-            return self._codec.decode(method.name, result)
+            return self._decode_any(method, result)
         except OperationFailed as error:
             if result.startswith(FAILURE) or method.is_query:
                 raise
             raise OutcomeUnknown(f"the operation has happened, but this client has other code than the replicas: {error}") from None
+
+    def _decode_any(self, method: Method, result: bytes) -> Any:
+        """Decode any result, or raise its failure as the first class that declares the error."""
+        services = self._services[method.call_type]
+        if result.startswith(FAILURE):
+            for service in services:
+                if type(self._codec_of(service).failure(result)) is not ApplicationError:
+                    raise self._codec_of(service).failure(result)
+        return self._codec_of(services[0]).decode(method.name, result)
 
     def _method(self, method: Callable[..., Any]) -> Method:
         """Return the service's operation or query for this function. Raises TypeError or AttributeError if there is none."""
@@ -62,14 +86,19 @@ class Calls:
         except (KeyError, TypeError):
             pass
         if not hasattr(method, "__qualname__"):
-            raise TypeError(f"the first argument is a method of the service, such as {self._service.__name__}.{method}, not {method!r}")
-        names = [name for name in self._codec.methods if getattr(self._service, name) is method]  # a factory's functions have one name
+            example = f"{(self._service or Service).__name__}.{method}"
+            raise TypeError(f"the first argument is a method of the service, such as {example}, not {method!r}")
+        services = [self._service] if self._service else _services_with(method)
+        if not services:
+            raise TypeError(f"{method.__qualname__} is not an @operation or @query of a subclass of stretto.Service")
+        service = services[0]
+        codec, names = self._codec_of(service), _names_of(method, service)
         name = names[0] if names and method.__name__ not in names else method.__name__
-        own = getattr(self._service, name, None)
-        if method.__qualname__ not in _qualified_names(self._service, name):
-            raise TypeError(f"{method.__qualname__} is not a method of {self._service.__qualname__}, which is the service of this cluster")
-        known = self._codec.method(name)
-        if method is own:
+        if method.__qualname__ not in _qualified_names(service, name):
+            raise TypeError(f"{method.__qualname__} is not a method of {service.__qualname__}, which is the service of this cluster")
+        known = codec.method(name)
+        self._services[known.call_type] = services
+        if names:
             self._methods[method] = known
         return known
 

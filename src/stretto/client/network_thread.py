@@ -13,7 +13,7 @@ from stretto.client.calls import other_life
 from stretto.client.connection import CLOSED, UNUSED_CHECK_S, closed_error
 from stretto.client.driver import Driver
 from stretto.client.event_client import EventClient, EventClients, Source
-from stretto.client.stale_reads import Observers
+from stretto.client.observers import Observers
 from stretto.client.subscription import Subscription
 from stretto.core.errors import ClusterUnavailable, StrettoError
 from stretto.core.node import Done

@@ -2,35 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
-from contextlib import suppress
-from functools import partial
-from typing import Any, Generic, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from stretto.client.calls import Calls
 from stretto.core.config import LONGEST_MS
-from stretto.core.errors import ClusterClosed, ClusterUnavailable, NotPermitted, StrettoError
-from stretto.core.membership import Place, short_life
-from stretto.core.protocol import ProtocolDefinition
-from stretto.replication.clients.stale_reader import LateReader
-from stretto.replication.messages import LateReply
-from stretto.runtime.admin.discovery import present_members
-from stretto.runtime.host.client_host import ClientHost
-from stretto.runtime.host.node_host import NodeHost
-from stretto.runtime.net.sockets import NodeSockets, open_client_sockets
-from stretto.runtime.system.threads import aside
+from stretto.core.errors import NotPermitted
+from stretto.services.signatures import Method
 
-P = ParamSpec("P")
+if TYPE_CHECKING:
+    from stretto.replication.messages import LateReply
+
 R = TypeVar("R")
-
-_PATIENCE_S = 1.0
-"""The wait for an observer's answer before another observer is asked, in seconds. It doubles with each timeout, as all observers may be
-busy with long operations.
-"""
-
-_PAUSE_S = 0.1
-"""The delay before a client that has found no observer looks again, in seconds."""
 
 
 class Late(NamedTuple, Generic[R]):
@@ -43,138 +25,6 @@ class Late(NamedTuple, Generic[R]):
     age_s: float
 
 
-class Observers:
-    """Sends a program's late reads to one observer until that observer times out, then to the next. Runs on the event loop `loop`.
-
-    `client`: the program's client, which knows the present members; `before_call`: readies it for a call.
-    """
-
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, definition: ProtocolDefinition, client: ClientHost, before_call: Callable[[], None]
-    ) -> None:
-        self._loop = loop
-        self._definition = definition
-        self._client = client
-        self._before_call = before_call
-        self._looking = asyncio.Lock()
-        self._silent: set[Place] = set()
-        self._patience_s = _PATIENCE_S
-        self._checks: set[asyncio.Future[bytes | StrettoError]] = set()
-        self._is_closed = False
-        self._asked: tuple[Place, NodeHost, LateReader] | None = None
-
-    async def read(self, operation: bytes, max_age_s: float, timeout_ns: int | None = None) -> LateReply:
-        """Ask for the result of an encoded operation, in the life of the cluster that the client knows.
-
-        Raises ClusterUnavailable if no observer answers in time, and ClusterReset if that life is over.
-        """
-        timeout_ns = self._client.timeout_ns if timeout_ns is None else timeout_ns
-        deadline_s = self._loop.time() + timeout_ns / 1e9
-        while True:
-            self._check_open()
-            try:
-                place, _, reader = asked = await self._find()
-            except ClusterUnavailable:
-                if self._loop.time() >= deadline_s:
-                    raise
-                await asyncio.sleep(_PAUSE_S)  # an observer may be about to start, or to register again
-                continue
-            patience_s = min(self._patience_s, deadline_s - self._loop.time())
-            ended: asyncio.Future[LateReply | ClusterUnavailable] = self._loop.create_future()
-            reader.read(operation, round(max_age_s * 1e9), round(patience_s * 1e9), partial(_settle, ended))
-            answer = await ended
-            if isinstance(answer, LateReply):
-                if self._is_of_known_life(answer):
-                    self._patience_s = _PATIENCE_S
-                    return answer
-                await self._check_life(deadline_s)
-                answer = ClusterUnavailable("the observer has a state from before the cluster was started anew")
-            if self._loop.time() >= deadline_s:
-                raise answer
-            if self._asked is asked:
-                self._leave()
-                self._silent.add(place)
-                self._patience_s = min(2 * self._patience_s, max(_PATIENCE_S, timeout_ns / 2e9))
-
-    def _is_of_known_life(self, answer: LateReply) -> bool:
-        return self._client.life in (0, short_life(answer.life))
-
-    async def _check_life(self, deadline_s: float) -> None:
-        """Make a call that changes nothing, and raise its error. Only the members can tell whether client or observer is out of date."""
-        self._check_open()
-        ended: asyncio.Future[bytes | StrettoError] = self._loop.create_future()
-        self._checks.add(ended)
-        ended.add_done_callback(self._checks.discard)
-        self._before_call()
-        self._client.call(b"", partial(_settle, ended), max(1, round((deadline_s - self._loop.time()) * 1e9)), reads=True)
-        if isinstance(outcome := await ended, StrettoError):
-            self._check_open()
-            raise outcome
-
-    async def _find(self) -> tuple[Place, NodeHost, LateReader]:
-        async with self._looking:
-            if self._asked is None:
-                place, sockets = await _in_thread(self._look_up)
-                if self._is_closed:  # `close` has run already and missed these sockets
-                    sockets.close()
-                self._check_open()
-                config, definition = self._client.config.observed_at(place), self._definition.observer
-                assert definition is not None
-                host = NodeHost(self._loop, config, definition.message_types, sockets, member=None, report=lambda event, details: None)
-                reader = LateReader(host, config)
-                host.start(reader)
-                self._asked = place, host, reader
-            return self._asked
-
-    def _look_up(self) -> tuple[Place, NodeSockets]:
-        """Return an observer's address, and sockets to reach it. Raises ClusterUnavailable if there is no observer."""
-        places = present_members(self._client.config, self._client.tell)[1]
-        if not places:
-            raise ClusterUnavailable("the members hear no observer; if none runs, start one: stretto replica --at HOST:PORT")
-        if self._silent.issuperset(places):
-            self._silent.clear()
-        place = next(place for place in places if place not in self._silent)
-        return place, open_client_sockets(self._client.config.observed_at(place))
-
-    def _check_open(self) -> None:
-        if self._is_closed:
-            raise ClusterClosed("the cluster was closed before an observer had answered; connect again")
-
-    def _leave(self) -> None:
-        """Ask another observer from now on, also for the reads that wait."""
-        if self._asked is not None:
-            _, host, reader = self._asked
-            self._asked = None
-            host.close()
-            reader.give_up()
-
-    def close(self) -> None:
-        """Stop asking observers. Waiting reads raise ClusterClosed."""
-        self._is_closed = True
-        self._leave()
-        for ended in self._checks:
-            _settle(ended, ClusterUnavailable("the cluster was closed"))
-
-
-async def _in_thread(work: Callable[[], R]) -> R:
-    """Await `work` in a thread of its own. `asyncio.to_thread` refuses work once the program's main thread has ended."""
-    loop, ended = asyncio.get_running_loop(), asyncio.Event()
-
-    def wake(_: object) -> None:
-        with suppress(RuntimeError):  # the loop has ended
-            loop.call_soon_threadsafe(ended.set)
-
-    result = aside(work)
-    result.add_done_callback(wake)
-    await ended.wait()
-    return result.result()
-
-
-def _settle(ended: asyncio.Future[R], answer: R) -> None:
-    if not ended.done():  # else the caller was cancelled
-        ended.set_result(answer)
-
-
 def check_age(max_age_s: float) -> float:
     """Raise ValueError if this cannot be the age of a state, in seconds; else return it."""
     if not 0 <= max_age_s <= LONGEST_MS / 1e3:
@@ -182,8 +32,8 @@ def check_age(max_age_s: float) -> float:
     return max_age_s
 
 
-def decoded(cluster: Calls, name: str, answer: LateReply) -> Late[Any]:
-    """Decode an observer's answer to a call of the method `name`. Raises NotPermitted if the call would change the state."""
+def decoded(cluster: Calls, method: Method, answer: LateReply) -> Late[Any]:
+    """Decode an observer's answer to a call of `method`. Raises NotPermitted if the call would change the state."""
     if answer.result is None:
-        raise NotPermitted(f"an observer cannot answer {name}: it changes something, or asks for the time or for randomness")
-    return Late(cluster._codec.decode(name, answer.result), answer.position, answer.age_ns / 1e9)
+        raise NotPermitted(f"an observer cannot answer {method.name}: it changes something, or asks for the time or for randomness")
+    return Late(cluster._decode_any(method, answer.result), answer.position, answer.age_ns / 1e9)

@@ -11,7 +11,6 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from stretto.client.waiter import Changes, Look
 from stretto.core.errors import StrettoError
-from stretto.runtime.system.shared_loop import SharedLoop
 
 _MOST_WAITING = 10_000
 """The number of events that may be queued for the program before the subscription stops fetching."""
@@ -64,8 +63,15 @@ BEHIND = Event("", "behind", 0, 0, b"")
 """A wakeup: another caller has waited longer, and no events follow."""
 
 
+class Scheduler(Protocol):
+    """Where the feed of a blocking subscription runs: an event loop, or a lock."""
+
+    def post(self, callback: Callable[[], object], /) -> None:
+        """Run `callback`, now or soon, but never while the feed delivers events. Any thread may call this."""
+
+
 class Feed(Protocol):
-    """Delivers the events of one subscription, on an event loop; all methods are called there."""
+    """Delivers the events of one subscription. Its methods are called by its `Scheduler`, or in the event loop."""
 
     def go_on(self) -> None:
         """Resume fetching events."""
@@ -93,7 +99,7 @@ class Subscription:
     `check_may_wait` raises in that last case: in the network thread, and in the child of a fork. The constructor runs in `loop`.
     """
 
-    def __init__(self, loop: SharedLoop, make: MakeFeed, check_may_wait: Callable[[], None]) -> None:
+    def __init__(self, loop: Scheduler, make: MakeFeed, check_may_wait: Callable[[], None]) -> None:
         self._loop = loop
         self._check_may_wait = check_may_wait
         self._pid = os.getpid()

@@ -1,0 +1,52 @@
+"""`connect` and `connect_async`: choose the kind of connection for their argument.
+
+Each kind is imported only when it is chosen, since a native connection needs Linux.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+from stretto import catalog
+from stretto.client.async_cluster import AsyncCluster
+from stretto.client.calls import ServiceLoader
+from stretto.client.cluster import Cluster
+from stretto.core.config import ClusterConfig, load_config
+from stretto.core.errors import ConfigurationError
+from stretto.core.protocol import ProtocolDefinition
+from stretto.services.service import Service
+
+
+def connect(config: ClusterConfig | str | Path, *, request_timeout_ms: float | None = None) -> Cluster:
+    """Open a cluster for plain code: `with stretto.connect("cluster.toml") as cluster: ...`.
+
+    `config`: the configuration of the cluster, or the file that holds it; `request_timeout_ms`: how long this client's calls wait for an
+    answer, by default as the configuration says. Nothing is sent before the first call, so this succeeds even if the replicas are down.
+    Raises ConfigurationError if the configuration is wrong or this machine has no route to the replicas.
+    """
+    return Cluster(*_native_arguments(config), request_timeout_ms)
+
+
+def connect_async(config: ClusterConfig | str | Path, *, request_timeout_ms: float | None = None) -> AsyncCluster:
+    """Open a cluster for asyncio: `async with stretto.connect_async("cluster.toml") as cluster: ...`.
+
+    Parameters and errors are those of `connect`. Host names are resolved at once, which may block; IPv4 addresses do not block.
+    No event loop has to run yet, so a module may call this when it is imported.
+    """
+    return AsyncCluster(*_native_arguments(config), request_timeout_ms)
+
+
+def _native_arguments(config: ClusterConfig | str | Path) -> tuple[ProtocolDefinition, ClusterConfig, ServiceLoader]:
+    checked = config.validate() if isinstance(config, ClusterConfig) else load_config(config)
+    return catalog.protocol_for(checked), checked, partial(_configured_class, checked.service)
+
+
+def _configured_class(name: str) -> type[Service] | None:
+    """The service that the configuration names; None if this program lacks its module, or one that it imports."""
+    try:
+        return catalog.callers_class(name)
+    except ConfigurationError as error:
+        if isinstance(error.__cause__, ModuleNotFoundError):
+            return None
+        raise
