@@ -333,7 +333,7 @@ def test_a_value_is_kept_as_a_snapshot_would_restore_it() -> None:
 
 
 @pytest.mark.parametrize("declared", [list[int], dict[str, int], bytearray, Loose, Hollow, tuple[list[int], ...], Point | list[int]])
-def test_types_that_change_in_place_are_refused(declared: Any) -> None:
+def test_mutable_types_are_refused_without_working_copies(declared: Any) -> None:
     with pytest.raises(TypeError, match=r"Test\.it: .* can change in place"):
         attached(Map[bytes, declared]())
 
@@ -344,7 +344,7 @@ def test_types_without_order_are_refused(declared: Any) -> None:
         attached(List[declared]())
 
 
-@pytest.mark.parametrize("declared", [Any, object, Callable[[], None]])
+@pytest.mark.parametrize("declared", [object, Callable[[], None]])
 def test_types_that_cannot_be_encoded_are_refused(declared: Any) -> None:
     with pytest.raises(TypeError, match=r"Test\.it: .* does not define how it is encoded"):
         attached(List[declared]())
@@ -385,10 +385,6 @@ class Plain:
     """No struct."""
 
 
-class Changing(msgspec.Struct):
-    number: int
-
-
 @pytest.mark.parametrize(
     ("made", "advice"),
     [
@@ -398,9 +394,8 @@ class Changing(msgspec.Struct):
         ),
         (
             lambda: Map[str, Plain](),
-            r"Plain does not define how it is encoded; make it a struct: class Plain\(msgspec.Struct, frozen=True\)",
+            r"Plain does not define how it is encoded; replace Plain by a list, a dict, a dataclass",
         ),
-        (lambda: Map[str, Changing](), r"Changing can change in place, .* write class Changing\(msgspec.Struct, frozen=True\)"),
         (lambda: Map[str, int], r"Wrong.it is a type, and no container yet; write it with parentheses: Map\[str, int\]\(\)"),
     ],
 )

@@ -15,6 +15,7 @@ from stretto.core.state_machine import Undo, encode
 from stretto.services.deep_stack import on_own_stack
 from stretto.services.snapshot_view import ContainerPast
 from stretto.services.undo_log import Container
+from stretto.services.values import decoder
 
 _decode_place = msgspec.msgpack.Decoder(tuple[str, bytes]).decode
 _decode_piece = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, msgspec.Raw]]]).decode
@@ -119,7 +120,7 @@ class ServiceRefill:
         self._containers = containers
         self._check = check
         self._finished = finished
-        self._decoders = {name: msgspec.msgpack.Decoder(container.state_type()).decode for name, container in containers.items()}
+        self._decoders = {name: decoder(container.state_type()) for name, container in containers.items()}
         self._begun: set[str] = set()
         self._version = 1
 

@@ -44,11 +44,12 @@ def _remove(container: Any, key: Any) -> None:
 
 
 class Map(Container, Generic[K, V]):
-    """A mapping without order, the fastest mapping. Keys are bytes, str, int, bool, or tuples of these; values are immutable."""
+    """A mapping without order, the fastest mapping. Keys are bytes, str, int, bool, UUID, date, StrEnum, IntEnum, or tuples of these."""
 
     __slots__ = ("_exact_key", "_exact_value", "_items", "_key_type", "_value_type")
 
     _example = "bytes, int"
+    _type_class = ValueType
 
     def __init__(self, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
@@ -61,7 +62,7 @@ class Map(Container, Generic[K, V]):
     def _declare(self, where: str, *declared: Any) -> None:
         key, value = declared
         self._key_type = ValueType(key, where, "a key", key=True)
-        self._value_type = ValueType(value, where, "a value")
+        self._value_type = self._type_class(value, where, "a value")
         self._exact_key = self._key_type.exact
         self._exact_value = self._value_type.exact
 
@@ -290,7 +291,7 @@ def _prefix(order: OrderedKeys, prefix: Any, limit: int | None) -> Iterator[Any]
 
 
 class SortedSet(Container, Generic[K]):
-    """A set in the order of its members. Members are bytes, str, int, bool, or tuples of these."""
+    """A set in the order of its members. Members have the types of a Map's keys."""
 
     __slots__ = ("_items", "_order", "_type")
 
@@ -409,9 +410,11 @@ def _remove_item(container: List[V], index: int, former_length: int) -> None:
 
 
 class List(Container, Generic[V]):
-    """A list of immutable values."""
+    """A list of values."""
 
     __slots__ = ("_items", "_type")
+
+    _type_class = ValueType
 
     def __init__(self, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
@@ -419,7 +422,7 @@ class List(Container, Generic[V]):
         self._items: list[V] = []
 
     def _declare(self, where: str, *declared: Any) -> None:
-        self._type = ValueType(declared[0], where, "an item")
+        self._type = self._type_class(declared[0], where, "an item")
 
     def __len__(self) -> int:
         return len(self._items)
@@ -507,11 +510,12 @@ class List(Container, Generic[V]):
 
 
 class Cell(Container, Generic[V]):
-    """One immutable value, read and assigned as `cell.value`. It is made with its first value: `Cell[int](0)`."""
+    """One value, read and assigned as `cell.value`. It is made with its first value: `Cell[int](0)`."""
 
     __slots__ = ("_type", "_value")
 
     _example = "int"
+    _type_class = ValueType
 
     def __init__(self, value: V, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
@@ -519,7 +523,7 @@ class Cell(Container, Generic[V]):
         self._value = value
 
     def _declare(self, where: str, *declared: Any) -> None:
-        self._type = ValueType(declared[0], where, "the value")
+        self._type = self._type_class(declared[0], where, "the value")
         self._value = self._type.accept(self._value)
 
     @property

@@ -31,7 +31,7 @@ def growth_of(journal: Journal) -> int:
         elif isinstance(container, List):
             growth += _list_growth(container._items, steps)
         elif isinstance(container, Cell):
-            growth += size_of(container.value) - size_of(steps[0][-1])
+            growth += size_of(container._value) - size_of(steps[0][-1])
     return growth
 
 

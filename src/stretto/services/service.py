@@ -30,6 +30,7 @@ from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, get_origin, overload
 
 import msgspec
+from msgspec import Raw
 
 from stretto.core.errors import ApplicationError, NotActive, NotPermitted, OperationFailed, OperationSkipped, OutOfMemory, ResultTooLarge
 from stretto.core.results import LARGE
@@ -37,6 +38,7 @@ from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_
 from stretto.services.attributes import mutable_attributes
 from stretto.services.chunks import ServicePast, ServiceRefill
 from stretto.services.deep_stack import on_own_stack, present_variables, with_reserve
+from stretto.services.encoded_containers import WorkingCopies
 from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, may_hide_overflow, place_of, release_locals
 from stretto.services.growth import growth_of
 from stretto.services.interruption import is_interrupt, keep_whole, raise_interrupted
@@ -44,7 +46,8 @@ from stretto.services.lint import warn_of_definition, warn_of_instance
 from stretto.services.signatures import Mark, Method, Runner, methods_of, restored_of
 from stretto.services.sizes import SizeEstimate
 from stretto.services.undo_log import Container, Journal, roll_back
-from stretto.services.values import type_name
+from stretto.services.values import decoder, type_name
+from stretto.services.values.encoding import encode_event
 from stretto.services.versions import (
     SINCE_MARK,
     check_inherited_version,
@@ -106,11 +109,24 @@ def _marker(name: str, method: Any, mark: Mark) -> Any:
 class _Context:
     """The journal of a service, and the time and randomness of the running operation."""
 
-    __slots__ = ("asked_for_more", "containers", "entropy", "events", "journal", "may_grow", "memory_alarm", "random", "sealed", "time_ns")
+    __slots__ = (
+        "asked_for_more",
+        "containers",
+        "copies",
+        "entropy",
+        "events",
+        "journal",
+        "may_grow",
+        "memory_alarm",
+        "random",
+        "sealed",
+        "time_ns",
+    )
 
     def __init__(self) -> None:
         self.journal: Journal = []
         self.containers: dict[str, Container] = {}
+        self.copies = WorkingCopies(self.journal)
         self.sealed = False
         self.time_ns: int | None = None  # None for a query outside the log, which has no randomness either
         self.asked_for_more = False  # whether such a query has asked for time or randomness, or published
@@ -173,7 +189,7 @@ class Service:
             raise TypeError(f"{where} is assigned; it is the version of the code, written in the class")
         context.containers.pop(name, None)
         if isinstance(value, Container):
-            value.attach(where, context.journal)
+            context.copies.attach(value, where)
             check_versions(where, code_version(type(self)), value.since, value.until)
             context.containers[name] = value
         elif isinstance(kind := get_origin(value) or value, type) and issubclass(kind, Container):
@@ -239,7 +255,7 @@ class Service:
     def publish(self, topic: str, value: Any = None) -> None:
         """Send an event to the subscribers of `topic` once the running operation is committed; see `Cluster.subscribe`.
 
-        `value` is plain data: None, numbers, text, bytes, and lists, tuples and dicts of these, with text as keys. Raises RuntimeError
+        `value` is a dataclass, a model, a struct, or plain data with text as keys. It is copied at once. Raises RuntimeError
         outside an operation, TypeError for other data, and ValueError if topic and value together exceed 64 KiB or hold invalid Unicode. If
         the operation fails, nothing is published.
         """
@@ -249,7 +265,7 @@ class Service:
             raise RuntimeError("publish belongs to a running operation, and none is running")
         if not isinstance(topic, str):
             raise TypeError(f"a topic is a str, not {topic!r}")
-        encoded = encode(value)
+        encoded = encode_event(value)
         name = topic.encode()  # fail here: invalid text, or a subclass of str, would crash each replica that sends the event
         size = len(name) + len(encoded)
         if size > MOST_EVENT_BYTES:
@@ -301,6 +317,7 @@ class ServiceMachine:
         self._is_limited: Callable[[], bool] = lambda: False
         self._is_deep = False
         context.sealed = True
+        context.copies.close()
         context.journal.clear()
         self.code_version = code_version(service_class)
         self.version = 1
@@ -312,7 +329,7 @@ class ServiceMachine:
         self._size = SizeEstimate()
         fields = [(name, container.state_type() | msgspec.UnsetType, msgspec.UNSET) for name, container in self._containers.items()]
         state_type = msgspec.defstruct(service_class.__name__, fields, forbid_unknown_fields=True)
-        self._decode_state = msgspec.msgpack.Decoder(state_type).decode
+        self._decode_state = decoder(state_type)
         self._initial = self._decode_state(encode({name: container.state() for name, container in self._containers.items()}))
         self._show(1)
 
@@ -334,6 +351,8 @@ class ServiceMachine:
         if not has(self.version, method):
             result = self._unknown(str(method.call_type.__struct_config__.tag))
             return lambda service, call: result
+        if self._context.copies.is_used:
+            run = partial(self._context.copies.run, method, run)
         return partial(_run_without_growth, run) if self._context.memory_alarm else run
 
     def set_memory_alarm(self, is_raised: bool) -> None:
@@ -517,7 +536,7 @@ class ServiceMachine:
             return
         context.time_ns, context.entropy, context.random = time_ns, entropy, None
         try:
-            self._variables.run(lambda: on_own_stack(with_reserve, method, self.service))
+            self._variables.run(lambda: on_own_stack(with_reserve, context.copies.run_hook, method, self.service))
         except Exception as error:
             raise msgspec.DecodeError(f"restored() has raised {error!r} at {place_of(error, method.__code__)}") from error
         finally:
@@ -562,7 +581,7 @@ class ServiceMachine:
         if not undo:
             return 0
         weighed = undo[:_WEIGHED]
-        return len(undo) * sum(getsizeof(part) for step in weighed for part in step[2:]) // len(weighed)
+        return len(undo) * sum(len(part) if type(part) is Raw else getsizeof(part) for step in weighed for part in step[2:]) // len(weighed)
 
     def estimate_size(self) -> int:
         """See SizedMachine."""
@@ -582,7 +601,8 @@ class ServiceMachine:
         context.time_ns, context.entropy, context.random = time_ns, entropy, None
         self._show(version, old)
         try:
-            type(self.service).upgrade(self.service, old)  # a container may have that name
+            with context.copies.tracking():
+                type(self.service).upgrade(self.service, old)  # a container may have that name
         except BaseException as error:
             release_locals(error)
             roll_back(journal[::-1])
@@ -690,7 +710,7 @@ def _methods(service_class: type[Service]) -> dict[str, Method]:
 
 
 def _call_decoder(methods: Mapping[str, Method]) -> Callable[[bytes], Any]:
-    return msgspec.msgpack.Decoder(reduce(or_, (method.call_type for method in methods.values()))).decode
+    return decoder(reduce(or_, (method.call_type for method in methods.values())))
 
 
 _decode_versioned = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw]).decode

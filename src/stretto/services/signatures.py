@@ -14,16 +14,9 @@ import msgspec
 
 from stretto.core.state_machine import encode
 from stretto.services.interruption import RUN
-from stretto.services.values import (
-    check_replicable,
-    encode_any,
-    encode_any_result,
-    fill_dataclasses,
-    has_dataclasses,
-    has_fields,
-    has_other_keys,
-    lost_fields,
-)
+from stretto.services.values.declared import check_replicable, has_dataclasses, has_dynamic_parts, has_fields, has_other_keys
+from stretto.services.values.encoding import decoder, encode_any, encode_any_result, encode_value, fill_dataclasses, lost_fields
+from stretto.services.values.models import adapt
 from stretto.services.versions import tag_of, written
 
 Runner: TypeAlias = Callable[[Any, Any], bytes]
@@ -118,7 +111,7 @@ class Method:
         for name, declared in self.parameters.items():
             value = getattr(call, name)
             try:
-                msgspec.msgpack.decode(encode_any(value), type=declared)
+                decoder(declared)(encode_value(value) if has_dynamic_parts(declared) else encode_any(value))
             except (TypeError, ValueError, OverflowError, RecursionError) as error:
                 raise TypeError(f"{self.where}: {name}: {error}") from None
 
@@ -158,8 +151,8 @@ def _method(where: str, name: str, mark: Mark, function: Callable[..., Any]) -> 
         call_type = msgspec.defstruct(
             name, fields, frozen=True, array_like=True, tag=tag, tag_field="the method", gc=False, forbid_unknown_fields=True
         )
-        decode_call = msgspec.msgpack.Decoder(call_type).decode
-        decode_result = msgspec.msgpack.Decoder(result_type).decode
+        decode_call = decoder(call_type)
+        decode_result = decoder(result_type)
     except TypeError as error:
         raise TypeError(f"{where}: {error}") from None
     run, run_deep = _runners(name, mark, function, parameters, result_type, decode_result)
@@ -177,16 +170,23 @@ def _method(where: str, name: str, mark: Mark, function: Callable[..., Any]) -> 
         run_deep=run_deep,
         code=function.__code__,
         has_fields=any(map(has_fields, parameters.values())),
-        encode_call=encode_any if any(map(has_other_keys, parameters.values())) else encode,
+        encode_call=_encoder(call_type, encode_any),
         decode_call=decode_call,
         decode_result=decode_result,
     )
 
 
+def _encoder(declared: Any, for_other_keys: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    """The encoder for a type. The choice is fixed for the types that stored logs may hold."""
+    if has_dynamic_parts(declared):
+        return encode_value
+    return for_other_keys if has_other_keys(declared) else encode
+
+
 def _signature(where: str, function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, tuple[Any]], Any]:
     """The parameter types, the defaults and the result type of a method."""
     try:
-        hints = get_type_hints(function, include_extras=True)
+        hints = {name: adapt(hint) for name, hint in get_type_hints(function, include_extras=True).items()}
     except NameError as error:
         raise TypeError(f"{where}: {error}; its types must be global names of the module, defined before the class") from None
     parameters: dict[str, Any] = {}
@@ -228,7 +228,7 @@ def _runners(
     names = {
         "name": name,
         "method": method,
-        "encode": encode_any_result if has_other_keys(result_type) else encode,
+        "encode": _encoder(result_type, encode_any_result),
         "decode": decode,
         "DecodeError": msgspec.DecodeError,
         "NIL": encode(None),

@@ -67,6 +67,8 @@ def _sampled_size(items: Collection[Any]) -> int:
 
 def _deep_size(value: Any, depth: int = 0) -> int:
     size = getsizeof(value)
+    if type(value) is msgspec.Raw:
+        return size + getsizeof(b"") + len(value)
     if depth == _MAX_DEPTH or isinstance(value, bytes | str | int | float):
         return size
     if type(value) in (tuple, frozenset) and value:

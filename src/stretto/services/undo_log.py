@@ -52,9 +52,12 @@ class Container:
     `since`, `until`: the versions of its service that have it, from `since` on and before `until`; None: all later ones.
     """
 
-    __slots__ = ("__orig_class__", "_record", "_where", "since", "until")
+    __slots__ = ("__orig_class__", "_record", "_where", "_working", "since", "until")
 
     _example = "bytes"
+
+    _working: Any
+    """The service's `WorkingCopies`; set only if the values are mutable."""
 
     def __init__(self, *, since: int = 1, until: int | None = None) -> None:
         self.since = since

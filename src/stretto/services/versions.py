@@ -11,6 +11,8 @@ from typing import Any, Protocol
 
 from msgspec import inspect
 
+from stretto.services.values import expand
+
 SINCE_MARK = "@"
 """Separates the name of a method from the first version that has it, in a call; no name contains it."""
 
@@ -81,6 +83,7 @@ def written(declared: Any) -> str:
 
 
 def _written(info: Any, within: tuple[Any, ...]) -> str:
+    info = expand(info)
     if isinstance(info, inspect.Metadata):
         return _written(info.type, within)
     name = type(info).__name__.removesuffix("Type").lower()

@@ -1,18 +1,18 @@
 """Which values a replicated state may hold.
 
-Undo cannot revert a change that a mutable value makes in place. A value whose order depends on its history or on the hash seed of the
-process (a set) would differ between replicas. So every container declares a type that is immutable at every depth. It keeps each value
-exactly as a restored snapshot would contain it, so that equal states give equal bytes.
+A value whose order depends on the hash seed of the process (a set) would differ between replicas, so its type is refused. A container keeps
+an immutable value exactly as a restored snapshot would contain it, so that equal states give equal bytes. Undo cannot revert a change in
+place, so a mutable value is kept encoded; see `stretto.services.values.mutable`.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import warnings
 from collections.abc import Iterator
-from datetime import datetime
+from datetime import date
 from itertools import repeat
 from typing import Any, get_origin
+from uuid import UUID
 
 import msgspec
 from msgspec import inspect
@@ -20,6 +20,8 @@ from msgspec import inspect
 from stretto.core.state_machine import encode
 from stretto.services.interruption import keep_whole
 from stretto.services.undo_log import Container
+from stretto.services.values.encoding import decoder
+from stretto.services.values.models import adapt, expand
 
 keep_whole(__name__)
 
@@ -39,15 +41,19 @@ _ATOMS = (
     inspect.TimeType,
     inspect.TimeDeltaType,
 )
-_KEY_ATOMS = (inspect.BoolType, inspect.IntType, inspect.StrType, inspect.BytesType)
 _UNORDERED = (inspect.SetType, inspect.FrozenSetType)
-_UNKNOWN = (inspect.AnyType, inspect.CustomType, inspect.RawType, inspect.ExtType)
+_UNKNOWN = (inspect.CustomType, inspect.RawType, inspect.ExtType)
 _EXACT = (bytes, bool, float)
-_LEAST = {inspect.BoolType: False, inspect.IntType: 0, inspect.StrType: "", inspect.BytesType: b""}
+_EXAMPLE_KEYS = {
+    inspect.BoolType: False,
+    inspect.IntType: 0,
+    inspect.StrType: "",
+    inspect.BytesType: b"",
+    inspect.UUIDType: UUID(int=0),
+    inspect.DateType: date.min,
+}
 _PLAIN = frozenset((bool, int, str, bytes))
-_SCALARS = _PLAIN | {float, type(None)}
 _MOST_PARTS = 8
-_encode_as_is = msgspec.msgpack.Encoder().encode
 
 
 class _NeverExact:
@@ -71,7 +77,7 @@ class ValueType:
     __slots__ = ("_example", "_ordered", "_role", "_where", "declared", "decode", "exact")
 
     def __init__(self, declared: Any, where: str, role: str, *, key: bool = False) -> None:
-        self.declared = declared
+        self.declared = declared = adapt(declared)
         self._where = where
         self._role = role
         self.exact: type = declared if declared in _EXACT else _NeverExact
@@ -80,11 +86,13 @@ class ValueType:
         if key:
             _check_ordered(info, declared, where)
             self._example = _example(info)
-        for part in _parts(info):
-            if _is_mutable(part):
-                raise TypeError(f"{where}: {type_name(declared)} can change in place, which cannot be undone; {_immutable(part)}")
         check_replicable(declared, where)
-        self.decode = msgspec.msgpack.Decoder(declared).decode
+        self._check_immutable()
+        self.decode = decoder(declared)
+
+    def _check_immutable(self) -> None:
+        if is_mutable_type(self.declared, self._where):
+            raise TypeError(f"{self._where}: {type_name(self.declared)} can change in place, which this container cannot undo")
 
     def accept(self, value: Any) -> Any:
         """Return the value as it is kept. Raises TypeError if it is not of the declared type."""
@@ -121,7 +129,9 @@ def _example(info: inspect.Type) -> Any:
         return _example(info.type)
     if isinstance(info, inspect.TupleType):
         return tuple(map(_example, info.item_types))
-    return repeat(_example(info.item_type)) if isinstance(info, inspect.VarTupleType) else _LEAST[type(info)]
+    if isinstance(info, inspect.EnumType):
+        return "" if issubclass(info.cls, str) else 0
+    return repeat(_example(info.item_type)) if isinstance(info, inspect.VarTupleType) else _EXAMPLE_KEYS[type(info)]
 
 
 def _is_comparable(bound: Any, example: Any) -> bool:
@@ -135,11 +145,12 @@ def _is_comparable(bound: Any, example: Any) -> bool:
 
 def check_replicable(declared: Any, where: str) -> None:
     """Raise TypeError, with a text that begins with `where`, if values of this type could differ between replicas or cannot be encoded."""
-    for part in _parts(_describe(declared, where)):
+    for owner, part in _named_parts(_describe(declared, where)):
+        subject = f"the field {owner}" if owner else type_name(declared)
         if isinstance(part, _UNORDERED):
-            raise TypeError(f"{where}: {type_name(declared)} has no order that is the same on all replicas; use a sorted tuple or list")
+            raise TypeError(f"{where}: {subject} has no order that is the same on all replicas; use a sorted tuple or list")
         if isinstance(part, _UNKNOWN):
-            raise TypeError(f"{where}: {type_name(declared)} {_encodable(part)}")
+            raise TypeError(f"{where}: {subject} {_encodable(part)}")
         if isinstance(part, inspect.StructType) and _options(part).omit_defaults:
             # msgspec omits a value that is the default by identity, and containers keep floats and bytes as the objects that they get.
             for field in part.fields:
@@ -161,15 +172,6 @@ def _options(struct: inspect.StructType) -> msgspec.structs.StructConfig:
     return (get_origin(struct.cls) or struct.cls).__struct_config__
 
 
-def _immutable(mutable: inspect.Type) -> str:
-    """What to write instead of a type whose values can change."""
-    if isinstance(mutable, inspect.StructType):
-        return f"write class {mutable.cls.__name__}(msgspec.Struct, frozen=True)"
-    if isinstance(mutable, inspect.DataclassType):
-        return f"that is so of each dataclass; write class {mutable.cls.__name__}(msgspec.Struct, frozen=True)"
-    return "use a tuple, such as tuple[int, ...], or a key of the container for each part, as in SortedMap[tuple[str, int], str]"
-
-
 def _encodable(unknown: inspect.Type) -> str:
     """What is wrong with a type that has no encoding, and what to write instead."""
     kind = unknown.cls if isinstance(unknown, inspect.CustomType) else None
@@ -179,87 +181,56 @@ def _encodable(unknown: inspect.Type) -> str:
         return f"is a container, and only an attribute of a service can be one; {instead}"
     if kind is None or kind is object:
         return "does not define how it is encoded; name the types that it stands for or contains, as in int | str or list[int]"
-    return f"does not define how it is encoded; make it a struct: class {kind.__name__}(msgspec.Struct, frozen=True)"
+    return (
+        f"does not define how it is encoded; replace {kind.__name__} by a list, a dict, a dataclass, a pydantic model or a struct"
+    )
 
 
 def has_other_keys(declared: Any) -> bool:
     """Whether values of this type may hold dicts with keys that are no text, which need `encode_any`."""
-    kinds = (part.key_type for part in _parts(inspect.type_info(declared)) if isinstance(part, inspect.DictType))
+    kinds = (part.key_type for part in parts_of(inspect.type_info(declared)) if isinstance(part, inspect.DictType))
     return not all(isinstance(kind, inspect.StrType) for kind in kinds)
 
 
 def has_fields(declared: Any) -> bool:
     """Whether values of this type may hold structs or the like, whose decoding ignores unknown fields."""
-    return any(hasattr(part, "fields") for part in _parts(inspect.type_info(declared)))
-
-
-def lost_fields(sent: Any, arrived: Any) -> Iterator[Any]:
-    """Yield the keys, at any depth, that the plain data `sent` has and `arrived` lacks."""
-    if isinstance(sent, list) and isinstance(arrived, list):
-        sent, arrived = dict(enumerate(sent)), dict(enumerate(arrived))
-    if isinstance(sent, dict) and isinstance(arrived, dict):
-        for key, value in sent.items():
-            yield from lost_fields(value, arrived[key]) if key in arrived else [key]
+    return any(hasattr(part, "fields") for part in parts_of(inspect.type_info(declared)))
 
 
 def has_dataclasses(declared: Any) -> bool:
     """Whether values of this type may hold dataclasses."""
-    return any(isinstance(part, inspect.DataclassType) for part in _parts(inspect.type_info(declared)))
+    return any(isinstance(part, inspect.DataclassType) for part in parts_of(inspect.type_info(declared)))
 
 
-def fill_dataclasses(value: Any) -> None:
-    """Copy into each dataclass in `value` the fields that only its class has.
-
-    The default of a field with `init=False` stays on the class, and msgspec encodes only what the instance has.
-    """
-    if type(value) in _SCALARS:
-        return
-    if isinstance(value, dict):
-        value = value.values()
-    elif isinstance(value, msgspec.Struct):
-        value = msgspec.structs.astuple(value)
-    elif hasattr(type(value), "__dataclass_fields__"):
-        fields = {field.name: getattr(value, field.name) for field in dataclasses.fields(value) if hasattr(value, field.name)}
-        if hasattr(value, "__dict__"):
-            vars(value).update({name: held for name, held in fields.items() if getattr(type(value), name, None) is held})
-        value = fields.values()
-    elif not isinstance(value, list | tuple | set | frozenset):
-        return
-    for part in value:
-        if type(part) not in _SCALARS:
-            fill_dataclasses(part)
+def has_dynamic_parts(declared: Any) -> bool:
+    """Whether values of this type may hold `Any`, or classes that need msgspec's hooks. They need `encode_value`."""
+    parts = _named_parts(inspect.type_info(declared), expand_models=False)
+    return any(isinstance(part, inspect.AnyType | inspect.CustomType) for _, part in parts)
 
 
-def encode_any(value: Any) -> bytes:
-    """As `encode`, also for dicts with keys that are no text: these are in the order of the encoded keys."""
-    return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=(bytes, bytearray, memoryview, datetime))))
-
-
-def encode_any_result(value: Any) -> bytes:
-    """As `encode` where that works, since replicas of all releases must give the same result. Else as `encode_any`, without bytearrays."""
-    try:
-        return encode(value)
-    except TypeError:
-        return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=(bytes, datetime))))
-
-
-def _sorted(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: _sorted(value[key]) for key in sorted(value, key=_encode_as_is)}
-    return [*map(_sorted, value)] if isinstance(value, list | tuple) else value
+def is_mutable_type(declared: Any, where: str) -> bool:
+    """Whether a container must keep values of this type encoded. Raises TypeError if the type has no encoding."""
+    declared = adapt(declared)
+    return any(map(_is_mutable, parts_of(_describe(declared, where)))) or has_dynamic_parts(declared)
 
 
 def _describe(declared: Any, where: str) -> inspect.Type:
     try:
-        return inspect.type_info(declared)
+        info = inspect.type_info(declared)
+        list(parts_of(info))  # expanding a model checks it
     except TypeError as error:
         raise TypeError(f"{where}: {error}") from None
+    return info
 
 
 def _check_ordered(info: inspect.Type, declared: Any, where: str) -> None:
-    for part in _parts(info):
-        if not isinstance(part, (*_KEY_ATOMS, inspect.TupleType, inspect.VarTupleType)):
-            raise TypeError(f"{where}: {type_name(declared)} is no key; a key is bytes, str, int, bool, or a tuple of these")
+    for _, part in _named_parts(info, expand_models=False):
+        if isinstance(part, inspect.EnumType):
+            if not issubclass(part.cls, int | str):
+                raise TypeError(f"{where}: {part.cls.__name__} is no key, since its members have no order; make it a StrEnum or an IntEnum")
+        elif not isinstance(part, (*_EXAMPLE_KEYS, inspect.TupleType, inspect.VarTupleType)):
+            allowed = "bytes, str, int, bool, UUID, date, a StrEnum, an IntEnum, or a tuple of these"
+            raise TypeError(f"{where}: {type_name(declared)} is no key; a key is {allowed}")
 
 
 def _is_mutable(info: inspect.Type) -> bool:
@@ -269,26 +240,37 @@ def _is_mutable(info: inspect.Type) -> bool:
     return not isinstance(info, (*_ATOMS, *composites, *_UNORDERED, *_UNKNOWN))
 
 
-def _parts(info: inspect.Type) -> Iterator[inspect.Type]:
-    """The type and all types that it is composed of, each struct once."""
+def parts_of(info: inspect.Type) -> Iterator[inspect.Type]:
+    """The type and all types that it is composed of, each record once. Models are expanded."""
+    return (part for _, part in _named_parts(info))
+
+
+def _named_parts(info: inspect.Type, *, expand_models: bool = True) -> Iterator[tuple[str, inspect.Type]]:
+    """As `parts_of`, each with the innermost field that holds it, as `Class.field`; empty outside any record."""
     seen: set[Any] = set()
-    waiting: list[Any] = [info]
+    waiting: list[tuple[str, Any]] = [("", info)]
     while waiting:
-        part = waiting.pop()
+        owner, part = waiting.pop()
+        if expand_models:
+            part = expand(part)
         if isinstance(part, inspect.Metadata):
-            waiting.append(part.type)
+            waiting.append((owner, part.type))
             continue
         if hasattr(part, "fields"):
             if part.cls in seen:
                 continue
             seen.add(part.cls)
-            waiting += [field.type for field in part.fields]
-        elif isinstance(part, inspect.TupleType):
-            waiting += part.item_types
-        elif isinstance(part, inspect.UnionType):
-            waiting += part.types
-        elif isinstance(part, inspect.DictType):
-            waiting += [part.key_type, part.value_type]
-        elif isinstance(part, inspect.CollectionType):
-            waiting.append(part.item_type)
-        yield part
+            waiting += [(f"{part.cls.__name__}.{field.name}", field.type) for field in part.fields]
+        else:
+            waiting += [(owner, inner) for inner in _arguments(part)]
+        yield owner, part
+
+
+def _arguments(info: inspect.Type) -> tuple[inspect.Type, ...]:
+    if isinstance(info, inspect.TupleType):
+        return info.item_types
+    if isinstance(info, inspect.UnionType):
+        return info.types
+    if isinstance(info, inspect.DictType):
+        return info.key_type, info.value_type
+    return (info.item_type,) if isinstance(info, inspect.CollectionType) else ()

@@ -1,0 +1,103 @@
+"""Canonical MessagePack for arguments, results, events and stored values: equal values give equal bytes."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from typing import Any
+
+import msgspec
+
+from stretto.core.state_machine import encode
+from stretto.services.values.models import dec_hook, dump_hook, enc_hook, is_model
+
+_SCALARS = frozenset((bool, int, str, bytes, float, type(None)))
+_NATIVE = (bytes, bytearray, memoryview, datetime)
+_encode_as_is = msgspec.msgpack.Encoder().encode
+_encode_value = msgspec.msgpack.Encoder(order="deterministic", enc_hook=enc_hook).encode
+_encode_event = msgspec.msgpack.Encoder(order="deterministic", enc_hook=dump_hook).encode
+
+
+def decoder(declared: Any) -> Callable[[Any], Any]:
+    """The function that decodes values of this type, which may hold pydantic models."""
+    return msgspec.msgpack.Decoder(declared, dec_hook=dec_hook).decode
+
+
+def encode_value(value: Any) -> bytes:
+    """Encode a value of any allowed type."""
+    try:
+        return _encode_value(value)
+    except TypeError:
+        return _encode_with_any_keys(value, enc_hook)
+
+
+def encode_event(value: Any) -> bytes:
+    """Encode the value of an event. Dicts need text keys unless the value is a dataclass or a model: stored logs hold that failure."""
+    try:
+        return _encode_event(value)
+    except TypeError:
+        if not (dataclasses.is_dataclass(value) or is_model(type(value))):
+            raise
+        return _encode_with_any_keys(value, dump_hook)
+
+
+def _encode_with_any_keys(value: Any, hook: Callable[[Any], Any]) -> bytes:
+    try:
+        plain = msgspec.to_builtins(value, builtin_types=_NATIVE, enc_hook=hook, order="deterministic")  # this sorts sets too
+    except TypeError:  # keys that cannot be compared, such as None and 1
+        plain = msgspec.to_builtins(value, builtin_types=_NATIVE, enc_hook=hook)
+    return _encode_as_is(_sorted(plain))
+
+
+def lost_fields(sent: Any, arrived: Any) -> Iterator[Any]:
+    """Yield the keys, at any depth, that the plain data `sent` has and `arrived` lacks."""
+    if isinstance(sent, list) and isinstance(arrived, list):
+        sent, arrived = dict(enumerate(sent)), dict(enumerate(arrived))
+    if isinstance(sent, dict) and isinstance(arrived, dict):
+        for key, value in sent.items():
+            yield from lost_fields(value, arrived[key]) if key in arrived else [key]
+
+
+def fill_dataclasses(value: Any) -> None:
+    """Copy into each dataclass in `value` the fields that only its class has.
+
+    The default of a field with `init=False` stays on the class, and msgspec encodes only what the instance has.
+    """
+    if type(value) in _SCALARS:
+        return
+    if isinstance(value, dict):
+        value = value.values()
+    elif isinstance(value, msgspec.Struct):
+        value = msgspec.structs.astuple(value)
+    elif is_model(type(value)):
+        value = vars(value).values()
+    elif hasattr(type(value), "__dataclass_fields__"):
+        fields = {field.name: getattr(value, field.name) for field in dataclasses.fields(value) if hasattr(value, field.name)}
+        if hasattr(value, "__dict__"):
+            vars(value).update({name: held for name, held in fields.items() if getattr(type(value), name, None) is held})
+        value = fields.values()
+    elif not isinstance(value, list | tuple | set | frozenset):
+        return
+    for part in value:
+        if type(part) not in _SCALARS:
+            fill_dataclasses(part)
+
+
+def encode_any(value: Any) -> bytes:
+    """As `encode`, also for dicts with keys that are no text: these are in the order of the encoded keys."""
+    return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=_NATIVE)))
+
+
+def encode_any_result(value: Any) -> bytes:
+    """As `encode` where that works, since replicas of all releases must give the same result. Else as `encode_any`, without bytearrays."""
+    try:
+        return encode(value)
+    except TypeError:
+        return _encode_as_is(_sorted(msgspec.to_builtins(value, builtin_types=(bytes, datetime))))
+
+
+def _sorted(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _sorted(value[key]) for key in sorted(value, key=_encode_as_is)}
+    return [*map(_sorted, value)] if isinstance(value, list | tuple) else value

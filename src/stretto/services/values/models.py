@@ -1,0 +1,219 @@
+"""Pydantic models as msgspec types, without a dependency on pydantic.
+
+A model is encoded as a map of its fields by name, like a dataclass, and is rebuilt as `pickle` would rebuild it. Aliases, serializers and
+validators take no part. A validator has run when the model was created; running it at each read could change a stored value or reject it,
+and one that reads the clock would make replicas diverge.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable
+from copy import deepcopy
+from datetime import date, datetime
+from enum import EnumType
+from functools import cache, partial
+from itertools import combinations
+from pathlib import PurePath
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
+
+import msgspec
+from msgspec import inspect
+
+UNSET_KEY = "_unset"
+"""The key that lists the fields missing from `model_fields_set`. No field of a model starts with an underscore."""
+
+EXTRA_KEY = "_extra"
+"""The key of `model_extra`."""
+
+_RUNTIME_TYPES: dict[str, Any] = {
+    "EmailStr": str,
+    "JsonValue": Any,
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
+    **dict.fromkeys(("PastDate", "FutureDate"), date),
+}
+"""The annotations of pydantic that have no instances, with the types of their values."""
+
+_TEXT_CLASSES = (PurePath, ipaddress.IPv4Address, ipaddress.IPv6Address, ipaddress.IPv4Network, ipaddress.IPv6Network)
+
+_encode_plain = msgspec.msgpack.Encoder().encode
+
+
+class ModelUnion(type):
+    """A union of models as one class. msgspec allows only one custom class in a union."""
+
+    members: tuple[Any, ...]
+
+    def __instancecheck__(cls, value: Any) -> bool:
+        return isinstance(value, cls.members)
+
+
+def is_model(kind: Any) -> bool:
+    """Whether `kind` is a subclass of pydantic's BaseModel, of version 2."""
+    return isinstance(kind, type) and hasattr(kind, "__pydantic_root_model__")
+
+
+def is_text_class(kind: Any) -> bool:
+    """Whether instances are encoded as the text that their constructor takes: URLs, secrets, paths and IP addresses."""
+    return isinstance(kind, type) and (issubclass(kind, _TEXT_CLASSES) or _pydantic_name(kind).endswith(("Url", "Dsn", "SecretStr")))
+
+
+def _pydantic_name(declared: Any) -> str:
+    return getattr(declared, "__name__", "") if getattr(declared, "__module__", "").startswith("pydantic") else ""
+
+
+def adapt(declared: Any, *, use_enum_values: bool = False) -> Any:
+    """Translate an annotation into one that msgspec understands. One that uses nothing of pydantic is returned as it is."""
+    origin, arguments = get_origin(declared), get_args(declared)
+    if use_enum_values and isinstance(declared, EnumType):
+        return Literal[tuple(declared._value2member_map_)]
+    if origin is None or origin is Literal:
+        return _RUNTIME_TYPES.get(_pydantic_name(declared), declared)
+    if origin is Annotated:
+        inner = adapt(arguments[0], use_enum_values=use_enum_values)
+        return declared if inner is arguments[0] else Annotated[(inner, *arguments[1:])]
+    adapted = tuple(adapt(argument, use_enum_values=use_enum_values) for argument in arguments)
+    if origin in (Union, UnionType):
+        origin, members = Union, tuple(member for member in adapted if member is not NoneType)
+        if len(members) > 1 and all(map(is_model, members)):
+            adapted = (_union_of(members), NoneType) if NoneType in adapted else (_union_of(members),)
+    return declared if adapted == arguments else origin[adapted]
+
+
+@cache
+def _union_of(members: tuple[Any, ...]) -> ModelUnion:
+    members = tuple(sorted(members, key=lambda member: member.__name__))  # `typing` caches unions regardless of their order
+    return ModelUnion(" | ".join(member.__name__ for member in members), (), {"members": members})
+
+
+def expand(info: inspect.Type) -> inspect.Type:
+    """Describe a custom type of this module as the dataclass, union or text that it is encoded like. The types of its parts stay custom.
+
+    Raises TypeError if it is a model that cannot be encoded.
+    """
+    kind: Any = info.cls if isinstance(info, inspect.CustomType) else None
+    if is_model(kind):
+        return _describe_model(kind)
+    if isinstance(kind, ModelUnion):
+        for one, other in combinations(kind.members, 2):
+            _check_distinct(one, other)
+        return inspect.UnionType(tuple(map(inspect.CustomType, kind.members)))
+    return inspect.StrType() if is_text_class(kind) else info
+
+
+def _check_distinct(one: Any, other: Any) -> None:
+    ours, theirs = ({field.name: field.type for field in _describe_model(model).fields} for model in (one, other))
+    if ours.keys() != theirs.keys():
+        return
+    for name, tag in ours.items():
+        other_tag = theirs[name]
+        if (
+            isinstance(tag, inspect.LiteralType)
+            and isinstance(other_tag, inspect.LiteralType)
+            and {*tag.values}.isdisjoint(other_tag.values)
+        ):
+            return
+    raise TypeError(f'{one.__name__} and {other.__name__} have the same fields; give each a tag, such as kind: Literal["{one.__name__}"]')
+
+
+@cache
+def _describe_model(model: Any) -> inspect.DataclassType:
+    info: Any = inspect.type_info(_struct_of(model))
+    return inspect.DataclassType(model, tuple(field for field in info.fields if field.name in model.model_fields))
+
+
+@cache
+def _struct_of(model: Any) -> type[msgspec.Struct]:
+    """The struct that has the encoding of a model."""
+    if model.__private_attributes__:
+        name = min(model.__private_attributes__)
+        raise TypeError(f"{model.__name__}.{name} is a private attribute, which would not be stored; make it a field or a property")
+    if model.model_rebuild(raise_errors=False) is False:
+        raise TypeError(f"{model.__name__} refers to an undefined type; define that before the service")
+    fields: list[Any] = []
+    for name, field in model.model_fields.items():
+        declared = adapt(field.annotation, use_enum_values=model.model_config.get("use_enum_values", False))
+        try:
+            inspect.type_info(declared)
+        except TypeError as error:
+            raise TypeError(f"{model.__name__}.{name}: {error}") from None
+        if field.is_required() or getattr(field, "default_factory_takes_validated_data", False):
+            fields.append((name, declared))
+        else:
+            fields.append((name, declared, msgspec.field(default_factory=field.default_factory or partial(deepcopy, field.default))))
+    return msgspec.defstruct(model.__name__, [*fields, (UNSET_KEY, tuple[str, ...], ()), (EXTRA_KEY, dict[str, Any], {})], kw_only=True)
+
+
+def enc_hook(value: Any) -> Any:
+    """The `enc_hook` of msgspec for the types of this module."""
+    kind: Any = type(value)
+    if is_model(kind):
+        attributes, fields_set = vars(value), value.__pydantic_fields_set__
+        try:
+            data = {name: attributes[name] for name in _field_names(kind)}
+        except KeyError as missing:
+            raise TypeError(f"{kind.__name__} lacks its field {missing}") from None
+        if unset := data.keys() - fields_set:
+            data[UNSET_KEY] = sorted(unset)
+        if value.__pydantic_extra__:
+            data[EXTRA_KEY] = value.__pydantic_extra__
+        return data
+    return value.get_secret_value() if _pydantic_name(kind) == "SecretStr" else dump_hook(value)
+
+
+def dump_hook(value: Any) -> Any:
+    """The `enc_hook` for a reader that does not know the type. It gives what `model_dump` gives, and masks secrets."""
+    if is_model(type(value)):
+        return value.model_dump()
+    if is_text_class(type(value)):
+        return str(value)
+    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+
+
+@cache
+def _field_names(model: Any) -> tuple[str, ...]:
+    return tuple(model.model_fields)
+
+
+def dec_hook(kind: Any, data: Any) -> Any:
+    """The `dec_hook` of msgspec for the types of this module."""
+    if is_model(kind):
+        return _build_model(kind, data)
+    if isinstance(kind, ModelUnion):
+        return _build_member(kind, data)
+    if is_text_class(kind) and isinstance(data, str):
+        return kind(data)
+    raise TypeError(f"Expected `{kind.__name__}`, got `{type(data).__name__}`")
+
+
+@cache
+def _struct_decoder(model: Any) -> Callable[[bytes], Any]:
+    return msgspec.msgpack.Decoder(_struct_of(model), dec_hook=dec_hook).decode
+
+
+def _build_model(kind: Any, data: Any) -> Any:
+    fields = msgspec.structs.asdict(_struct_decoder(kind)(_encode_plain(data)))
+    unset, extra = fields.pop(UNSET_KEY), fields.pop(EXTRA_KEY)
+    model = kind.__new__(kind)
+    model.__setstate__(
+        {
+            "__dict__": fields,
+            "__pydantic_fields_set__": (fields.keys() & data).difference(unset).union(extra),
+            "__pydantic_extra__": extra if kind.model_config.get("extra") == "allow" else None,
+            "__pydantic_private__": None,
+        }
+    )
+    return model
+
+
+def _build_member(union: ModelUnion, data: Any) -> Any:
+    """Build the member that fits the data, trying those with the most similar field names first."""
+    names = set(data) if isinstance(data, dict) else set()
+    reasons = []
+    for member in sorted(union.members, key=lambda member: len(names.symmetric_difference(_field_names(member)))):
+        try:
+            return _build_model(member, data)
+        except msgspec.ValidationError as error:
+            reasons.append(f"{member.__name__}: {error}")
+    raise TypeError("; ".join(reasons))

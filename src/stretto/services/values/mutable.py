@@ -1,0 +1,130 @@
+"""Stores a mutable value as canonical bytes, and checks that decoding them gives the value back."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from enum import Enum
+from functools import cached_property
+from typing import Any
+
+import msgspec
+from msgspec import Raw, inspect
+
+from stretto.services.deep_stack import on_own_stack
+from stretto.services.values.declared import ValueType, parts_of, type_name
+from stretto.services.values.encoding import encode_value
+from stretto.services.values.models import is_model
+
+
+class MutableType(ValueType):
+    """The declared type of values that a container keeps encoded. A `Raw` appears in a snapshot exactly as the value itself would."""
+
+    __slots__ = ("_has_strays",)
+
+    def __init__(self, declared: Any, where: str, role: str) -> None:
+        super().__init__(declared, where, role)
+        self._has_strays = _StrayFinder(inspect.type_info(self.declared)).find
+
+    def _check_immutable(self) -> None:
+        """Allow any type that can be replicated."""
+
+    def accept(self, value: Any) -> Any:
+        """Return the encoded value. Raises TypeError if it is not of the declared type, or if encoding would lose a part of it."""
+        return self.changed(value, None)
+
+    def changed(self, value: Any, stored: Raw | None) -> Raw | None:
+        """As `accept`, but return None if the encoding equals `stored`."""
+        try:
+            encoded = Raw(encode_value(value))
+            has_strays = self._has_strays(value)
+            if encoded == stored and not has_strays:
+                return None
+            decoded = self.decode(encoded)
+            if has_strays or decoded != value:
+                _check_same(value, decoded, "$")
+            encoded = Raw(encode_value(decoded))  # normalized: a field of type float may have held an int
+        except (TypeError, ValueError, OverflowError) as error:
+            raise TypeError(f"{self._where}: {self._role} cannot be stored as {type_name(self.declared)}: {error}") from None
+        return None if encoded == stored else encoded
+
+    def restored(self, value: Any) -> Raw:
+        """Encode a value that was decoded from a snapshot."""
+        try:
+            return Raw(encode_value(value))
+        except RecursionError:
+            return Raw(on_own_stack(encode_value, value))
+
+
+class _StrayFinder:
+    """Searches the values of one type for records with attributes besides their fields. Neither encoding nor `==` sees those."""
+
+    def __init__(self, info: inspect.Type) -> None:
+        self._records: dict[type, tuple[int, list[str]]] = {}
+        """By class: the number of fields in an instance's `__dict__`, and the fields that may hold further records."""
+        for part in parts_of(info):
+            if isinstance(part, inspect.DataclassType | inspect.StructType):
+                kind = getattr(part.cls, "__origin__", part.cls)
+                nested = {field.name for field in part.fields if _has_records(field.type)}.union(self._records.get(kind, (0, ()))[1])
+                self._records[kind] = len(part.fields) if isinstance(part, inspect.DataclassType) else 0, sorted(nested)
+
+    def find(self, value: Any) -> bool:
+        record = self._records.get(type(value))
+        if record is not None:
+            field_count, nested = record
+            if len(getattr(value, "__dict__", ())) > field_count:
+                return True
+            return bool(nested) and self.find([getattr(value, name, None) for name in nested])
+        if self._records and isinstance(value, dict | list | tuple):
+            return any(map(self.find, value.values() if isinstance(value, dict) else value))
+        return False
+
+
+def _has_records(info: inspect.Type) -> bool:
+    return any(isinstance(part, inspect.DataclassType | inspect.StructType) for part in parts_of(info))
+
+
+def _check_same(value: Any, decoded: Any, path: str) -> None:
+    """Raise ValueError that names the first part of `value` that decoding has not given back. Unlike `==`, this allows NaN."""
+    if isinstance(value, list | tuple) and isinstance(decoded, list | tuple):
+        _check_parts(dict(enumerate(value)), dict(enumerate(decoded)), lambda index: f"{path}[{index}]")
+    elif isinstance(value, dict) and isinstance(decoded, dict):
+        _check_parts(value, decoded, lambda key: f"{path}[{key!r}]")
+    elif type(value) is type(decoded) and (attributes := _attributes(value)) is not None:
+        _check_parts(attributes, _attributes(decoded) or {}, lambda name: f"{path}.{name}")
+    elif _plain(value) != _plain(decoded) and (value == value or decoded == decoded):
+        if type(value) is not type(decoded):
+            raise ValueError(f"`{path}` is of type {type(value).__name__}, and would be read back as {type(decoded).__name__}; convert it")
+        raise ValueError(f"`{path}` would be read back with another value; store times in UTC, and change no field in __post_init__")
+
+
+def _check_parts(parts: dict[Any, Any], decoded: dict[Any, Any], path_of: Callable[[Any], str]) -> None:
+    for key, part in parts.items():
+        if key not in decoded:
+            raise ValueError(f"`{path_of(key)}` would be lost; declare it in the type")
+        _check_same(part, decoded[key], path_of(key))
+    for key in decoded:
+        if key not in parts:
+            raise ValueError(f"`{path_of(key)}` is missing, and decoding would add it; assign it")
+
+
+def _plain(value: Any) -> Any:
+    return value.value if isinstance(value, Enum) else value
+
+
+def _attributes(value: Any) -> dict[str, Any] | None:
+    """The attributes of a record, without cached properties; None if the value is no record."""
+    kind: Any = type(value)
+    if isinstance(value, msgspec.Struct):
+        names = list(value.__struct_fields__)
+    elif is_model(kind):
+        names = ["model_extra"]
+    elif hasattr(kind, "__attrs_attrs__"):
+        names = [field.name for field in kind.__attrs_attrs__]
+    elif dataclasses.is_dataclass(kind):
+        names = [field.name for field in dataclasses.fields(kind)]
+    else:
+        return None
+    attributes = {name: getattr(value, name) for name in names if hasattr(value, name)} | getattr(value, "__dict__", {})
+    attributes.pop("__orig_class__", None)  # set by `Box[int](...)`
+    return {name: held for name, held in attributes.items() if not isinstance(getattr(kind, name, None), cached_property)}
