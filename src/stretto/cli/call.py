@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from ast import literal_eval
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from decimal import Decimal, InvalidOperation
 from pathlib import Path
@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
-from msgspec import inspect
 
 from stretto.cli.options import TakingDashes, config_option, json_option
 from stretto.cli.output import echo
 from stretto.core.errors import ConfigurationError
+from stretto.services.values.json import from_literal, to_json, unknown_fields
 
 if TYPE_CHECKING:
     from stretto.services.signatures import Method
@@ -57,21 +57,9 @@ def command(config_file: Path, method: str, arguments: tuple[str, ...], as_json:
     with connect(config) as cluster:
         result = cluster.call(getattr(service, method), *values)
     if as_json:
-        echo(_as_json(result))
+        echo(to_json({"result": result}))
     elif result is not None:
         echo(repr(result))
-
-
-def _as_json(result: Any) -> str:
-    """A result for programs. A float that is not finite is Infinity or NaN, as Python and jq read it; msgspec would write null."""
-    return json.dumps({"result": _with_text_keys(msgspec.to_builtins(result))}, ensure_ascii=False, separators=(",", ":"))
-
-
-def _with_text_keys(value: Any) -> Any:
-    """Plain data in which each key that is no text is written as JSON."""
-    if isinstance(value, dict):
-        return {key if isinstance(key, str) else json.dumps(key): _with_text_keys(item) for key, item in value.items()}
-    return [*map(_with_text_keys, value)] if isinstance(value, list | tuple) else value
 
 
 def _values(method: Method, texts: Sequence[str]) -> list[Any]:
@@ -91,46 +79,16 @@ def _value(name: str, kind: Any, text: str) -> Any:
     reason = ""
     for meaning in _meanings(text):
         try:
-            value = msgspec.convert(meaning, kind, builtin_types=(bytes, bytearray, memoryview))
+            value = from_literal(meaning, kind)
         except (msgspec.ValidationError, UnicodeEncodeError) as error:
             reason = reason or str(error)
         else:
-            if unknown := _unknown_fields(meaning, inspect.type_info(kind)):
+            if unknown := unknown_fields(meaning, kind):
                 raise click.UsageError(f"{name}: there is no field {unknown[0]!r}")
             with suppress(InvalidOperation):  # the text has quotes
                 return Decimal(text) if isinstance(value, Decimal) else value  # a literal is rounded to a float
             return value
     raise click.UsageError(f"{name}: {text!r} does not fit: {reason}")
-
-
-def _unknown_fields(given: Any, kind: inspect.Type) -> list[Any]:
-    """The names, or else positions, of the fields in `given` that are dropped when it gets this type."""
-    unknown: list[Any] = []
-    parts: Iterable[tuple[Any, inspect.Type]] = ()
-    match kind, given:
-        case inspect.Metadata(), _:
-            parts = [(given, kind.type)]
-        case inspect.UnionType(), _:
-            parts = [(given, each) for each in kind.types]
-        case inspect.StructType(array_like=False, tag_field=str(name)), dict() if given.get(name, kind.tag) != kind.tag:
-            pass  # it is another struct of a union
-        case inspect.StructType(array_like=True), list() | tuple() if kind.tag is None or given[0] == kind.tag:
-            items = given[kind.tag is not None :]
-            unknown = list(range(len(kind.fields) + 1, len(items) + 1))
-            parts = zip(items, (field.type for field in kind.fields), strict=False)
-        case inspect.StructType(array_like=False) | inspect.DataclassType() | inspect.TypedDictType(), dict():
-            fields = {field.encode_name: field.type for field in kind.fields}
-            unknown = [key for key in given if key not in fields and key != getattr(kind, "tag_field", None)]
-            parts = [(item, fields[key]) for key, item in given.items() if key in fields]
-        case inspect.DictType(), dict():
-            parts = [(item, kind.value_type) for item in given.values()]
-        case inspect.CollectionType(), list() | tuple():
-            parts = [(item, kind.item_type) for item in given]
-        case inspect.TupleType(), list() | tuple():
-            parts = zip(given, kind.item_types, strict=False)
-        case inspect.NamedTupleType(), list() | tuple():
-            parts = zip(given, (field.type for field in kind.fields), strict=False)
-    return unknown + [field for part in parts for field in _unknown_fields(*part)]
 
 
 def _meanings(text: str) -> Iterator[Any]:

@@ -181,9 +181,7 @@ def _encodable(unknown: inspect.Type) -> str:
         return f"is a container, and only an attribute of a service can be one; {instead}"
     if kind is None or kind is object:
         return "does not define how it is encoded; name the types that it stands for or contains, as in int | str or list[int]"
-    return (
-        f"does not define how it is encoded; replace {kind.__name__} by a list, a dict, a dataclass, a pydantic model or a struct"
-    )
+    return f"does not define how it is encoded; replace {kind.__name__} by a list, a dict, a dataclass, a pydantic model or a struct"
 
 
 def has_other_keys(declared: Any) -> bool:
