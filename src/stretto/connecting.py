@@ -1,6 +1,6 @@
 """`connect` and `connect_async`: choose the kind of connection for their argument.
 
-Each kind is imported only when it is chosen, since a native connection needs Linux.
+A native connection needs Linux, so it is imported only when it is chosen.
 """
 
 from __future__ import annotations
@@ -12,29 +12,47 @@ from stretto import catalog
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.calls import ServiceLoader
 from stretto.client.cluster import Cluster
-from stretto.core.config import ClusterConfig, load_config
+from stretto.client.embedded.cluster import EmbeddedCluster
+from stretto.client.embedded.connections import AsyncEmbeddedConnection, EmbeddedConnection
+from stretto.core.config import ClusterConfig, load_config, timeout_in_ns
 from stretto.core.errors import ConfigurationError
 from stretto.core.protocol import ProtocolDefinition
 from stretto.services.service import Service
 
+Target = ClusterConfig | str | Path | type[Service] | EmbeddedCluster
 
-def connect(config: ClusterConfig | str | Path, *, request_timeout_ms: float | None = None) -> Cluster:
+
+def connect(config: Target, *, request_timeout_ms: float | None = None) -> Cluster:
     """Open a cluster for plain code: `with stretto.connect("cluster.toml") as cluster: ...`.
 
     `config`: the configuration of the cluster, or the file that holds it; `request_timeout_ms`: how long this client's calls wait for an
     answer, by default as the configuration says. Nothing is sent before the first call, so this succeeds even if the replicas are down.
     Raises ConfigurationError if the configuration is wrong or this machine has no route to the replicas.
+
+    For tests, `config` may be a service class, which starts an empty cluster in this process, or a `stretto.testing.EmbeddedCluster`.
     """
+    if isinstance(config, type | Service | EmbeddedCluster):
+        embedded = _embedded(config, request_timeout_ms)
+        return Cluster.over(EmbeddedConnection(embedded.replica), lambda: embedded.service_class)
     return Cluster(*_native_arguments(config), request_timeout_ms)
 
 
-def connect_async(config: ClusterConfig | str | Path, *, request_timeout_ms: float | None = None) -> AsyncCluster:
+def connect_async(config: Target, *, request_timeout_ms: float | None = None) -> AsyncCluster:
     """Open a cluster for asyncio: `async with stretto.connect_async("cluster.toml") as cluster: ...`.
 
     Parameters and errors are those of `connect`. Host names are resolved at once, which may block; IPv4 addresses do not block.
     No event loop has to run yet, so a module may call this when it is imported.
     """
+    if isinstance(config, type | Service | EmbeddedCluster):
+        embedded = _embedded(config, request_timeout_ms)
+        return AsyncCluster.over(partial(AsyncEmbeddedConnection, embedded.replica), lambda: embedded.service_class)
     return AsyncCluster(*_native_arguments(config), request_timeout_ms)
+
+
+def _embedded(target: type[Service] | EmbeddedCluster, request_timeout_ms: float | None) -> EmbeddedCluster:
+    if request_timeout_ms is not None:
+        timeout_in_ns(request_timeout_ms)  # has no effect here, but a test should reject what production rejects
+    return target if isinstance(target, EmbeddedCluster) else EmbeddedCluster(target)
 
 
 def _native_arguments(config: ClusterConfig | str | Path) -> tuple[ProtocolDefinition, ClusterConfig, ServiceLoader]:

@@ -343,7 +343,7 @@ def test_an_event_is_not_skipped_if_the_system_refuses_the_thread_that_decodes_i
 
     config = config_of("unreplicated", 1)
     processes(config)
-    monkeypatch.setattr("stretto.client.event_client._value", refuse)
+    monkeypatch.setattr("stretto.client.event_client.decode_value", refuse)
     with stretto.connect(config) as cluster, cluster.subscribe() as events:
         cluster.call(Shop.remark, "deep")
         with pytest.raises(EventsMissed, match="new thread"):

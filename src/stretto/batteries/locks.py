@@ -27,7 +27,7 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
-from time import CLOCK_BOOTTIME, clock_gettime
+from time import clock_gettime
 from typing import TypeVar
 
 import msgspec
@@ -48,6 +48,7 @@ from stretto.batteries.waiting import AsyncWait, Wait
 from stretto.batteries.watches import changes_of
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
+from stretto.client.timeouts import BOOT_CLOCK
 from stretto.core.errors import ApplicationError, ClusterReset, StrettoError
 from stretto.core.leases import reliable_s
 from stretto.services.containers import Cell, SortedMap
@@ -188,7 +189,7 @@ def _lasts_ms(leases: Sequence[Lease], now_ns: int) -> int:
 
 def _now() -> float:
     """Seconds by a clock that goes on while this machine sleeps, as leases do."""
-    return clock_gettime(CLOCK_BOOTTIME)
+    return clock_gettime(BOOT_CLOCK)
 
 
 class HeldLock:

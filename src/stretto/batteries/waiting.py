@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from math import inf
-from time import CLOCK_BOOTTIME, clock_gettime, monotonic_ns, time
+from time import clock_gettime, monotonic_ns, time
 from typing import Generic, TypeVar
 
 from stretto.client.async_cluster import AsyncCluster
 from stretto.client.cluster import Cluster
 from stretto.client.subscription import BEHIND, FIRST, AsyncSubscription, Event, Interest, Subscription
-from stretto.client.timeouts import at_most
+from stretto.client.timeouts import BOOT_CLOCK, at_most
 from stretto.core.errors import ClusterReset, ClusterUnavailable, EventsMissed, OutcomeUnknown
 
 T = TypeVar("T")
@@ -37,7 +37,7 @@ class Expiry:
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
-        self._boot, self._wall = clock_gettime(CLOCK_BOOTTIME), time()
+        self._boot, self._wall = clock_gettime(BOOT_CLOCK), time()
 
     @property
     def has_come(self) -> bool:
@@ -46,7 +46,7 @@ class Expiry:
 
     def passed_s(self) -> float:
         """The seconds since its creation, by the clock that has counted more."""
-        return max(clock_gettime(CLOCK_BOOTTIME) - self._boot, time() - self._wall)
+        return max(clock_gettime(BOOT_CLOCK) - self._boot, time() - self._wall)
 
     def wait_s(self) -> float:
         """The seconds until the next look at the clocks; 0 if the time has come."""
@@ -80,7 +80,7 @@ class _Wait(Generic[S]):
         self, topic: str, queue: str | None = None, timeout: float | None = None, ignored: tuple[object, ...] = (), yields: bool = False
     ) -> None:
         self._interest = Interest(topic, queue, monotonic_ns())
-        self._deadline = clock_gettime(CLOCK_BOOTTIME) + (inf if timeout is None else timeout)
+        self._deadline = clock_gettime(BOOT_CLOCK) + (inf if timeout is None else timeout)
         self._ignored = ignored
         self._wakeups: S | None = None
         self._sleeps = yields  # before the next attempt
@@ -92,7 +92,7 @@ class _Wait(Generic[S]):
     @property
     def is_over(self) -> bool:
         """Whether the timeout has passed."""
-        return not clock_gettime(CLOCK_BOOTTIME) < self._deadline
+        return not clock_gettime(BOOT_CLOCK) < self._deadline
 
     @property
     def _needs_probe(self) -> bool:
@@ -101,7 +101,7 @@ class _Wait(Generic[S]):
 
     def _next_attempt(self) -> Expiry:
         seconds = self._due.seconds if self._is_first else _FALLBACK_S
-        return Expiry(min(seconds - self._due.passed_s(), self._deadline - clock_gettime(CLOCK_BOOTTIME)))
+        return Expiry(min(seconds - self._due.passed_s(), self._deadline - clock_gettime(BOOT_CLOCK)))
 
     def _on_wakeup(self, event: Event) -> None:
         if event is FIRST or event is BEHIND:

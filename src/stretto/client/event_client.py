@@ -6,13 +6,12 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from stretto.client.streams import Batch, Cursor, Streams
-from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, Event, Interest
+from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, Event, Interest, decode_value
 from stretto.core.config import ClusterConfig
 from stretto.core.config_http import host_and_port
 from stretto.core.errors import ClusterReset, ConfigurationError, EventsMissed, StrettoError
@@ -24,23 +23,12 @@ from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.resolver import Names
 from stretto.runtime.net.sockets import open_client_sockets
-from stretto.services.deep_stack import on_own_stack
 
 _LINGER_S = 2.0
 """How long a connection keeps these sockets after its last subscription has ended, in seconds."""
 
 _RETRANSMISSIONS = 20
 """The least time that a subscription waits for each replica, as a multiple of `client_retransmit_ms`: two of its intervals of asking."""
-
-_decode = msgspec.msgpack.Decoder().decode
-
-
-def _value(encoded: bytes) -> Any:
-    """Decode an event's value. An operation may nest it deeper than this thread's stack allows."""
-    try:
-        return _decode(encoded)
-    except RecursionError:
-        return on_own_stack(_decode, encoded)
 
 
 class Source(NamedTuple):
@@ -185,7 +173,7 @@ class EventFeed:
             for number, topic, value in several:
                 try:
                     if seen is None or (position, number) > (seen.position, seen.number):
-                        events.append(Event(topic, _value(value), position, number, life))
+                        events.append(Event(topic, decode_value(value), position, number, life))
                 except Exception as error:  # also if the system refuses memory or a thread
                     if events:
                         self._take(events)

@@ -9,14 +9,19 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
+import msgspec
+
 from stretto.client.waiter import Changes, Look
 from stretto.core.errors import StrettoError
+from stretto.services.deep_stack import on_own_stack
 
 _MOST_WAITING = 10_000
 """The number of events that may be queued for the program before the subscription stops fetching."""
 
 _LAST_POSITION = (1 << 62) - 1
 """The greatest log position that a message can carry."""
+
+_decode = msgspec.msgpack.Decoder().decode
 
 
 class Event(NamedTuple):
@@ -28,6 +33,14 @@ class Event(NamedTuple):
     position: int
     number: int
     life: bytes
+
+
+def decode_value(encoded: bytes) -> Any:
+    """Decode an event's value. An operation may nest it deeper than this thread's stack allows."""
+    try:
+        return _decode(encoded)
+    except RecursionError:
+        return on_own_stack(_decode, encoded)
 
 
 def check_subscription(topics: Sequence[str], after: Event | int | None) -> None:

@@ -1,10 +1,14 @@
-"""A time limit for waits that may be part of a cancelled task's clean-up."""
+"""The clock of leases, and a time limit for waits that may be part of a cancelled task's clean-up."""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+
+BOOT_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+"""The clock that also counts while the machine sleeps. Only Linux has that name; elsewhere the monotonic clock stands in."""
 
 
 @asynccontextmanager

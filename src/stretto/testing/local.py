@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import warnings
 from functools import partial
-from math import isfinite
 from random import Random, getstate, setstate
 from typing import Any
 
+from stretto.client.embedded.cluster import clock_step_ns
 from stretto.core.errors import OperationFailed
 from stretto.services.determinism import DeterminismCheck
 from stretto.services.service import Service, ServiceCodec, newest
@@ -44,11 +44,7 @@ class Local:
 
         Raises ValueError if the time is negative, infinite or not a number, TypeError if it is no number at all.
         """
-        if not isinstance(seconds, int | float):
-            raise TypeError(f"advance takes seconds as a number, not {seconds!r}")
-        if not isfinite(seconds) or seconds < 0:
-            raise ValueError(f"the clock moves only forward, by a finite time: not by {seconds} seconds")
-        self._now_ns += round(seconds * 1_000_000_000)
+        self._now_ns += clock_step_ns(seconds)
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
         operation = self._codec.encode(name, args, kwargs)

@@ -1,0 +1,132 @@
+"""The state and the clock of an embedded cluster."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from math import isfinite
+from random import Random
+from threading import RLock
+
+from stretto.client.embedded.broker import Broker
+from stretto.core.config import Limits
+from stretto.core.errors import ClusterClosed, RequestTooLarge
+from stretto.core.results import too_large
+from stretto.replication.messages import LateReply
+from stretto.services.determinism import DeterminismCheck
+from stretto.services.service import Service, newest
+
+logger = logging.getLogger("stretto.client")
+
+
+class EmbeddedCluster:
+    """A cluster in this process. `stretto.connect(Shop)` makes one; make it yourself to share it between clients, or to move its clock.
+
+        embedded = EmbeddedCluster(Shop)
+        worker, web = stretto.connect(embedded), stretto.connect_async(embedded)
+        embedded.advance(60)
+
+    `seed`: of `self.random` in operations. `limits`: its `max_request_bytes` and `max_result_bytes` apply.
+
+    Each call is also executed, undone and executed again on a second instance of the service. If the effects differ, the call takes effect
+    and raises AssertionError, which handlers of StrettoError do not hide. So side effects outside the service, such as calls of a mock,
+    happen three times. `check_determinism=False` turns that off.
+    """
+
+    def __init__(
+        self, service_class: type[Service], *, seed: int = 0, check_determinism: bool = True, limits: Limits | None = None
+    ) -> None:
+        self.service_class = service_class
+        self.replica = EmbeddedReplica(service_class, seed, check_determinism, limits or Limits())
+
+    def advance(self, seconds: float) -> None:
+        """Move the cluster's clock, which also follows real time, forward by `seconds`, as if all clients had been paused for so long.
+
+        Shorter leases end, even those of a running `hold` or `take`. Delayed jobs become due, and waiting callers try again.
+        Raises ValueError unless the time is finite and not negative.
+        """
+        self.replica.advance(clock_step_ns(seconds))
+
+
+def clock_step_ns(seconds: float) -> int:
+    """Convert the argument of an `advance` to nanoseconds. Raises TypeError or ValueError if a clock cannot move by it."""
+    if not isinstance(seconds, int | float):
+        raise TypeError(f"advance takes seconds as a number, not {seconds!r}")
+    if not isfinite(seconds) or seconds < 0:
+        raise ValueError(f"the clock moves only forward, by a finite time: not by {seconds} seconds")
+    return round(seconds * 1_000_000_000)
+
+
+class EmbeddedReplica:
+    """Executes operations one at a time, in their callers' threads. `lock` also guards `broker`."""
+
+    def __init__(self, service_class: type[Service], seed: int, check_determinism: bool, limits: Limits) -> None:
+        self.pid = os.getpid()
+        self.cluster_id = os.urandom(16)
+        self.lock = RLock()
+        self.broker = Broker(self.cluster_id)
+        self._machine = newest(service_class)
+        self._machine.on_mistake = _log_exception
+        self._determinism = DeterminismCheck(self._machine.service) if check_determinism else None
+        self._limits = limits
+        self._random = Random(seed)
+        self._now_ns = 0  # of the last operation; it never decreases
+        self._offset_ns = 0  # from the wall clock
+        self._is_executing = False
+
+    def check_process(self) -> None:
+        """Raise ClusterClosed in a forked child, whose calls would change only its own copy of the state."""
+        if os.getpid() != self.pid:
+            raise ClusterClosed("an embedded cluster belongs to the process that made it; use threads, or run `stretto cluster up`")
+
+    def advance(self, step_ns: int) -> None:
+        """See `EmbeddedCluster.advance`."""
+        self.check_process()
+        with self.lock:
+            self._offset_ns += step_ns
+            self._now_ns += step_ns
+            self.broker.wake_waiters()
+
+    def execute(self, operation: bytes) -> bytes:
+        """Execute an operation, publish its events, and return its result. Raises AssertionError if it is not deterministic."""
+        with self._executing(operation):
+            now_ns = self._now_ns = max(self._now_ns + 1, time.time_ns() + self._offset_ns)
+            entropy = self._random.getrandbits(32)
+            self._machine.events.clear()
+            result, undo = self._machine.execute(operation, now_ns, entropy)
+            if len(result) > self._limits.max_result_bytes:
+                self._machine.undo(undo)
+                return too_large(len(result), self._limits.max_result_bytes)
+            self.broker.publish(self._machine.events)
+            if self._determinism is not None and (difference := self._determinism.check(operation, now_ns, entropy, result)):
+                raise AssertionError(f"{difference}. If a mock causes this, connect to EmbeddedCluster(..., check_determinism=False)")
+            return result
+
+    def read(self, operation: bytes) -> LateReply:
+        """Answer a query as an observer without any lag would."""
+        with self._executing(operation):
+            result = self._machine.query(operation)
+            if result is not None and len(result) > self._limits.max_result_bytes:
+                result = too_large(len(result), self._limits.max_result_bytes)
+            return LateReply(0, self.broker.position, 0, result, self.cluster_id)
+
+    @contextmanager
+    def _executing(self, operation: bytes) -> Iterator[None]:
+        if len(operation) > self._limits.max_request_bytes:
+            raise RequestTooLarge(f"an operation of {len(operation)} bytes; max_request_bytes is {self._limits.max_request_bytes}")
+        with self.lock:
+            if self._is_executing:
+                raise ClusterClosed("cannot call an embedded cluster from within one of its operations; call the method on `self`")
+            try:
+                self._is_executing = True
+                yield
+            finally:
+                self._is_executing = False
+
+
+def _log_exception(error: BaseException, place: str) -> None:
+    """Log the traceback, which the caller's OperationFailed lacks."""
+    logger.error("the service raised %s at %s", type(error).__name__, place, exc_info=error)
