@@ -1,4 +1,4 @@
-"""Questions to the runtime of a replica, not to its node: for its metrics, and to skip a request. They come over a stream of their own.
+"""Questions to the runtime of a replica, not to its node: for its metrics or configuration, and to skip a request. Each has a stream.
 
     offset  bytes  field                            a sealed question
     0       2      magic, "Sm"                      magic, "Ss"
@@ -7,7 +7,8 @@
     4       8      the cluster                      4: the cluster of the key, 8: random
     12/16   -      the body                         2: length of what follows, 4: who asks; then the body, sealed
 
-The body is empty, or has the session and number of a request that an operator gives up. The answer is JSON, sealed for the asker if the
+The body is empty for the metrics, "config" for the configuration, or has the session and number of a request that an operator gives up.
+A request for the configuration may name any cluster, since its sender knows no digest yet. The answer is JSON, sealed for the asker if the
 question was. Replaying a question does no harm: an eavesdropper cannot read the answer, and a request is skipped once.
 """
 
@@ -21,12 +22,16 @@ from typing import NamedTuple
 
 import msgspec
 
-from stretto.core.framing import Refused
+from stretto.core.framing import CLUSTER_BYTES, Refused
 from stretto.core.roles import Role
 from stretto.security.keys import Keys, derive
 from stretto.security.layout import QUESTION, START_BYTES, start_of
 from stretto.security.once import open_once, seal_once
 
+ANY_CLUSTER = bytes(CLUSTER_BYTES)
+"""The digest in a request for the configuration."""
+
+_CONFIG = b"config"
 _REQUEST = struct.Struct(">QQ")
 _OPEN_MAGIC = b"Sm"
 _LAYOUT_VERSION = 2
@@ -38,6 +43,7 @@ class Question(NamedTuple):
 
     skipped: tuple[int, int] | None
     seal: Callable[[bytes], bytes]
+    wants_config: bool
 
 
 class Questions:
@@ -47,16 +53,27 @@ class Questions:
     """
 
     def __init__(self, cluster: bytes) -> None:
-        self.prefix = _OPEN_MAGIC + bytes((_LAYOUT_VERSION, 0)) + cluster
-        self.most_bytes = len(self.prefix) + _REQUEST.size
+        self.prefix = _OPEN_MAGIC + bytes((_LAYOUT_VERSION, 0))
+        self._header = self.prefix + cluster
+        self.most_bytes = len(self._header) + _REQUEST.size
 
     def ask(self, skipped: tuple[int, int] | None) -> tuple[bytes, Callable[[bytes], bytes]]:
         """Return a question, and the function that opens its answer."""
-        return self.prefix + _body(skipped), bytes
+        return self._frame(b"" if skipped is None else _REQUEST.pack(*skipped))
+
+    def ask_for_config(self) -> tuple[bytes, Callable[[bytes], bytes]]:
+        """Return a request for the configuration, and the function that opens its reply."""
+        return self._frame(_CONFIG)
+
+    def _frame(self, body: bytes) -> tuple[bytes, Callable[[bytes], bytes]]:
+        return self._header + body, bytes
 
     def read(self, frame: bytes) -> Question:
         """The question in a frame that begins with `prefix`. Raises Refused if it is none."""
-        return Question(_skipped_in(frame[len(self.prefix) :]), bytes)
+        body = frame[len(self._header) :]
+        if body != _CONFIG and not frame.startswith(self._header):
+            raise Refused("question for another cluster")
+        return Question(_skipped_in(body), bytes, body == _CONFIG)
 
 
 class _Asker(msgspec.Struct, frozen=True, array_like=True):
@@ -79,14 +96,14 @@ class SealedQuestions(Questions):
         self.most_bytes = START_BYTES + _LENGTH.size + _MOST_ASKER_BYTES + _REQUEST.size + 16
         self._keys = keys
 
-    def ask(self, skipped: tuple[int, int] | None) -> tuple[bytes, Callable[[bytes], bytes]]:
+    def _frame(self, body: bytes) -> tuple[bytes, Callable[[bytes], bytes]]:
         keys = self._keys
         asker = _Asker(keys.generation, keys.role, keys.name, os.urandom(_NONCE_BYTES))
         secret = keys.client_secret(asker.generation, asker.role, asker.name)
         assert secret is not None
         who = msgspec.msgpack.encode(asker)
         start = self.prefix + os.urandom(START_BYTES - len(self.prefix)) + _LENGTH.pack(len(who)) + who
-        sealed = seal_once(derive(secret, "question", asker.nonce), _body(skipped), start)
+        sealed = seal_once(derive(secret, "question", asker.nonce), body, start)
         return start + sealed, partial(_open_answer, derive(secret, "answer", asker.nonce))
 
     def read(self, frame: bytes) -> Question:
@@ -100,10 +117,11 @@ class SealedQuestions(Questions):
         secret = keys.client_secret(asker.generation, asker.role, asker.name)
         if secret is None or keys.is_revoked(asker.name):
             raise Refused("question with a key that is not known")
-        skipped = _skipped_in(open_once(derive(secret, "question", asker.nonce), frame[end:], frame[:end]))
+        body = open_once(derive(secret, "question", asker.nonce), frame[end:], frame[:end])
+        skipped = _skipped_in(body)
         if skipped is not None and asker.role is not Role.ADMIN:
             raise Refused("wish of a client that is no admin")
-        return Question(skipped, partial(_seal_answer, derive(secret, "answer", asker.nonce)))
+        return Question(skipped, partial(_seal_answer, derive(secret, "answer", asker.nonce)), body == _CONFIG)
 
 
 def _seal_answer(secret: bytes, answer: bytes) -> bytes:
@@ -119,10 +137,6 @@ def _open_answer(secret: bytes, sealed: bytes) -> bytes:
 def questions_of(cluster: bytes, keys: Keys | None) -> Questions:
     """The questions of a cluster with this digest, and these keys."""
     return Questions(cluster) if keys is None else SealedQuestions(keys)
-
-
-def _body(skipped: tuple[int, int] | None) -> bytes:
-    return b"" if skipped is None else _REQUEST.pack(*skipped)
 
 
 def _skipped_in(body: bytes) -> tuple[int, int] | None:

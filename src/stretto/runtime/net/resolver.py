@@ -46,14 +46,14 @@ class Names:
     def _take(self, members: Sequence[Member]) -> None:
         self._addresses |= {member.host: member.host for member in members if is_ipv4(member.host)}
         self._names = {member.host for member in members if not is_ipv4(member.host)}
-        self._members = members
+        self.members = members
 
     def known(self) -> dict[Address, int]:
         """The endpoints of the members that have been found, by their addresses."""
         found = self._addresses
         return {
             address: endpoint_to_int((found[member.host], member.port))
-            for address, member in enumerate(self._members)
+            for address, member in enumerate(self.members)
             if member.host in found
         }
 
@@ -61,7 +61,7 @@ class Names:
         """Why members have not been found by the last lookup, by their addresses. An earlier answer still counts."""
         slow = "has no IPv4 address yet: its lookup takes long"
         found = {name: f"{name!r} {slow}" for name in self._names - self._addresses.keys()} | self._problems
-        return {address: found[member.host] for address, member in enumerate(self._members) if member.host in found}
+        return {address: found[member.host] for address, member in enumerate(self.members) if member.host in found}
 
     def look_up(self) -> None:
         """Begin to look up all names again, except those of which a lookup still runs. Does not wait."""
@@ -74,7 +74,7 @@ class Names:
 
     def wait(self, needed: Collection[Address]) -> None:
         """Wait for running lookups for `PATIENCE_S`, and beyond that only while none of the `needed` members is known."""
-        names = {self._members[address].host for address in needed}
+        names = {self.members[address].host for address in needed}
         with self._ended:
             self._ended.wait_for(lambda: not self._running, PATIENCE_S)
             self._ended.wait_for(lambda: names & self._addresses.keys() or not names & self._running)
@@ -102,7 +102,7 @@ class Names:
             config = load_config(file)
         except ConfigurationError:  # the file may be half written
             return
-        is_edited = config.digest() == self._digest and config.members != self._members
+        is_edited = config.digest() == self._digest and config.members != self.members
         reason = self._objection(config) if is_edited else ""
         refusals = [f"{file}: {reason}; the former addresses still count, until this process is restarted"] if reason else []
         with self._ended:
@@ -120,9 +120,9 @@ class Names:
         majority that stays in touch.
         """
         for address, member in enumerate(config.members):
-            if member != self._members[address] and member in self._members:
-                return f"{config.name_of(address)} has the address of {config.name_of(self._members.index(member))}, and order matters"
-        own, former = config.members[self._own], self._members[self._own]
+            if member != self.members[address] and member in self.members:
+                return f"{config.name_of(address)} has the address of {config.name_of(self.members.index(member))}, and order matters"
+        own, former = config.members[self._own], self.members[self._own]
         try:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
                 if own != former:
