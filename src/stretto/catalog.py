@@ -38,6 +38,18 @@ _MODELS = {
 }
 """What makes a model, by its name and the format of the histories. The stores of texts need not be ours, and differ from it."""
 _SERVICES = ("stretto.apps.kv:KeyValueStore", "stretto.core.state_machine:NullMachine")
+BUILT_IN_SERVICES = (
+    *_SERVICES,
+    "stretto.redis.store:RedisStore",
+    "stretto.transactions:TransactionalStore",
+    *(f"stretto.batteries:{name}" for name in ("Counters", "Locks", "Queues", "RateLimits", "Records")),
+    "stretto.batteries.counters:Counters",
+    "stretto.batteries.locks:Locks",
+    "stretto.batteries.queues:Queues",
+    "stretto.batteries.rates:RateLimits",
+    "stretto.batteries.records:Records",
+)
+"""The only services that a client imports because a reply from the network names them."""
 _STATE_MACHINE_METHODS = ("execute", "undo", "snapshot", "restore")
 
 

@@ -7,41 +7,81 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from stretto.cli.output import echo
+from stretto.core.cluster_url import ClusterUrl, ConfigSource
 from stretto.core.errors import ClusterUnavailable, ConfigurationError
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
+    from stretto.client.cluster import Cluster
     from stretto.core.config import ClusterConfig
     from stretto.replication.clients.admin import Question, Reply
 
 
-def load_present(config_file: Path, *, must_answer: bool = True) -> ClusterConfig:
-    """The configuration in a file, with the members that the cluster has now: the file may name earlier ones.
+def load_present(source: ConfigSource, *, must_answer: bool = True) -> ClusterConfig:
+    """The configuration of a file or URL, with the members that the cluster has now: the file may name earlier ones.
 
     If none of them answers, raises ClusterUnavailable, or returns what the file says. Raises ConfigurationError.
     """
-    from stretto.core.config import load_config
     from stretto.runtime.admin.discovery import present_members
+    from stretto.runtime.admin.seeds import load_source
     from stretto.runtime.admin.status import ask_members
 
-    config = load_config(config_file)
+    config = load_source(source)
     try:
         present, _ = present_members(config)
     except ClusterUnavailable:
         if not must_answer:
             return config
-        reason = f"no member that {config_file} names answers: start them, or use a newer file, if the members have changed since"
+        reason = f"no member that {source} names answers: start them, or use a newer file, if the members have changed since"
+        if isinstance(source, ClusterUrl):
+            reason = f"a seed of {source} replied, but no member does at its configured address; clients must reach those addresses"
         problem = ask_members(config)[0].get("problem")
         raise ClusterUnavailable(f"{reason} ({problem})" if problem else "the members did not answer in time; try again") from None
     if present.epoch != config.epoch:
-        echo(f"the members have changed since {config_file} was written; let it have them: stretto member list --write", err=True)
+        if not isinstance(source, ClusterUrl):
+            echo(f"the members have changed since {source} was written; let it have them: stretto member list --write", err=True)
     elif must_answer:
-        refuse_other_members(config_file, config)
+        refuse_other_members(source, config)
     return present
 
 
-def refuse_other_members(config_file: Path, config: ClusterConfig) -> None:
+def await_config(source: ConfigSource) -> ClusterConfig:
+    """The configuration for a server, which may start before the cluster: waits until a seed replies. Raises ConfigurationError."""
+    from stretto.runtime.admin.seeds import load_source
+
+    reported = ""
+    while True:
+        try:
+            return load_source(source)
+        except ClusterUnavailable as error:
+            if str(error) != reported:
+                reported = str(error)
+                echo(f"stretto: waiting for the cluster: {error}", err=True)
+
+
+def client_service(source: ConfigSource, config: ClusterConfig, service_name: str | None) -> type:
+    """The class of `--service`, else the configured one. Raises ConfigurationError rather than import a module that only a seed names."""
+    from stretto.catalog import BUILT_IN_SERVICES, service_class
+
+    if service_name is None:
+        if isinstance(source, ClusterUrl) and config.service not in BUILT_IN_SERVICES:
+            reason = f"the cluster replicates {config.service!r}, and a name from the network is not imported; pass it with --service"
+            raise ConfigurationError(reason)
+        return service_class(config.service)
+    service = service_class(service_name)
+    if service_name.partition(":")[2] != config.service.partition(":")[2]:  # the client may have the class in another module
+        raise ConfigurationError(f"the cluster replicates {config.service!r}, not {service_name!r}", key="--service")
+    return service
+
+
+def open_cluster(config: ClusterConfig, service: type) -> Cluster:
+    """Connect with the class of `client_service`. Unlike `stretto.connect`, this never imports the configured one."""
+    from stretto.catalog import protocol_for
+    from stretto.client.cluster import Cluster
+
+    return Cluster(protocol_for(config), config, lambda: service)
+
+
+def refuse_other_members(source: ConfigSource, config: ClusterConfig) -> None:
     """Raise ConfigurationError if the file's epoch is none of this cluster, or if its members belong to two clusters that both serve.
 
     A command would count or change the wrong members.
@@ -49,10 +89,10 @@ def refuse_other_members(config_file: Path, config: ClusterConfig) -> None:
     from stretto.runtime.admin.discovery import names_other_members, why_to_call_neither
 
     if reason := why_to_call_neither(config):
-        raise ConfigurationError(reason, file=config_file)
+        raise ConfigurationError(reason, file=str(source))
     if names_other_members(config):
         reason = "names other members than the cluster has: it is from before a restore, or was edited. Use the file of a present member"
-        raise ConfigurationError(reason, file=config_file)
+        raise ConfigurationError(reason, file=str(source))
 
 
 def await_client_network(config: ClusterConfig, host: str) -> None:

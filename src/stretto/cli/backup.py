@@ -16,9 +16,10 @@ from stretto.cli.backup_source import choose_source
 from stretto.cli.copying import copy_state, header_for
 from stretto.cli.interrupts import ended_by_signals
 from stretto.cli.log import Entered
-from stretto.cli.options import MemberPlace, config_option, json_option
+from stretto.cli.options import MemberPlace, config_option, json_option, source_option
 from stretto.cli.output import echo, print_json, progress_line
 from stretto.cli.rescuing import Rescued, rescue_best, rescue_directory, rescue_running
+from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import ClusterUnavailable, ConfigurationError, StrettoError
 
 if TYPE_CHECKING:
@@ -44,20 +45,20 @@ def command() -> None:
 @command.command()
 @file_argument
 @click.option("--from", "observer", type=MemberPlace(), help="Copy from the observer at HOST:PORT, so that no member has any work.")
-@config_option
+@source_option
 @json_option
-def make(file: Path, observer: Place | None, config_file: Path, as_json: bool) -> None:
+def make(file: Path, observer: Place | None, source: ConfigSource, as_json: bool) -> None:
     """Write the state of a running cluster into FILE: everything that calls had returned before this command was started."""
     from stretto.catalog import protocol_for
     from stretto.storage.backup import BackupWriter
 
-    config, source, target, life = choose_source(config_file, observer)
+    config, replica, target, life = choose_source(source, observer)
     asked = config if observer is None else config.observed_at(observer)
     with ended_by_signals(), BackupWriter(file, header_for(config, life, target)) as writer, progress_line(start="copying") as progress:
         try:
-            asyncio.run(copy_state(asked, protocol_for(config).message_types, source, target, writer, progress))
+            asyncio.run(copy_state(asked, protocol_for(config).message_types, replica, target, writer, progress))
         except ClusterUnavailable:  # the answers of a new life are ignored, so it looks like silence
-            _require_life(asked, source, life)
+            _require_life(asked, replica, life)
             raise
         writer.finish()
     _tell(writer.size, writer.header.position, file, as_json)

@@ -6,11 +6,10 @@ import time
 from typing import TYPE_CHECKING, TypeAlias
 
 from stretto.cli.asking import load_present
+from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from stretto.core.config import ClusterConfig
     from stretto.core.membership import Place
     from stretto.runtime.admin.member_status import MemberStatus
@@ -28,16 +27,16 @@ class _MembersChanged(ClusterUnavailable):
     """The replicas that were asked are not the members any more."""
 
 
-def choose_source(config_file: Path, observer: Place | None) -> tuple[ClusterConfig, int, int, bytes]:
+def choose_source(source: ConfigSource, observer: Place | None) -> tuple[ClusterConfig, int, int, bytes]:
     """The configuration with the present members, and what `_wait_until_committed` returns for them. Raises StrettoError."""
     from stretto.runtime.admin.metrics import require_admin
 
-    config = load_present(config_file)
+    config = load_present(source)
     require_admin(config, "copy the state")
     try:
         return config, *_wait_until_committed(config, observer)
     except _MembersChanged:
-        config = load_present(config_file)
+        config = load_present(source)
         return config, *_wait_until_committed(config, observer)
 
 

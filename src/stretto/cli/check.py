@@ -9,19 +9,20 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from stretto.cli.asking import load_present
-from stretto.cli.options import config_option, json_option
+from stretto.cli.options import json_option, source_option
 from stretto.cli.output import echo, print_json, print_table
+from stretto.core.cluster_url import ConfigSource
 
 if TYPE_CHECKING:
     from stretto.checkup.findings import Finding, Link, Place
 
 
 @click.command()
-@config_option
+@source_option
 @click.option("--data", type=click.Path(path_type=Path), help='With durability "disk": measure the disk of this directory.')
 @click.option("--serve", is_flag=True, help="Answer for the members of this machine that do not run yet, until Ctrl-C.")
 @json_option
-def command(config_file: Path, data: Path | None, serve: bool, as_json: bool) -> int:
+def command(source: ConfigSource, data: Path | None, serve: bool, as_json: bool) -> int:
     """Measure the network, disks and clocks of a cluster, and say which settings do not fit them.
 
     The cluster may be running. If not, first run this with --serve on the other machines; for the members of this one, it answers itself.
@@ -33,11 +34,11 @@ def command(config_file: Path, data: Path | None, serve: bool, as_json: bool) ->
     from stretto.catalog import protocol_for
     from stretto.checkup import check
     from stretto.checkup.findings import exchange_ms
-    from stretto.core.config import load_config
+    from stretto.runtime.admin.seeds import load_source
     from stretto.runtime.admin.status import ask_members, one_round_trip_share, round_trip_line
     from stretto.runtime.system.kernel_clock import clock_error_ms
 
-    config = load_config(config_file) if serve else load_present(config_file, must_answer=False)
+    config = load_source(source) if serve else load_present(source, must_answer=False)
     protocol_for(config)
     if config.durability == "memory":
         data = None  # no replica waits for a disk
@@ -51,7 +52,7 @@ def command(config_file: Path, data: Path | None, serve: bool, as_json: bool) ->
     error_ms = clock_error_ms()
     if as_json:
         measured = {"exchange_ms": exchange_ms(places), "one_round_trip_share": share, "clock_error_ms": error_ms}
-        print_json({"config": str(config_file), "places": places, **measured, "findings": findings, "deadlines_pay": None})
+        print_json({"config": str(source), "places": places, **measured, "findings": findings, "deadlines_pay": None})
     else:
         _print(config.durability, places, exchange_ms(places), findings)
         if share is not None:

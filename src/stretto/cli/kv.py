@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 
-from stretto.cli.options import TakingDashes, config_option, json_option
+from stretto.cli.asking import client_service, open_cluster
+from stretto.cli.options import TakingDashes, client_service_option, json_option, source_option
 from stretto.cli.output import echo, print_json
+from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import ConfigurationError
 
 INTEGER = click.IntRange(-(1 << 63), (1 << 63) - 1)
@@ -32,8 +33,9 @@ def command() -> None:
 class Store:
     """The store of a configured cluster, and how keys and values are read and printed."""
 
-    def __init__(self, config_file: Path, as_hex: bool, as_json: bool) -> None:
-        self._config_file = config_file
+    def __init__(self, source: ConfigSource, service_name: str | None, as_hex: bool, as_json: bool) -> None:
+        self._source = source
+        self._service_name = service_name
         self._as_hex = as_hex
         self._as_json = as_json
         self._has_escaped = False
@@ -57,15 +59,14 @@ class Store:
 
     def call(self, name: str, *arguments: Any) -> Any:
         """Call this method of the KeyValueStore. Raises StrettoError if it fails."""
-        from stretto import connect
         from stretto.apps.kv import KeyValueStore
-        from stretto.catalog import service_class
-        from stretto.core.config import load_config
+        from stretto.runtime.admin.seeds import load_source
 
-        config = load_config(self._config_file)
-        if not issubclass(service_class(config.service), KeyValueStore):
-            raise ConfigurationError(f"{config.service} is not a key-value store", key="service", file=self._config_file)
-        with connect(config) as cluster:
+        config = load_source(self._source)
+        service = client_service(self._source, config, self._service_name)
+        if not issubclass(service, KeyValueStore):
+            raise ConfigurationError(f"{config.service} is not a key-value store", key="service", file=str(self._source))
+        with open_cluster(config, service) as cluster:
             return cluster.call(getattr(KeyValueStore, name), *arguments)
 
     def show(self, result: Any, line: str | None) -> None:
@@ -87,13 +88,13 @@ class Store:
 def _options(function: Command) -> Command:
     """The options of every command here; the command gets a `store`."""
 
-    def with_store(config_file: Path, as_hex: bool, as_json: bool, **arguments: Any) -> Any:
-        return function(Store(config_file, as_hex, as_json), **arguments)
+    def with_store(source: ConfigSource, service_name: str | None, as_hex: bool, as_json: bool, **arguments: Any) -> Any:
+        return function(Store(source, service_name, as_hex, as_json), **arguments)
 
     with_store.__doc__ = function.__doc__
     with_store.__name__ = function.__name__
     hex_option = click.option("--hex", "as_hex", is_flag=True, help="Keys and values are in hexadecimal.")
-    return config_option(hex_option(json_option(with_store)))  # type: ignore[return-value]
+    return source_option(client_service_option(hex_option(json_option(with_store))))  # type: ignore[return-value]
 
 
 @command.command()

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from stretto.cli.asking import ask_leader, load_present
-from stretto.cli.options import config_option, json_option
+from stretto.cli.options import json_option, source_option
 from stretto.cli.output import echo, print_json
+from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import StrettoError
 
 if TYPE_CHECKING:
@@ -31,10 +31,10 @@ def command() -> None:
 
 @command.command()
 @click.argument("index", required=False, type=click.IntRange(0))
-@config_option
+@source_option
 @click.option("--timeout", default=30.0, show_default=True, type=click.FloatRange(0, min_open=True), help="How long to wait, in seconds.")
 @json_option
-def move(index: int | None, config_file: Path, timeout: float, as_json: bool) -> int:
+def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool) -> int:
     """Let replica INDEX lead; without INDEX, the follower that lags least.
 
     Calls go on, and wait for one view change. Without this, the others notice a leader that stops only after leader_timeout_ms. Exit status
@@ -42,7 +42,7 @@ def move(index: int | None, config_file: Path, timeout: float, as_json: bool) ->
     """
     from stretto.replication.messages import HandOver, HandOverReply
 
-    config = load_present(config_file)
+    config = load_present(source)
     if index is not None and index >= config.n:
         raise click.UsageError(f"there is no replica {index}: the replicas are 0 to {config.n - 1}")
     if config.n == 1:

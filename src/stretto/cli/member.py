@@ -8,14 +8,14 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from stretto.cli.asking import ask_leader, refuse_other_members
-from stretto.cli.options import MemberPlace, config_option, json_option
+from stretto.cli.options import MemberPlace, json_option, source_option
 from stretto.cli.output import echo, print_json
+from stretto.core.cluster_url import ClusterUrl, ConfigSource
 from stretto.core.errors import IN_TURN, ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
@@ -55,15 +55,17 @@ def command() -> None:
 
 @command.command("list")
 @click.option("--write", is_flag=True, help="Write the present members into the configuration file.")
-@config_option
+@source_option
 @json_option
-def show(config_file: Path, write: bool, as_json: bool) -> None:
+def show(source: ConfigSource, write: bool, as_json: bool) -> None:
     """Show the members that the cluster has now, who waits to become one, and which of them lack the state."""
-    from stretto.core.config import load_config
+    from stretto.runtime.admin.seeds import load_source
 
-    config, joining = _present(config_file)
-    if write and config.epoch != load_config(config_file).epoch:
-        _write_after_a_call(config_file, config, _PATIENCE_SECONDS)
+    if write and isinstance(source, ClusterUrl):
+        raise click.UsageError("--write needs a configuration file, not a URL; pass --config FILE")
+    config, joining = _present(source)
+    if write and config.epoch != load_source(source).epoch:
+        _write_after_a_call(source, config, _PATIENCE_SECONDS)
     lacking = _lacking(config)
     if as_json:
         print_json(
@@ -105,40 +107,40 @@ def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]
 
 @command.command()
 @places
-@config_option
+@source_option
 @timeout_option
 @json_option
-def add(places: tuple[Place, ...], config_file: Path, timeout: float, as_json: bool) -> None:
+def add(places: tuple[Place, ...], source: ConfigSource, timeout: float, as_json: bool) -> None:
     """Make the replicas that wait at these PLACES members. There must be an odd number of members afterwards."""
-    config, _ = _present(config_file)
-    _change(config_file, config, [*config.places, *places], places, timeout, as_json)
+    config, _ = _present(source)
+    _change(source, config, [*config.places, *places], places, timeout, as_json)
 
 
 @command.command()
 @places
-@config_option
+@source_option
 @timeout_option
 @json_option
-def remove(places: tuple[Place, ...], config_file: Path, timeout: float, as_json: bool) -> None:
+def remove(places: tuple[Place, ...], source: ConfigSource, timeout: float, as_json: bool) -> None:
     """Let the replicas at these PLACES leave. Their processes end by themselves; they need not run."""
-    from stretto.core.config import load_config
+    from stretto.runtime.admin.seeds import load_source
 
-    config, _ = _present(config_file)
+    config, _ = _present(source)
     for place in places:
-        if place not in config.places and place not in load_config(config_file).places:  # an interrupted command may have removed it
+        if place not in config.places and place not in load_source(source).places:  # an interrupted command may have removed it
             _require_member(config, place)
-    _change(config_file, config, [place for place in config.places if place not in places], (), timeout, as_json)
+    _change(source, config, [place for place in config.places if place not in places], (), timeout, as_json)
 
 
 @command.command()
 @click.argument("former", type=MemberPlace())
 @click.argument("new", type=MemberPlace())
-@config_option
+@source_option
 @timeout_option
 @json_option
-def replace(former: Place, new: Place, config_file: Path, timeout: float, as_json: bool) -> None:
+def replace(former: Place, new: Place, source: ConfigSource, timeout: float, as_json: bool) -> None:
     """Let the replica that waits at NEW take the place of the one at FORMER, which need not run."""
-    config, joining = _present(config_file)
+    config, joining = _present(source)
     if new not in config.places:  # else that has been done
         _require_member(config, former)
     elif _text(former) in joining:
@@ -146,7 +148,7 @@ def replace(former: Place, new: Place, config_file: Path, timeout: float, as_jso
         raise click.UsageError(f"{_text(new)} is a member, and {_text(former)} waits to become one; {advice}")
     elif former in config.places and former != new:
         raise click.UsageError(f"{_text(new)} is a member already")
-    _change(config_file, config, [new if place == former else place for place in config.places], (new,), timeout, as_json)
+    _change(source, config, [new if place == former else place for place in config.places], (new,), timeout, as_json)
 
 
 def _require_member(config: ClusterConfig, place: Place) -> None:
@@ -154,19 +156,19 @@ def _require_member(config: ClusterConfig, place: Place) -> None:
         raise click.UsageError(f"{_text(place)} is no member; the members are {', '.join(map(_text, config.places))}")
 
 
-def _present(config_file: Path) -> tuple[ClusterConfig, list[str]]:
+def _present(source: ConfigSource) -> tuple[ClusterConfig, list[str]]:
     """The configuration with the members that the cluster has now, and who waits to become one."""
-    from stretto.core.config import load_config
     from stretto.runtime.admin.discovery import present_members
+    from stretto.runtime.admin.seeds import load_source
 
-    config, joining = present_members(written := load_config(config_file))
+    config, joining = present_members(written := load_source(source))
     if config.epoch == written.epoch:
-        refuse_other_members(config_file, config)
+        refuse_other_members(source, config)
     return config, list(map(_text, joining))
 
 
 def _change(
-    config_file: Path, config: ClusterConfig, wanted: Sequence[Place], new: Sequence[Place], timeout_s: float, as_json: bool
+    source: ConfigSource, config: ClusterConfig, wanted: Sequence[Place], new: Sequence[Place], timeout_s: float, as_json: bool
 ) -> None:
     """Let these be the members, wait until the state is safe among them, and write them into the file.
 
@@ -207,15 +209,14 @@ def _change(
             with suppress(ClusterUnavailable):  # they are busy with the change
                 config, _ = present_members(config)  # the file may name only members that leave
     members = ", ".join(map(_text, places))
-    _write_after_a_call(config_file, config, timeout_s)
+    _write_after_a_call(source, config, timeout_s)
+    stored = "no file was updated (see stretto member list --write)" if isinstance(source, ClusterUrl) else f"{source} has them"
     if reason := _await_state(config, list(map(_text, new)), timeout_s):
-        raise StrettoError(
-            f"the members have changed, and {config_file} has them, but {reason} after {timeout_s:g} seconds: {_KEEP_RUNNING}"
-        )
+        raise StrettoError(f"the members have changed, and {stored}, but {reason} after {timeout_s:g} seconds: {_KEEP_RUNNING}")
     if as_json:
         print_json({"epoch": config.epoch_number, "members": [list(place) for place in places], "seconds": time.monotonic() - began})
     else:
-        echo(f"the members are {members}; {config_file} has them")
+        echo(f"the members are {members}; {stored}")
 
 
 class _Patience:
@@ -344,7 +345,7 @@ async def _call_nothing(config: ClusterConfig, timeout_s: float) -> bytes | Stre
         client.close()
 
 
-def _write_after_a_call(config_file: Path, config: ClusterConfig, timeout_s: float) -> None:
+def _write_after_a_call(source: ConfigSource, config: ClusterConfig, timeout_s: float) -> None:
     """Write the members into the file, and leave everything else in it as it is. Raises StrettoError unless a call completes among them.
 
     With the new file, a replica whose directory lacks the new epoch waits for one that has it. After a call, a majority has it.
@@ -357,14 +358,16 @@ def _write_after_a_call(config_file: Path, config: ClusterConfig, timeout_s: flo
     if isinstance(asyncio.run(_call_nothing(config, timeout_s)), StrettoError):
         raise StrettoError(
             f"the members have changed to {members}, but no call has completed among them after {timeout_s:g} seconds: {_KEEP_RUNNING},"
-            f" and run this again. {config_file} is left as it is; start replicas that are down with it"
+            f" and run this again. {source} is left as it is; start replicas that are down with it"
         )
+    if isinstance(source, ClusterUrl):
+        return
     try:
-        replace_file(config_file, with_members(read_text(config_file), config).encode())
+        replace_file(source, with_members(read_text(source), config).encode())
     except OSError as error:
-        raise StrettoError(f"{config_file}: cannot be written: {error.strerror}; the members are {members}") from None
+        raise StrettoError(f"{source}: cannot be written: {error.strerror}; the members are {members}") from None
     except ConfigurationError as error:
-        raise StrettoError(f"{config_file}: left as it is, since the members do not fit into it: {error}; they are {members}") from None
+        raise StrettoError(f"{source}: left as it is, since the members do not fit into it: {error}; they are {members}") from None
 
 
 def with_members(text: str, config: ClusterConfig) -> str:

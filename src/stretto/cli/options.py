@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 
+from stretto.core.cluster_url import CLUSTER_VARIABLE, ConfigSource, is_url, parse_source
 from stretto.core.config import DEFAULT_PROTOCOL, FILE_NAME
 from stretto.core.errors import ConfigurationError
 
@@ -15,7 +17,9 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 Option = Callable[[Command], Command]
 
 KEY_VALUE_STORE = "stretto.apps.kv:KeyValueStore"
-CONFIG_HELP = f"The cluster's configuration.  [default: {FILE_NAME} here, or in the nearest directory above]"
+_DEFAULT_CLUSTER = f"[default: ${CLUSTER_VARIABLE}, else {FILE_NAME} here or in the nearest directory above]"
+CONFIG_HELP = f"The cluster's configuration file.  {_DEFAULT_CLUSTER}"
+SOURCE_HELP = f"The cluster's configuration file, or its URL: stretto://HOST:PORT/NAME.  {_DEFAULT_CLUSTER}"
 
 
 class MemberPlace(click.ParamType[Any]):
@@ -83,15 +87,47 @@ def service_option(default: str = KEY_VALUE_STORE) -> Option[Any]:
     return click.option("--service", default=default, show_default=True, help="The replicated class, as module:Class.")
 
 
-def config_option(command: Command) -> Command:
-    """`config_file`: what `--config` names, else the nearest cluster.toml."""
-    return click.option(
-        "--config",
-        "config_file",
-        type=click.Path(path_type=Path),
-        callback=lambda _context, _parameter, value: value or nearest_config(Path.cwd()),
-        help=CONFIG_HELP,
-    )(command)
+client_service_option = click.option(
+    "--service",
+    "service_name",
+    metavar="MODULE:CLASS",
+    help="The replicated class. A URL needs it, unless the service is one of Stretto's.  [default: as configured]",
+)
+"""`service_name`, for `stretto.cli.asking.client_service`."""
+
+source_option = click.option(
+    "--config",
+    "source",
+    type=click.Path(),
+    metavar="FILE|URL",
+    callback=lambda _context, _option, value: find_source(value),
+    help=SOURCE_HELP,
+)
+"""`source`, a `ConfigSource`: for commands that act as clients."""
+
+config_option = click.option(
+    "--config", "config_file", type=click.Path(), callback=lambda _context, _option, value: _find_file(value), help=CONFIG_HELP
+)
+"""`config_file`, a `Path`: for commands that need the file itself."""
+
+
+def find_source(given: str | None) -> ConfigSource:
+    """The cluster of `--config`, else of the environment, else the nearest cluster.toml. Raises ConfigurationError."""
+    if given == "":  # as from an unset shell variable; the default may be another cluster
+        raise ConfigurationError("is empty; name a cluster, or leave the option out", key="--config")
+    if not (text := given or os.environ.get(CLUSTER_VARIABLE)):
+        return nearest_config(Path.cwd())
+    try:
+        return parse_source(text)
+    except ConfigurationError as error:
+        raise ConfigurationError(error.reason, key="--config" if given else CLUSTER_VARIABLE) from None
+
+
+def _find_file(given: str | None) -> ConfigSource:
+    if is_url(given or os.environ.get(CLUSTER_VARIABLE, "")):
+        reason = "is a URL, but this command needs the configuration file; pass --config FILE"
+        raise ConfigurationError(reason, key="--config" if given else CLUSTER_VARIABLE)
+    return find_source(given)
 
 
 def nearest_config(directory: Path) -> Path:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import sys
 import time
-from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
 from stretto.cli.asking import load_present
-from stretto.cli.options import config_option, json_option
+from stretto.cli.options import json_option, source_option
 from stretto.cli.output import confirm, echo, print_json
+from stretto.core.cluster_url import ConfigSource
 from stretto.core.errors import StrettoError
 
 if TYPE_CHECKING:
@@ -45,10 +45,10 @@ class Stuck(NamedTuple):
 
 @click.command("skip")
 @click.argument("operation", required=False, metavar="[SESSION:NUMBER]")
-@config_option
+@source_option
 @click.option("--timeout", default=60.0, show_default=True, type=click.FloatRange(0, min_open=True), help="How long to wait, in seconds.")
 @json_option
-def command(operation: str | None, config_file: Path, timeout: float, as_json: bool) -> int:
+def command(operation: str | None, source: ConfigSource, timeout: float, as_json: bool) -> int:
     """Skip an operation that does not end.
 
     Without SESSION:NUMBER, this shows the operation that the replicas are busy with, and asks whether to skip it. With it, that one is
@@ -59,7 +59,7 @@ def command(operation: str | None, config_file: Path, timeout: float, as_json: b
     """
     from stretto.catalog import protocol_for
 
-    config = load_present(config_file)
+    config = load_present(source)
     protocol_for(config)
     name, stuck = _choose(_find(config), operation)
     if operation is None:

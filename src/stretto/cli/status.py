@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from stretto.cli.asking import load_present
-from stretto.cli.options import config_option, json_option
+from stretto.cli.options import json_option, source_option
 from stretto.cli.output import print_json
+from stretto.core.cluster_url import ConfigSource
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -30,10 +30,10 @@ watch_option = click.option("--watch", is_flag=True, help="Show it again each se
 
 
 @click.command()
-@config_option
+@source_option
 @watch_option
 @json_option
-def command(config_file: Path, watch: bool, as_json: bool) -> int:
+def command(source: ConfigSource, watch: bool, as_json: bool) -> int:
     """Show the members of a cluster, and what is wrong with it, from any machine that reaches them.
 
     For each member: its role, its view, how many requests it lags behind, how far its clock is ahead and how wrong it may be, its
@@ -41,17 +41,17 @@ def command(config_file: Path, watch: bool, as_json: bool) -> int:
     """
     from stretto.runtime.admin.status import ask_present_members
 
-    config = load_present(config_file, must_answer=False)
+    config = load_present(source, must_answer=False)
 
     def ask() -> tuple[ClusterConfig, Members]:
         nonlocal config
         config, members = ask_present_members(config)
         return config, members
 
-    return show(config_file, ask, watch, as_json)
+    return show(source, ask, watch, as_json)
 
 
-def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "address") -> int:
+def show(source: ConfigSource, ask: Ask, watch: bool, as_json: bool, where: str = "address") -> int:
     """Show the members that `ask` returns, once or until Ctrl-C. Returns the exit status. `where`: the key that says where a member is."""
     from rich.live import Live
 
@@ -60,10 +60,10 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
 
     config, members = ask()
     if as_json:
-        print_json(_as_json(config_file, config, members))
+        print_json(_as_json(source, config, members))
         while watch:
             time.sleep(_WATCH_SECONDS)
-            print_json(_as_json(config_file, *ask()))
+            print_json(_as_json(source, *ask()))
     elif watch:
         with Live(_drawn(config, members, where), console=Console(), auto_refresh=False) as live:
             while True:
@@ -74,13 +74,13 @@ def show(config_file: Path, ask: Ask, watch: bool, as_json: bool, where: str = "
     return 0 if all(member["state"] == "running" for member in members) and is_whole(warned(config, members)) else 1
 
 
-def _as_json(config_file: Path, config: ClusterConfig, members: Members) -> dict[str, Any]:
+def _as_json(source: ConfigSource, config: ClusterConfig, members: Members) -> dict[str, Any]:
     from stretto.runtime.admin.health import completes_calls, observer_warnings, warned
     from stretto.runtime.admin.status import ask_observers, described, one_round_trip_share
 
     shown, found, observers = described(config, members), warned(config, members), ask_observers(config, members)
     return {
-        "config": str(config_file),
+        "config": str(source),
         **{key: getattr(config, key) for key in ("protocol", "service", "durability")},
         "security": "keys" if config.keys else "none",
         "calls_complete": completes_calls(found),

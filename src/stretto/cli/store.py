@@ -9,6 +9,7 @@ import click
 
 from stretto.cli.options import json_option
 from stretto.cli.output import echo, print_json
+from stretto.core.cluster_url import is_url
 
 
 @click.group()
@@ -24,7 +25,7 @@ def command() -> None:
 def mend(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: bool) -> None:
     """Give each key one owner again, after a group has begun with a backup, or empty.
 
-    Name all groups as programs do, each with its configuration file, and the one with the map first:
+    Name all groups as programs do, each with its configuration file or URL, and the one with the map first:
 
     stretto store mend north=north/cluster.toml south=south/cluster.toml
 
@@ -46,14 +47,18 @@ def mend(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: boo
     echo(f"the store is mended; prepared transactions that were given up: {mended.given_up}")
 
 
-def _files(groups: tuple[str, ...]) -> dict[str, Path]:
-    """The configuration files by the names of their groups."""
-    files: dict[str, Path] = {}
+def _files(groups: tuple[str, ...]) -> dict[str, str]:
+    """The configuration files or URLs by the names of their groups."""
+    files: dict[str, str] = {}
     for group in groups:
         name, _, file = group.partition("=")
         if not name or not file:
             raise click.UsageError(f"{group!r} is not NAME=FILE, such as north=north/cluster.toml")
-        if name in files or Path(file).resolve() in map(Path.resolve, files.values()):
+        if name in files or _identity(file) in map(_identity, files.values()):
             raise click.UsageError(f"{group}: each name and each file may be given only once")
-        files[name] = Path(file)
+        files[name] = file
     return files
+
+
+def _identity(source: str) -> str | Path:
+    return source if is_url(source) else Path(source).resolve()

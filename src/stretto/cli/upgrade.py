@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from stretto.cli.asking import ask_leader, load_present
-from stretto.cli.options import config_option, json_option
+from stretto.cli.options import json_option, source_option
 from stretto.cli.output import echo, print_json
+from stretto.core.cluster_url import ConfigSource
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
@@ -20,11 +20,11 @@ _PAUSE_SECONDS = 0.05
 
 
 @click.command()
-@config_option
+@source_option
 @click.option("--without", multiple=True, type=click.IntRange(0), metavar="INDEX", help="Go on without this replica; may be repeated.")
 @click.option("--timeout", default=60.0, show_default=True, type=click.FloatRange(0, min_open=True), help="How long to wait, in seconds.")
 @json_option
-def command(config_file: Path, without: tuple[int, ...], timeout: float, as_json: bool) -> int:
+def command(source: ConfigSource, without: tuple[int, ...], timeout: float, as_json: bool) -> int:
     """Make the newest version of the service active that the replicas' code knows.
 
     The cluster does that by itself when all replicas know it. This command goes on without replicas that are down, or that are to be
@@ -34,7 +34,7 @@ def command(config_file: Path, without: tuple[int, ...], timeout: float, as_json
     from stretto.catalog import protocol_for
     from stretto.replication.messages import Upgrade, UpgradeReply
 
-    config = load_present(config_file)
+    config = load_present(source)
     protocol_for(config)
     for index in without:
         if index >= config.n:
