@@ -14,12 +14,15 @@ from stretto.client.calls import other_life
 from stretto.client.connection import CLOSED, UNUSED_CHECK_S, AsyncConnection, aborted_error, closed_error, running_loop
 from stretto.client.event_client import EventClients, EventFeed, WakeupFeed, source_of
 from stretto.client.observers import Observers
-from stretto.client.subscription import AsyncSubscription, Event, Feed, Interest
+from stretto.client.subscription import AsyncSubscription, Event, Feed, Interest, MakeFeed
 from stretto.client.timeouts import at_most
 from stretto.core.errors import ClusterClosed, StrettoError
 from stretto.replication.messages import LateReply
 from stretto.runtime.host.client_host import ClientHost, ClientState, logger
 from stretto.runtime.system.atfork import inherited
+
+_Attach = Callable[[MakeFeed], AsyncSubscription]
+"""Gives a feed to a new subscription, or to one that was made before the connection."""
 
 _MIN_EARLY_CALLS = 32
 """The fewest calls that are worth a request of their own before the loop iteration ends."""
@@ -75,20 +78,22 @@ class AsyncNativeConnection(AsyncConnection):
         self._check_open()
         return await self._observers.read(operation, max_age_s)
 
-    def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> AsyncSubscription:
-        subscription = self._subscribe(partial(EventFeed, topics, after), observer)
+    def subscribe(
+        self, topics: Sequence[str], after: Event | int | None, observer: str | None, attach: _Attach = AsyncSubscription
+    ) -> AsyncSubscription:
+        subscription = self._subscribe(partial(EventFeed, topics, after), observer, attach)
         if observer is None:
             self._beginning.append(subscription)
             self._drop_begun()
         return subscription
 
-    def wakeups(self, interest: Interest) -> AsyncSubscription:
-        return self._subscribe(partial(WakeupFeed, interest), None)
+    def wakeups(self, interest: Interest, attach: _Attach = AsyncSubscription) -> AsyncSubscription:
+        return self._subscribe(partial(WakeupFeed, interest), None, attach)
 
-    def _subscribe(self, make_feed: Callable[..., Feed], observer: str | None) -> AsyncSubscription:
+    def _subscribe(self, make_feed: Callable[..., Feed], observer: str | None, attach: _Attach) -> AsyncSubscription:
         self._check_open()
         client = self._event_clients.get(source_of(self._definition, self._client, observer, self._client.timeout_ns))
-        subscription = AsyncSubscription(partial(make_feed, client))
+        subscription = attach(partial(make_feed, client))
         self._subscriptions = [*(other for other in self._subscriptions if not other.is_closed), subscription]
         return subscription
 
@@ -109,7 +114,7 @@ class AsyncNativeConnection(AsyncConnection):
 
     def _check_open(self) -> None:
         if getpid() != self._pid:  # the parent shares the loop's epoll, so a new connection would disturb it
-            raise ClusterClosed("this event loop belongs to the parent process; run a new one in the child, as asyncio.run does")
+            raise inherited_loop_error()
         if self._why_closed is not None:
             raise closed_error(self._why_closed)
 
@@ -173,6 +178,11 @@ class AsyncNativeConnection(AsyncConnection):
         self._why_closed = reason
         for future in list(self._outstanding):
             _settle(future, aborted_error(reason))
+
+
+def inherited_loop_error() -> ClusterClosed:
+    """The error of a call that a forked child makes in its parent's event loop."""
+    return ClusterClosed("this event loop belongs to the parent process; run a new one in the child, as asyncio.run does")
 
 
 def _settle(future: asyncio.Future[bytes], outcome: bytes | StrettoError) -> None:

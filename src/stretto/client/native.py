@@ -77,11 +77,19 @@ class NativeConnection(Connection):
         raise result
 
     def start(self, operation: bytes, reads: bool, life: int, decode: Callable[[bytes], R]) -> Future[R]:
-        future = StartedCall(self._futures.discard)
+        return self.submit(StartedCall(), operation, None, reads, life, decode)
+
+    def submit(
+        self, future: StartedCall, operation: bytes, timeout_ns: int | None, reads: bool, life: int, decode: Callable[[bytes], R]
+    ) -> Future[R]:
+        """As `start`, with a future that the caller may hold already."""
+        future.on_cancel = self._futures.discard
         try:
             self._futures.add(future)
+            if future.is_cancelled:
+                self._futures.discard(future)
             self._check_open()
-            arguments = operation, None, reads, life, future.close_cancellation
+            arguments = operation, timeout_ns, reads, life, future.close_cancellation
             self._network.submit((NetworkThread.call, partial(self._resolve, future, decode), arguments))
         except BaseException:
             self._futures.discard(future)
@@ -176,7 +184,7 @@ class NativeConnection(Connection):
         if getpid() != self.pid:  # the handle reconnects, so only a subscription gets here
             raise ClusterClosed("this subscription belongs to the parent process; subscribe again in the child")
         if get_ident() in self._own_threads:
-            raise ClusterClosed("a callback or __del__ in this cluster's own thread cannot wait for a call; use start, or another thread")
+            raise cannot_wait_error()
         if is_finalizing():
             self._check_open()
 
@@ -253,5 +261,15 @@ class NativeConnection(Connection):
             outcome.put(aborted_error(reason))
         for future in self._futures.copy():
             self._futures.discard(future)
-            if not future.close_cancellation() and future.reserve(_LAST_LOCK_S):
-                future.set_exception(aborted_error(reason))
+            fail_future(future, aborted_error(reason))
+
+
+def fail_future(future: StartedCall, error: StrettoError) -> None:
+    """End a call that no network thread will complete, unless it was cancelled."""
+    if not future.close_cancellation() and future.reserve(_LAST_LOCK_S):
+        future.set_exception(error)
+
+
+def cannot_wait_error() -> ClusterClosed:
+    """The error of a blocking call in the thread that would have to complete it."""
+    return ClusterClosed("a callback or __del__ in this cluster's own thread cannot wait for a call; use start, or another thread")
