@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from functools import cache, cached_property, partial
+from functools import cache, cached_property, partial, update_wrapper
+from types import MethodType
 from typing import Any
 
 import msgspec
@@ -73,10 +74,8 @@ class Calls:
     def _decode_any(self, method: Method, result: bytes) -> Any:
         """Decode any result, or raise its failure as the first class that declares the error."""
         services = self._services[method.call_type]
-        if result.startswith(FAILURE):
-            for service in services:
-                if type(self._codec_of(service).failure(result)) is not ApplicationError:
-                    raise self._codec_of(service).failure(result)
+        if len(services) > 1 and result.startswith(FAILURE):
+            services = [each for each in services if type(self._codec_of(each).failure(result)) is not ApplicationError] or services
         return self._codec_of(services[0]).decode(method.name, result)
 
     def _method(self, method: Callable[..., Any]) -> Method:
@@ -103,6 +102,11 @@ class Calls:
         return known
 
 
+def described_as(function: Any, call: Callable[..., Any]) -> Callable[..., Any]:
+    """Give `call` the name, the docstring and the signature, without `self`, of a service's method."""
+    return update_wrapper(call, MethodType(function, Service), updated=()) if callable(function) else call
+
+
 class ServiceProxy:
     """An object with the methods of a service; each method is a call."""
 
@@ -113,8 +117,15 @@ class ServiceProxy:
     def __getattr__(self, name: str) -> Callable[..., Any]:
         if name.startswith("__"):  # Python asks for these; `copy` does so before the object has a service
             raise AttributeError(name)
-        method = vars(self)[name] = partial(self._call, getattr(self._service, name))  # cached: later lookups bypass `__getattr__`
+        function = getattr(self._service, name)
+        method = vars(self)[name] = described_as(function, partial(self._call, function))  # cached: later lookups bypass `__getattr__`
         return method
+
+    def __dir__(self) -> list[str]:
+        return [name for name in dir(self._service) if hasattr(getattr(self._service, name, None), "__stretto_mark__")]
+
+    def __repr__(self) -> str:
+        return f"<proxy of {self._service.__name__}>"
 
 
 class AsyncService(ServiceProxy):

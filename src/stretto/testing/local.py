@@ -7,6 +7,7 @@ from functools import partial
 from random import Random, getstate, setstate
 from typing import Any
 
+from stretto.client.calls import described_as
 from stretto.client.embedded.cluster import clock_step_ns
 from stretto.core.errors import OperationFailed
 from stretto.services.determinism import DeterminismCheck
@@ -32,7 +33,7 @@ class Local:
         self._random = Random(seed)
         self._now_ns = _START_NS
         for name in self._codec.methods:
-            setattr(self, name, partial(self._call, name))
+            setattr(self, name, described_as(getattr(service_class, name), partial(self._call, name)))
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
