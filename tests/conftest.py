@@ -32,6 +32,8 @@ settings.load_profile("stretto")
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+os.environ.pop("STRETTO_CLUSTER", None)  # or commands without --config would change the developer's own cluster
+
 
 @pytest.fixture
 def processes(tmp_path: Path) -> Iterator[Callable[..., Processes]]:

@@ -5,8 +5,10 @@ A native connection needs Linux, so it is imported only when it is chosen.
 
 from __future__ import annotations
 
+import os
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from stretto import catalog
 from stretto.client.async_cluster import AsyncCluster
@@ -14,39 +16,71 @@ from stretto.client.calls import ServiceLoader
 from stretto.client.cluster import Cluster
 from stretto.client.embedded.cluster import EmbeddedCluster
 from stretto.client.embedded.connections import AsyncEmbeddedConnection, EmbeddedConnection
+from stretto.core.cluster_url import CLUSTER_VARIABLE, is_url, parse_url
 from stretto.core.config import ClusterConfig, load_config, timeout_in_ns
 from stretto.core.errors import ConfigurationError
 from stretto.core.protocol import ProtocolDefinition
 from stretto.services.service import Service
 
+if TYPE_CHECKING:
+    from stretto.client.seed_thread import UrlOptions
+
 Target = ClusterConfig | str | Path | type[Service] | EmbeddedCluster
 
 
-def connect(config: Target, *, request_timeout_ms: float | None = None) -> Cluster:
+def connect(config: Target | None = None, *, request_timeout_ms: float | None = None) -> Cluster:
     """Open a cluster for plain code: `with stretto.connect("cluster.toml") as cluster: ...`.
 
-    `config`: the configuration of the cluster, or the file that holds it; `request_timeout_ms`: how long this client's calls wait for an
-    answer, by default as the configuration says. Nothing is sent before the first call, so this succeeds even if the replicas are down.
-    Raises ConfigurationError if the configuration is wrong or this machine has no route to the replicas.
+    `config`: a URL such as `stretto://a:7000,b:7000/orders`, a configuration, or its file; by default, the URL or path in
+    `STRETTO_CLUSTER`. `request_timeout_ms`: how long this client's calls wait for an answer, by default as the configuration says.
+    Nothing is sent before the first call, so this succeeds even if the replicas are down. Raises ConfigurationError if the URL, the
+    configuration or the key file is wrong, or this machine has no route to the replicas.
+
+    With a URL, `STRETTO_KEYS` names the key file. The first call fetches the configuration, and raises ConfigurationError if a seed
+    belongs to another cluster.
 
     For tests, `config` may be a service class, which starts an empty cluster in this process, or a `stretto.testing.EmbeddedCluster`.
     """
+    if config is None:
+        config = _from_environment()
     if isinstance(config, type | Service | EmbeddedCluster):
         embedded = _embedded(config, request_timeout_ms)
         return Cluster.over(EmbeddedConnection(embedded.replica), lambda: embedded.service_class)
+    if isinstance(config, str) and is_url(config):
+        from stretto.client.seeded import SeededConnection
+
+        return Cluster.over(SeededConnection(_url_options(config, request_timeout_ms)))
     return Cluster(*_native_arguments(config), request_timeout_ms)
 
 
-def connect_async(config: Target, *, request_timeout_ms: float | None = None) -> AsyncCluster:
+def connect_async(config: Target | None = None, *, request_timeout_ms: float | None = None) -> AsyncCluster:
     """Open a cluster for asyncio: `async with stretto.connect_async("cluster.toml") as cluster: ...`.
 
-    Parameters and errors are those of `connect`. Host names are resolved at once, which may block; IPv4 addresses do not block.
+    Parameters and errors are those of `connect`. Host names in a file are resolved at once, which may block; a URL never blocks.
     No event loop has to run yet, so a module may call this when it is imported.
     """
+    if config is None:
+        config = _from_environment()
     if isinstance(config, type | Service | EmbeddedCluster):
         embedded = _embedded(config, request_timeout_ms)
         return AsyncCluster.over(partial(AsyncEmbeddedConnection, embedded.replica), lambda: embedded.service_class)
+    if isinstance(config, str) and is_url(config):
+        from stretto.client.async_seeded import AsyncSeededConnection
+
+        return AsyncCluster.over(partial(AsyncSeededConnection, _url_options(config, request_timeout_ms)))
     return AsyncCluster(*_native_arguments(config), request_timeout_ms)
+
+
+def _from_environment() -> str:
+    if not (target := os.environ.get(CLUSTER_VARIABLE)):
+        raise ConfigurationError(f"no cluster is named: pass a path or a URL such as stretto://HOST:PORT/NAME, or set {CLUSTER_VARIABLE}")
+    return target
+
+
+def _url_options(url: str, request_timeout_ms: float | None) -> UrlOptions:
+    from stretto.client.seed_thread import UrlOptions
+
+    return UrlOptions(parse_url(url), catalog.protocol_for, request_timeout_ms)
 
 
 def _embedded(target: type[Service] | EmbeddedCluster, request_timeout_ms: float | None) -> EmbeddedCluster:
