@@ -2,23 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
+from collections.abc import Callable, Mapping
+from datetime import UTC, date, datetime, time, timedelta
 from typing import Any
 from uuid import UUID
 
 from hypothesis import strategies as st
 from msgspec import inspect as types
+from msgspec.structs import replace
 
 from stretto.services.service import ServiceCodec
 from stretto.services.signatures import Method
+from stretto.services.values.models import ModelUnion, expand, is_model, is_text_class
 from stretto.testing.calls import Call
 
 Arguments = Mapping[str, Mapping[str, st.SearchStrategy[Any]]]
 """By method and parameter: what to draw an argument from, where its annotation allows too much."""
 
 _INT64 = 2**63
+
+_TEXTS = ("https://example.com/a", "192.0.2.1", "2001:db8::1")
+"""Candidates for the classes that are made from text, such as URLs."""
+
+_PLAIN_DATA = st.recursive(
+    st.none() | st.booleans() | st.integers(-_INT64, _INT64 - 1) | st.floats(allow_nan=False) | st.text(max_size=5),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=5), inner, max_size=3),
+    max_leaves=5,
+)
 
 
 def calls_of_service(codec: ServiceCodec, arguments: Arguments) -> st.SearchStrategy[Call]:
@@ -45,7 +55,7 @@ _PLAIN: dict[type[types.Type], Any] = {
     types.NoneType: type(None),
     types.BoolType: bool,
     types.UUIDType: UUID,
-    types.DecimalType: Decimal,
+    types.ByteArrayType: bytearray,
     types.DateTimeType: datetime,
     types.DateType: date,
     types.TimeType: time,
@@ -85,13 +95,68 @@ def _strategy(info: Any, structs: dict[type, st.SearchStrategy[Any]]) -> st.Sear
             return _sized(lambda **sizes: st.dictionaries(of(info.key_type), of(info.value_type), **sizes), [], info)
         case types.UnionType():
             return st.one_of(*map(of, info.types))
-        case types.StructType() | types.NamedTupleType() | types.DataclassType():
-            if info.cls not in structs:
-                structs[info.cls] = st.deferred(lambda: st.builds(info.cls, **{field.name: of(field.type) for field in info.fields}))
-            return structs[info.cls]
+        case types.AnyType():
+            return _PLAIN_DATA
+        case types.DecimalType():
+            return st.decimals().filter(lambda number: not number.is_snan())  # comparing that raises
+        case types.DateTimeType(tz=True):
+            return st.datetimes(timezones=st.just(UTC))
+        case types.CustomType(cls=kind) if is_text_class(kind):
+            return _valid(kind, st.sampled_from(_TEXTS))
+        case types.CustomType(cls=ModelUnion()):
+            return of(expand(info))
+    if hasattr(record := expand(info), "fields"):
+        if info.cls not in structs:
+            structs[info.cls] = st.deferred(lambda: _records(record, of))
+        return structs[info.cls]
     if type(info) in _PLAIN:
         return st.from_type(_PLAIN[type(info)])
     raise TypeError(f"no arguments can be drawn from {info}; give a strategy of your own in `arguments`")
+
+
+def _records(info: Any, of: Callable[[Any], st.SearchStrategy[Any]]) -> st.SearchStrategy[Any]:
+    if is_model(info.cls):
+        return _models(info, of)
+    if isinstance(info, types.TypedDictType):
+        optional = {field.name: of(field.type) for field in info.fields if not field.required}
+        return st.fixed_dictionaries({field.name: of(field.type) for field in info.fields if field.required}, optional=optional)
+    derived = {name for name, field in getattr(info.cls, "__dataclass_fields__", {}).items() if not field.init}
+    return st.builds(info.cls, **{field.name: of(field.type) for field in info.fields if field.name not in derived})
+
+
+def _models(info: Any, of: Callable[[Any], st.SearchStrategy[Any]]) -> st.SearchStrategy[Any]:
+    """Instances of a pydantic model that pass its validators. Every field is drawn, since a default factory may vary."""
+    fields = {}
+    for field in info.fields:
+        declared = info.cls.model_fields[field.name]
+        name = declared.validation_alias if isinstance(declared.validation_alias, str) else field.name
+        limits = {
+            key: getattr(limit, key)
+            for limit in declared.metadata
+            for key in field.type.__struct_fields__
+            if getattr(limit, key, None) is not None
+        }
+        special = _BY_ANNOTATION.get(getattr(declared.annotation, "__name__", ""))
+        fields[name] = of(replace(field.type, **limits)) if special is None else special
+    return _valid(lambda arguments: info.cls(**arguments), st.fixed_dictionaries(fields))
+
+
+_BY_ANNOTATION: dict[str, st.SearchStrategy[Any]] = {
+    "EmailStr": st.sampled_from(["a@example.com", "b@example.com"]),
+    "AwareDatetime": st.datetimes(timezones=st.just(UTC)),
+}
+
+
+def _valid(make: Callable[[Any], Any], inputs: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
+    """The results of `make` for the inputs that it does not reject with ValueError."""
+
+    def attempt(data: Any) -> Any:
+        try:
+            return make(data)
+        except ValueError:
+            return None
+
+    return inputs.map(attempt).filter(lambda value: value is not None)
 
 
 def _integers(info: types.IntType) -> st.SearchStrategy[int]:
