@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import pickle
 import warnings
+from collections import deque
 from contextlib import suppress
 from copy import deepcopy
 from types import ModuleType
@@ -14,6 +15,7 @@ from stretto.core.state_machine import Undo, comparable, name_in
 from stretto.services.attributes import is_mutable, plain_attributes
 from stretto.services.service import Service, newest
 from stretto.services.undo_log import Container
+from stretto.services.values.encoding import encode_value
 from stretto.services.versions import SINCE_MARK
 from stretto.services.writes import WriteRecorder
 
@@ -27,10 +29,34 @@ class _Effects(NamedTuple):
     """The encoded changes, by the name of their container."""
 
 
+class _StaleCopies:
+    """Watches the working copies of recent calls. A service that has kept one, as in a global, may change it to no effect."""
+
+    _MAX_COPIES = 64
+    _MAX_BYTES = 65_536
+
+    def __init__(self) -> None:
+        self._copies: deque[tuple[str, Any, bytes]] = deque(maxlen=self._MAX_COPIES)
+
+    def add(self, container: str, value: Any) -> None:
+        self._copies.append((container, value, encode_value(value)))
+
+    def take_changed(self) -> str | None:
+        """Return the container of a copy that has changed since its call, if any."""
+        for container, value, encoded in self._copies:
+            with suppress(TypeError, ValueError, OverflowError, RecursionError):
+                if encode_value(value) != encoded:
+                    self._copies.clear()
+                    return container
+        while sum(len(encoded) for _, _, encoded in self._copies) > self._MAX_BYTES:
+            self._copies.popleft()
+        return None
+
+
 class DeterminismCheck:
     """Executes, undoes and re-executes each call of a service on a second instance, and compares the effects.
 
-    `service` is the instance that answers the calls. It must be new, with the newest version active, and is only read. The cost of a
+    `service` is the instance that answers the calls. It must be new, with the newest version active, and is only observed. The cost of a
     check depends on what the call does, not on the size of the state.
     """
 
@@ -40,6 +66,9 @@ class DeterminismCheck:
             self._machine = newest(type(service))
         self._machine.on_mistake = lambda error, place: None
         self._writes = WriteRecorder(self._machine.service.__stretto_context__.containers)
+        self._stale = _StaleCopies()
+        for instance in (service, self._machine.service):
+            instance.__stretto_context__.copies.on_write_back = self._stale.add
         self._unshared: list[str] = []
         originals = plain_attributes(service)
         for name, value in plain_attributes(self._machine.service).items():
@@ -57,10 +86,14 @@ class DeterminismCheck:
         first, undo = self._execute(operation, time_ns, entropy)
         self._machine.undo(undo)
         second, _ = self._execute(operation, time_ns, entropy)
-        if first == second and first.result == comparable(result):
+        stale = self._stale.take_changed()
+        if not stale and first == second and first.result == comparable(result):
             return None
         service = type(self._service).__name__
         method = f"{service}.{name_in(operation).partition(SINCE_MARK)[0]}"
+        if stale:
+            fault = f"{method} changed a value of {stale} through a reference from an earlier call, so the change is not stored"
+            return f"{fault}. Read the value from its container in each call, and copy a constant before you store it"
         attributes = ", ".join(f"{service}.{name}" for name in self._differing_attributes())
         if first == second and not attributes:
             return None  # the instances' containers differ because of an earlier call

@@ -15,7 +15,15 @@ import msgspec
 from stretto.core.state_machine import encode
 from stretto.services.interruption import RUN
 from stretto.services.values.declared import check_replicable, has_dataclasses, has_dynamic_parts, has_fields, has_other_keys
-from stretto.services.values.encoding import decoder, encode_any, encode_any_result, encode_value, fill_dataclasses, lost_fields
+from stretto.services.values.encoding import (
+    check_models,
+    decoder,
+    encode_any,
+    encode_any_result,
+    encode_value,
+    fill_dataclasses,
+    lost_fields,
+)
 from stretto.services.values.models import adapt
 from stretto.services.versions import tag_of, written
 
@@ -79,6 +87,8 @@ class Method:
                 fill_dataclasses(call)
             encoded = self.encode_call(call)
             arrived = self.decode_call(encoded)
+            if self.has_fields and self.encode_call is encode_value:
+                check_models(call, arrived)
         except (TypeError, ValueError, OverflowError, RecursionError):
             self._refuse(call)
             raise
@@ -111,7 +121,8 @@ class Method:
         for name, declared in self.parameters.items():
             value = getattr(call, name)
             try:
-                decoder(declared)(encode_value(value) if has_dynamic_parts(declared) else encode_any(value))
+                encoded = encode_value(value) if has_dynamic_parts(declared) else encode_any(value)
+                check_models(value, decoder(declared)(encoded))
             except (TypeError, ValueError, OverflowError, RecursionError) as error:
                 raise TypeError(f"{self.where}: {name}: {error}") from None
 

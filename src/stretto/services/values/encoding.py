@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from typing import Any
 
@@ -57,6 +57,24 @@ def lost_fields(sent: Any, arrived: Any) -> Iterator[Any]:
     if isinstance(sent, dict) and isinstance(arrived, dict):
         for key, value in sent.items():
             yield from lost_fields(value, arrived[key]) if key in arrived else [key]
+
+
+def check_models(given: Any, arrived: Any) -> None:
+    """Raise TypeError if decoding has made a model of a dict, at any depth. Its validators would never have run."""
+    pairs: Iterable[tuple[Any, Any]] = ()
+    if is_model(type(arrived)):
+        if isinstance(given, dict):
+            name = type(arrived).__name__
+            raise TypeError(f"expected {name}, not a dict; pass {name}.model_validate(...)")
+    elif isinstance(arrived, dict) and isinstance(given, dict):
+        pairs = ((given.get(key), item) for key, item in arrived.items())
+    elif isinstance(arrived, list | tuple) and isinstance(given, list | tuple):
+        pairs = zip(given, arrived, strict=False)
+    elif names := getattr(arrived, "__struct_fields__", None) or getattr(arrived, "__dataclass_fields__", None):
+        fields = given if isinstance(given, dict) else {name: getattr(given, name, None) for name in names}
+        pairs = ((fields.get(name), getattr(arrived, name, None)) for name in names)
+    for pair in pairs:
+        check_models(*pair)
 
 
 def fill_dataclasses(value: Any) -> None:

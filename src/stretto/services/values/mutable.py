@@ -41,12 +41,12 @@ class MutableType(ValueType):
             if encoded == stored and not has_strays:
                 return None
             decoded = self.decode(encoded)
-            if has_strays or decoded != value:
+            canonical = Raw(encode_value(decoded))  # a field of type float may have held an int
+            if has_strays or canonical != encoded or decoded != value:
                 _check_same(value, decoded, "$")
-            encoded = Raw(encode_value(decoded))  # normalized: a field of type float may have held an int
-        except (TypeError, ValueError, OverflowError) as error:
+        except (TypeError, ValueError, ArithmeticError) as error:
             raise TypeError(f"{self._where}: {self._role} cannot be stored as {type_name(self.declared)}: {error}") from None
-        return None if encoded == stored else encoded
+        return None if canonical == stored else canonical
 
     def restored(self, value: Any) -> Raw:
         """Encode a value that was decoded from a snapshot."""
