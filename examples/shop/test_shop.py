@@ -1,0 +1,76 @@
+"""The application and the worker, tested together on an embedded cluster."""
+
+from unittest.mock import Mock
+from uuid import uuid4
+
+import pytest
+from fastapi.testclient import TestClient
+from shop_service import Shop
+from shop_web import create_app
+from shop_worker import ship_next
+
+import stretto
+from stretto.batteries import NoJob, NotLocked, hold
+from stretto.testing import EmbeddedCluster
+
+ORDER = f"/orders/{uuid4()}"
+
+
+@pytest.fixture
+def embedded():
+    return EmbeddedCluster(Shop)
+
+
+@pytest.fixture
+def worker(embedded):
+    return stretto.connect(embedded)
+
+
+@pytest.fixture
+def web(embedded):
+    with TestClient(create_app(stretto.connect_async(embedded))) as web:
+        web.put("/products/tea", json={"price_cents": 450, "stock": 5})
+        web.put("/products/pot", json={"price_cents": 2_000, "stock": 1})
+        yield web
+
+
+def cart(**quantities):
+    return {"customer": "Ada", "items": [{"sku": sku, "quantity": quantity} for sku, quantity in quantities.items()]}
+
+
+def test_order_is_shipped(web, worker):
+    assert web.put(ORDER, json=cart(tea=2, pot=1)).json()["total_cents"] == 2_900
+    label = []
+    ship_next(worker, label.append)
+    assert label == ["To Ada:", "  2 x tea", "  1 x pot"]
+    assert web.get(ORDER).json()["status"] == "shipped"
+
+
+def test_repeated_order_counts_once(web):
+    assert web.put(ORDER, json=cart(tea=2)).json() == web.put(ORDER, json=cart(tea=2)).json()
+    assert web.put(ORDER, json=cart(tea=1)).status_code == 409
+    assert web.get("/products/tea").json()["stock"] == 3
+
+
+@pytest.mark.parametrize(("wrong", "status_code"), [({"pot": 2}, 409), ({"cake": 1}, 404), ({"pot": -1}, 422)])
+def test_refused_order_changes_nothing(web, worker, wrong, status_code):
+    assert web.put(ORDER, json=cart(tea=2, **wrong)).status_code == status_code
+    assert web.get("/products/tea").json()["stock"] == 5
+    with pytest.raises(NoJob):
+        ship_next(worker, print, timeout=0)
+
+
+def test_shipping_is_retried_after_a_failure(embedded, web, worker):
+    web.put(ORDER, json=cart(tea=1))
+    with pytest.raises(OSError, match="out of paper"):
+        ship_next(worker, Mock(side_effect=OSError("out of paper")))
+    assert web.get(ORDER).json()["status"] == "placed"
+    embedded.advance(1)
+    ship_next(worker, print, timeout=0)
+    assert web.get(ORDER).json()["status"] == "shipped"
+
+
+def test_one_worker_prints_at_a_time(web, worker):
+    web.put(ORDER, json=cart(tea=1))
+    with hold(worker, "printer"), pytest.raises(NotLocked):
+        ship_next(worker, print, timeout=0)
