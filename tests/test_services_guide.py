@@ -1,4 +1,4 @@
-"""The examples of docs/services.md work as they stand there."""
+"""The examples of docs/services.md and docs/how-to/test-a-service.md work as they stand there."""
 
 import re
 import shlex
@@ -31,13 +31,16 @@ def python(folder, *arguments):
 
 
 def test_every_example_is_a_file_that_is_run_here():
-    assert sorted(FILES) == ["auction.py", "bid.py", "inventory.py", "look.py", "test_auction.py"]
+    assert sorted(FILES) == ["auction.py", "bid.py", "inventory.py", "look.py"]
     assert PAGE.count("```python") == len(FILES)
 
 
 @pytest.mark.thorough
 def test_the_tests_pass(folder):
-    assert "2 passed" in python(folder, "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_auction.py")
+    how_to = (Path(__file__).parent.parent / "docs" / "how-to" / "test-a-service.md").read_text(encoding="utf-8")
+    for name, text in re.findall(r"```python\n# (\w+\.py)\n(.*?)```", how_to, re.DOTALL):
+        (folder / name).write_text(text, encoding="utf-8")
+    assert "4 passed" in python(folder, "-m", "pytest", "-q", "-p", "no:cacheprovider")
 
 
 @pytest.mark.thorough
