@@ -8,7 +8,7 @@
     12/16   -      the body                         2: length of what follows, 4: who asks; then the body, sealed
 
 The body is empty for the metrics, "config" for the configuration, or has the session and number of a request that an operator gives up.
-A request for the configuration may name any cluster, since its sender knows no digest yet. The answer is JSON, sealed for the asker if the
+A request for the configuration names `ANY_CLUSTER`, since its sender knows no digest yet. The answer is JSON, sealed for the asker if the
 question was. Replaying a question does no harm: an eavesdropper cannot read the answer, and a request is skipped once.
 """
 
@@ -49,12 +49,13 @@ class Question(NamedTuple):
 class Questions:
     """Questions of a cluster without keys. `cluster`: the digest of its configuration.
 
-    All begin with `prefix`, and have at most `most_bytes`.
+    All begin with one of the alternatives in `prefix`, and have at most `most_bytes`.
     """
 
     def __init__(self, cluster: bytes) -> None:
-        self.prefix = _OPEN_MAGIC + bytes((_LAYOUT_VERSION, 0))
-        self._header = self.prefix + cluster
+        start = _OPEN_MAGIC + bytes((_LAYOUT_VERSION, 0))
+        self._header = start + cluster
+        self.prefix: tuple[bytes, ...] = (self._header, start + ANY_CLUSTER)
         self.most_bytes = len(self._header) + _REQUEST.size
 
     def ask(self, skipped: tuple[int, int] | None) -> tuple[bytes, Callable[[bytes], bytes]]:
@@ -92,7 +93,8 @@ class SealedQuestions(Questions):
     """Questions of a cluster with keys."""
 
     def __init__(self, keys: Keys) -> None:
-        self.prefix = start_of(QUESTION, keys.cluster, b"")
+        self._header = start_of(QUESTION, keys.cluster, b"")
+        self.prefix = (self._header,)
         self.most_bytes = START_BYTES + _LENGTH.size + _MOST_ASKER_BYTES + _REQUEST.size + 16
         self._keys = keys
 
@@ -102,7 +104,7 @@ class SealedQuestions(Questions):
         secret = keys.client_secret(asker.generation, asker.role, asker.name)
         assert secret is not None
         who = msgspec.msgpack.encode(asker)
-        start = self.prefix + os.urandom(START_BYTES - len(self.prefix)) + _LENGTH.pack(len(who)) + who
+        start = self._header + os.urandom(START_BYTES - len(self._header)) + _LENGTH.pack(len(who)) + who
         sealed = seal_once(derive(secret, "question", asker.nonce), body, start)
         return start + sealed, partial(_open_answer, derive(secret, "answer", asker.nonce))
 
