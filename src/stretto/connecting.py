@@ -23,6 +23,7 @@ from stretto.core.protocol import ProtocolDefinition
 from stretto.services.service import Service
 
 if TYPE_CHECKING:
+    from stretto.client.http.blocking import HttpConnection
     from stretto.client.seed_thread import UrlOptions
 
 Target = ClusterConfig | str | Path | type[Service] | EmbeddedCluster
@@ -39,6 +40,9 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
     With a URL, `STRETTO_KEYS` names the key file. The first call fetches the configuration, and raises ConfigurationError if a seed
     belongs to another cluster.
 
+    A URL such as `https://USER:PASSWORD@HOST:PORT`, or `http://`, names a `stretto gateway`. That needs only one TCP port, and works under
+    gevent and off Linux.
+
     For tests, `config` may be a service class, which starts an empty cluster in this process, or a `stretto.testing.EmbeddedCluster`.
     """
     if config is None:
@@ -46,6 +50,8 @@ def connect(config: Target | None = None, *, request_timeout_ms: float | None = 
     if isinstance(config, type | Service | EmbeddedCluster):
         embedded = _embedded(config, request_timeout_ms)
         return Cluster.over(EmbeddedConnection(embedded.replica), lambda: embedded.service_class)
+    if (gateway := _gateway(config, request_timeout_ms)) is not None:
+        return Cluster.over(gateway)
     if isinstance(config, str) and is_url(config):
         from stretto.client.seeded import SeededConnection
 
@@ -64,6 +70,10 @@ def connect_async(config: Target | None = None, *, request_timeout_ms: float | N
     if isinstance(config, type | Service | EmbeddedCluster):
         embedded = _embedded(config, request_timeout_ms)
         return AsyncCluster.over(partial(AsyncEmbeddedConnection, embedded.replica), lambda: embedded.service_class)
+    if (gateway := _gateway(config, request_timeout_ms)) is not None:
+        from stretto.client.http.asynchronous import AsyncHttpConnection
+
+        return AsyncCluster.over(partial(AsyncHttpConnection, gateway))
     if isinstance(config, str) and is_url(config):
         from stretto.client.async_seeded import AsyncSeededConnection
 
@@ -75,6 +85,16 @@ def _from_environment() -> str:
     if not (target := os.environ.get(CLUSTER_VARIABLE)):
         raise ConfigurationError(f"no cluster is named: pass a path or a URL such as stretto://HOST:PORT/NAME, or set {CLUSTER_VARIABLE}")
     return target
+
+
+def _gateway(target: Target, request_timeout_ms: float | None) -> HttpConnection | None:
+    """A connection to the gateway that `target` names; None if it is not an HTTP URL."""
+    if not (isinstance(target, str) and target.strip().lower().startswith(("http://", "https://"))):
+        return None
+    from stretto.client.http.blocking import HttpConnection
+    from stretto.client.http.endpoint import Endpoint
+
+    return HttpConnection(Endpoint(target.strip()), request_timeout_ms)
 
 
 def _url_options(url: str, request_timeout_ms: float | None) -> UrlOptions:

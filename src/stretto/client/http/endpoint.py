@@ -1,0 +1,51 @@
+"""The URL of a gateway."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from base64 import b64encode
+from http.client import HTTPConnection, HTTPSConnection
+from urllib.parse import unquote_to_bytes, urlsplit
+
+from stretto.client.http.wire import CONTENT_TYPE
+from stretto.core.errors import ConfigurationError
+
+_INVALID = "invalid gateway URL: write http(s)://[[USER]:PASSWORD@]HOST[:PORT][/PREFIX], and percent-encode special characters"
+
+
+class Endpoint:
+    """A parsed URL. Raises ConfigurationError. Neither that error nor `str` shows the password."""
+
+    def __init__(self, url: str) -> None:
+        try:
+            parts = urlsplit(url)
+            self._host = (parts.hostname or "").encode("idna").decode()
+            self._port = parts.port if parts.port is not None else 443 if parts.scheme == "https" else 80
+        except ValueError:
+            raise ConfigurationError(_INVALID) from None
+        if not self._host or parts.query or parts.fragment or re.search(r"[^!-~]|@", self._host + parts.path):
+            raise ConfigurationError(_INVALID)
+        self._tls = ssl.create_default_context() if parts.scheme == "https" else None
+        self.prefix = parts.path.rstrip("/")
+        self.headers = {"Content-Type": CONTENT_TYPE}
+        credentials, _, address = parts.netloc.rpartition("@")
+        if credentials:
+            self.headers["Authorization"] = "Basic " + b64encode(unquote_to_bytes(credentials)).decode()
+        self._name = f"{parts.scheme}://{address}{self.prefix}"
+
+    def __str__(self) -> str:
+        return self._name
+
+    def connect(self, timeout_s: float) -> HTTPConnection:
+        """Open a connection. Raises OSError, or ConfigurationError if the certificate is not trusted."""
+        if self._tls is None:
+            connection = HTTPConnection(self._host, self._port, timeout=timeout_s)
+        else:
+            connection = HTTPSConnection(self._host, self._port, timeout=timeout_s, context=self._tls)
+        try:
+            connection.connect()
+        except ssl.SSLCertVerificationError as error:
+            remedy = "use a host name that it has, and set SSL_CERT_FILE to its issuer's certificate"
+            raise ConfigurationError(f"the certificate of {self} is not trusted ({error.verify_message}): {remedy}") from None
+        return connection
