@@ -17,7 +17,7 @@ PROCESS_WORKERS ?= $(shell expr 3 '*' $(WORKERS) / 4)
 # The longest time of one test, in seconds: a test that hangs fails with the stacks of its threads.
 PYTEST := -m pytest -n $(WORKERS) --process-workers $(PROCESS_WORKERS) --dist loadgroup --timeout 600
 
-.PHONY: demo test lint docs coverage dist-check fuzz-bytes setup clean
+.PHONY: demo test lint docs coverage dist-check fuzz-bytes fuzz-http setup clean
 
 demo: setup
 	$(BIN)/stretto demo
@@ -40,6 +40,12 @@ fuzz-bytes: setup
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris
 	mkdir -p build/corpus
 	$(BIN)/python tests/security/fuzz_bytes.py build/corpus -max_total_time=$(SECONDS) -max_len=4096 -timeout=20 -print_final_stats=1
+
+# Looks for requests on which the HTTP gateway of examples/shop fails, for SECONDS.
+SEED ?= 1
+fuzz-http: setup
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt schemathesis==4.32.5
+	$(BIN)/python tests/gateway/fuzz_http.py $(SECONDS) $(SEED)
 
 docs: setup
 	$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going -d docs/_build/doctrees docs docs/_build/html

@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
-_EXTRA_OF = {"numpy": "lab", "matplotlib": "lab", "lupa": "redis", "hiredis": "redis", "mpmath": "redis", "cryptography": "security"}
+_EXTRA_OF = {
+    "numpy": "lab",
+    "matplotlib": "lab",
+    "lupa": "redis",
+    "hiredis": "redis",
+    "mpmath": "redis",
+    "cryptography": "security",
+    "aiohttp": "gateway",
+}
 
 
 def remedy(error: ModuleNotFoundError) -> str | None:

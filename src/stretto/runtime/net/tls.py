@@ -1,4 +1,4 @@
-"""Doors: servers beside the cluster's own frames, for clients of other kinds. Beyond this machine they need TLS and a secret."""
+"""TLS for the HTTP and Redis listeners. One that other machines can reach needs a certificate and a secret, unless it is `insecure`."""
 
 from __future__ import annotations
 

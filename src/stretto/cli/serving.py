@@ -1,0 +1,64 @@
+"""What `stretto redis` and `stretto gateway` share: options for passwords and TLS, and running until a signal."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import signal
+from collections.abc import Coroutine
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import click
+
+from stretto.cli.options import together
+from stretto.core.errors import ConfigurationError
+from stretto.runtime.net.users import RenewedUsers, Users, read_password, read_users, with_password
+from stretto.runtime.system.sighup import surviving_hangups
+
+access_options = together(
+    click.option(
+        "--password-file",
+        type=click.Path(path_type=Path),
+        help="Clients must give the password that this file holds.  [default: no password]",
+    ),
+    click.option(
+        "--users",
+        "users_file",
+        type=click.Path(path_type=Path),
+        help="The users who may connect: a file with a name, a role and a password in each line.",
+    ),
+    click.option("--certificate", type=click.Path(path_type=Path), help="Speak TLS with this certificate, a PEM file."),
+    click.option("--key", type=click.Path(path_type=Path), help="The key of the certificate.  [default: in the same file]"),
+    click.option("--insecure", is_flag=True, help="Let others than this machine connect without TLS, or without a password."),
+)
+"""`password_file`, `users_file`, `certificate`, `key`, `insecure`."""
+
+
+def load_users(password_file: Path | None, users_file: Path | None, log: logging.Logger) -> Users:
+    """The users that the options name. Raises ConfigurationError; later errors in the files go to `log`."""
+    if users_file is not None and password_file is not None:
+        raise ConfigurationError("the file of users has all passwords; leave one of the two out", key="--password-file")
+    if password_file is not None:
+        return RenewedUsers(password_file, read_password, log)
+    return with_password(None) if users_file is None else RenewedUsers(users_file, read_users, log)
+
+
+def run(serving: Coroutine[Any, Any, None]) -> None:
+    """Run this until it ends, or until SIGTERM or SIGINT."""
+    from stretto.runtime.net.key_file import holding_keys
+    from stretto.runtime.system.logs import logging_to
+    from stretto.runtime.system.loop import DatagramLoop
+
+    with logging_to(None), surviving_hangups(), holding_keys(), asyncio.Runner(loop_factory=DatagramLoop) as runner:
+        runner.run(_until_signal(serving))
+
+
+async def _until_signal(serving: Coroutine[Any, Any, None]) -> None:
+    task = asyncio.create_task(serving)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    with suppress(asyncio.CancelledError):
+        await task

@@ -1,0 +1,80 @@
+"""Who may use the gateway: no web page, and only callers with a password, if there is one."""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from collections.abc import Iterable
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from functools import lru_cache
+from http import HTTPStatus
+from ipaddress import ip_address
+from math import inf
+from time import monotonic
+
+from aiohttp import web
+
+from stretto.core.errors import NotPermitted
+from stretto.gateway.responses import InvalidRequest
+from stretto.runtime.net.users import DEFAULT, READER, User, Users
+
+_RELOAD_S = 1.0
+"""The interval at which the file of passwords is checked for changes, in seconds."""
+
+_HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]*)?")
+
+
+class Access:
+    """`hosts`: shell patterns for the DNS names under which callers reach the gateway."""
+
+    def __init__(self, users: Users, hosts: Iterable[str]) -> None:
+        self.needs_password = users.unnamed is None
+        self._source = self._users = users
+        self._loaded_s = -inf
+        self._hosts = ("localhost", *(host.lower().removesuffix(".") for host in hosts))
+
+    def admit(self, request: web.BaseRequest) -> User:
+        """Return the caller. Raises InvalidRequest."""
+        headers = request.headers
+        if "Origin" in headers or headers.get("Sec-Fetch-Site", "none") != "none":
+            raise InvalidRequest("requests from web pages are refused: send no Origin or Sec-Fetch-Site header", HTTPStatus.FORBIDDEN)
+        if not _is_allowed(host := headers.get("Host", "localhost"), self._hosts):
+            raise InvalidRequest(f"the host {host!r} is not allowed: start the gateway with --allow-host NAME", HTTPStatus.FORBIDDEN)
+        user = self._authenticate(headers.get("Authorization", ""))
+        if user is None:
+            message = "wrong or missing password: use Basic authentication, as in https://USER:PASSWORD@HOST, or a Bearer token"
+            raise InvalidRequest(message, HTTPStatus.UNAUTHORIZED, headers={"WWW-Authenticate": 'Basic realm="stretto"'})
+        return user
+
+    def _authenticate(self, header: str) -> User | None:
+        if not self.needs_password:
+            return self._users.unnamed
+        if monotonic() - self._loaded_s > _RELOAD_S:
+            self._users, self._loaded_s = Users(self._source.by_name.values()), monotonic()
+        scheme, _, credentials = header.partition(" ")
+        with suppress(ValueError):
+            if scheme.lower() == "bearer":
+                return self._users.find(DEFAULT, credentials.strip().encode())
+            if scheme.lower() == "basic":
+                name, _, password = b64decode(credentials).partition(b":")
+                return self._users.find(name or DEFAULT, password)
+        return None
+
+
+@lru_cache
+def _is_allowed(header: str, patterns: tuple[str, ...]) -> bool:
+    """A page can point its own DNS name at the gateway, and then counts as the same origin. It cannot do so with an IP address."""
+    if (match := _HOST.fullmatch(header.lower())) is None:
+        return False
+    host = match[1] or match[2]
+    try:
+        ip_address(host)
+    except ValueError:
+        return any(fnmatchcase(host, pattern) for pattern in patterns)
+    return True
+
+
+def check_may_write(user: User) -> None:
+    if user.role == READER:
+        raise NotPermitted(f"the user {user.name.decode()!r} is a reader, and may call only queries")

@@ -1,0 +1,46 @@
+"""A JSON object of arguments as an encoded operation."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from stretto.gateway.bodies import check_depth
+from stretto.gateway.responses import InvalidRequest
+from stretto.services.signatures import Method
+from stretto.services.values.json import from_json
+
+_decode_object = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+
+def required_parameters(method: Method) -> list[str]:
+    return list(method.parameters)[: len(method.parameters) - len(method.call_type.__struct_defaults__)]
+
+
+def encode_call(method: Method, body: bytes) -> bytes:
+    """An empty body has no arguments. Raises InvalidRequest, which names the argument at fault."""
+    check_depth(body)
+    try:
+        given = _decode_object(body or b"{}")
+    except ValueError as error:
+        raise InvalidRequest(f"the body must be a JSON object of arguments by name: {error}") from None
+    arguments = {name: _decode_argument(method, name, bytes(text)) for name, text in given.items()}
+    for name in required_parameters(method):
+        if name not in arguments:
+            raise InvalidRequest(f"missing argument {name!r} of {method.signature()}", argument=name)
+    try:
+        return method.encode((), arguments)
+    except (TypeError, ValueError, OverflowError) as error:  # such as for an integer beyond 64 bits
+        message = str(error).removeprefix(f"{method.where}: ")
+        name = message.partition(":")[0]
+        raise InvalidRequest(message, argument=name if name in arguments else None) from None
+
+
+def _decode_argument(method: Method, name: str, text: bytes) -> Any:
+    if name not in method.parameters:
+        raise InvalidRequest(f"unknown argument {name!r} of {method.signature()}", argument=name)
+    try:
+        return from_json(text, method.parameters[name])
+    except Exception as error:  # the type's own validators may raise anything
+        raise InvalidRequest(f"{name}: {error}", argument=name) from None

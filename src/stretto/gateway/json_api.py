@@ -1,0 +1,99 @@
+"""The routes for any language: calls in JSON, server-sent events, and their description."""
+
+from __future__ import annotations
+
+import re
+from functools import cache, partial
+
+import msgspec
+from aiohttp import web
+
+from stretto.client.http.wire import ErrorBody, Failure
+from stretto.client.subscription import Event
+from stretto.core.config import timeout_in_ns
+from stretto.core.errors import ConfigurationError, EventsMissed, OperationFailed, OutcomeUnknown
+from stretto.core.state_machine import FAILURE
+from stretto.gateway.access import check_may_write
+from stretto.gateway.arguments import encode_call
+from stretto.gateway.backend import Backend
+from stretto.gateway.bodies import read_body
+from stretto.gateway.openapi import describe
+from stretto.gateway.responses import EVENT_STREAM, JSON, InvalidRequest, json_response
+from stretto.gateway.streams import EventStreams, Format
+from stretto.runtime.net.users import User
+from stretto.services.service import Service, ServiceCodec
+from stretto.services.signatures import Method
+from stretto.services.values.json import to_json
+
+_JSON_EXPANSION = 8
+"""How many times larger than `max_request_bytes` a body may be: JSON has escapes, base64 and names."""
+
+_EVENT_ID = re.compile(r"([0-9]{1,19})-([0-9]{1,9})-((?:[0-9a-f]{2}){0,16})")
+
+
+class JsonApi:
+    """Each public method handles the route of its name."""
+
+    def __init__(self, backend: Backend, streams: EventStreams, service: type[Service], max_request_bytes: int, has_password: bool) -> None:
+        self._backend = backend
+        self._streams = streams
+        self._codec = ServiceCodec(service)
+        self._max_bytes = _JSON_EXPANSION * max_request_bytes
+        self._describe = cache(partial(describe, service, has_password))
+
+    async def call(self, method: Method, request: web.BaseRequest, user: User) -> web.Response:
+        if not method.is_query:
+            check_may_write(user)
+        timeout_ns = _timeout_ns(request) if request.query_string else None
+        operation = encode_call(method, await read_body(request, JSON, self._max_bytes))
+        result = await self._backend.execute(operation, timeout_ns, method.reads)
+        if result.startswith(FAILURE):
+            raise self._codec.failure(result)
+        try:
+            return json_response(to_json({"result": self._codec.decode(method.name, result)}).encode())
+        except OperationFailed as error:
+            if method.is_query:
+                raise
+            raise OutcomeUnknown(f"the operation has happened, but the gateway has other code than the replicas: {error}") from None
+
+    async def events(self, request: web.BaseRequest, user: User) -> web.StreamResponse:
+        _check_parameters(request, "topic", "after")
+        last_id = request.headers.get("Last-Event-ID") or request.query.get("after")
+        subscription = self._streams.subscribe(request.query.getall("topic", []), _event_with_id(last_id) if last_id else None)
+        return await self._streams.serve(request, subscription, Format(EVENT_STREAM, _encode_event))
+
+    async def openapi(self, request: web.BaseRequest, user: User) -> web.Response:
+        return json_response(msgspec.json.encode(self._describe()))
+
+
+def _check_parameters(request: web.BaseRequest, *known: str) -> None:
+    for name in request.query:
+        if name not in known:
+            raise InvalidRequest(f"unknown query parameter {name!r}: this route takes only {' and '.join(known)}")
+
+
+def _timeout_ns(request: web.BaseRequest) -> int:
+    _check_parameters(request, "timeout_ms")
+    text = request.query.get("timeout_ms", "")
+    try:
+        return timeout_in_ns(int(text))
+    except (ValueError, ConfigurationError):
+        raise InvalidRequest(f"timeout_ms: {text!r} is not an integer above 0 and below a day", argument="timeout_ms") from None
+
+
+def _event_with_id(text: str) -> Event:
+    if (match := _EVENT_ID.fullmatch(text)) is None:
+        raise InvalidRequest(f"after: {text!r} is not the id of an event", argument="after")
+    return Event("", None, int(match[1]), int(match[2]), bytes.fromhex(match[3]))
+
+
+def _encode_event(event: Event | Failure | None) -> bytes:
+    if event is None:
+        return b":\n\n"
+    if isinstance(event, Failure):
+        return b"event: error\ndata: %b\n\n" % msgspec.json.encode(ErrorBody(event))
+    event_id = f"{event.position}-{event.number}-{event.life.hex()}"
+    try:
+        return f"id: {event_id}\ndata: {to_json({'topic': event.topic, 'value': event.value})}\n\n".encode()
+    except (TypeError, ValueError, RecursionError) as error:
+        raise EventsMissed(f"the event {event_id} cannot be written as JSON ({error}); subscribe again after it") from None

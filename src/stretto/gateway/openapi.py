@@ -1,0 +1,82 @@
+"""The OpenAPI 3.1 document of a service, from its annotations and docstrings."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from typing import Any, TypeAlias
+
+from stretto.client.http.wire import ErrorBody
+from stretto.core.config import LONGEST_MS
+from stretto.gateway.arguments import required_parameters
+from stretto.gateway.responses import EVENT_STREAM, JSON
+from stretto.services.service import Service
+from stretto.services.signatures import Method
+from stretto.services.values.json import schema_components
+from stretto.services.versions import code_version
+
+Schema: TypeAlias = dict[str, Any]
+
+_ERRORS = {
+    "409": "The method raised an ApplicationError. Nothing has changed.",
+    "4XX": "The request was refused. Nothing has changed.",
+    "500": "The method raised an unexpected exception. Nothing has changed.",
+    "503": "The cluster cannot take the request now. Nothing has changed.",
+    "504": "The call may have happened, or may happen later.",
+}
+_ERROR_RESPONSES = {status: {"$ref": f"#/components/responses/Error{status}"} for status in _ERRORS}
+
+_TIMEOUT = {"name": "timeout_ms", "in": "query", "schema": {"type": "integer", "minimum": 1, "exclusiveMaximum": LONGEST_MS}}
+
+_EVENTS = {
+    "operationId": "stretto.events",
+    "description": "The events that operations publish, in order. The data of each is a JSON object with topic and value.",
+    "parameters": [
+        {"name": "topic", "in": "query", "description": "By default, all.", "schema": {"type": "array", "items": {"type": "string"}}},
+        {"name": "after", "in": "query", "description": "The id of the event after which to resume.", "schema": {"type": "string"}},
+    ],
+    "responses": {"200": {"description": "Server-sent events.", "content": {EVENT_STREAM: {}}}, **_ERROR_RESPONSES},
+}
+
+
+def describe(service: type[Service], has_password: bool) -> Schema:
+    methods = service.__stretto_methods__.values()
+    types = [kind for method in methods for kind in (*method.parameters.values(), method.result_type)]
+    (error, *schemas), components = schema_components([ErrorBody, *types], "#/components/schemas/{name}")
+    remaining = iter(schemas)
+    calls = {f"/call/{method.name}": {"post": _operation(service, method, remaining)} for method in methods}
+    schemes = ("basic", "bearer") if has_password else ()
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": service.__name__, "version": str(code_version(service)), "description": inspect.cleandoc(service.__doc__ or "")},
+        "paths": {**calls, "/events": {"get": _EVENTS}},
+        "security": [{scheme: []} for scheme in schemes],
+        "components": {
+            "schemas": components,
+            "responses": {f"Error{status}": _body(text, error) for status, text in _ERRORS.items()},
+            "securitySchemes": {scheme: {"type": "http", "scheme": scheme} for scheme in schemes},
+        },
+    }
+
+
+def _operation(service: type[Service], method: Method, schemas: Iterator[Schema]) -> Schema:
+    """Takes from `schemas` those of the method's parameters, and then that of its result."""
+    required = required_parameters(method)
+    arguments = _object({name: next(schemas) for name in method.parameters}, required)
+    result = _object({"result": next(schemas)}, ["result"])
+    return {
+        "operationId": method.name,
+        "description": inspect.getdoc(getattr(service, method.name)) or "",
+        "tags": ["queries" if method.is_query else "operations"],
+        "parameters": [_TIMEOUT],
+        "requestBody": {"required": True, **_body(method.signature(), arguments)},
+        "responses": {"200": _body("The method has returned.", result), **_ERROR_RESPONSES},
+    }
+
+
+def _object(properties: dict[str, Schema], required: list[str]) -> Schema:
+    return {"type": "object", "properties": properties, "required": required, "additionalProperties": False}
+
+
+def _body(description: str, schema: Schema) -> Schema:
+    return {"description": description, "content": {JSON: {"schema": schema}}}

@@ -1,0 +1,121 @@
+"""The gateway's HTTP server."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from http import HTTPStatus
+from ssl import SSLContext
+from typing import NoReturn, TypeAlias
+
+from aiohttp import web
+
+from stretto.client.http import wire
+from stretto.core.errors import ConfigurationError, OutcomeUnknown, StrettoError
+from stretto.gateway.access import Access
+from stretto.gateway.backend import Backend
+from stretto.gateway.json_api import JsonApi
+from stretto.gateway.msgpack_api import MsgpackApi
+from stretto.gateway.responses import InvalidRequest, error_response
+from stretto.gateway.streams import EventStreams
+from stretto.runtime.host.client_host import ClientState
+from stretto.runtime.net.listener import Server, allow_connections, listeners_at
+from stretto.runtime.net.users import User
+from stretto.runtime.system.error_policy import Failures
+from stretto.services.service import Service
+
+logger = logging.getLogger("stretto.gateway")
+
+_parser_logger = logger.getChild("parser")
+_parser_logger.disabled = True  # aiohttp logs a traceback for each malformed request, besides replying with 400
+
+_MAX_CONNECTIONS = 10_000
+_BACKLOG = 1_024
+_DRAIN_S = 10.0
+"""How long a stopping gateway waits for outstanding calls, in seconds."""
+_PROBE_TIMEOUT_NS = 800_000_000
+"""Less than the default timeout of a Kubernetes probe."""
+
+Handler: TypeAlias = Callable[[web.BaseRequest, User], Awaitable[web.StreamResponse]]
+
+
+class Gateway:
+    """Serves `service` in the running event loop. It must be closed."""
+
+    def __init__(self, state: ClientState, service: type[Service], access: Access) -> None:
+        self._access = access
+        self._failures = Failures(logger)
+        self._backend = Backend(state)
+        self._streams = EventStreams(self._backend)
+        self._listener: Server | None = None
+        # Cancellation takes a caller that has disconnected out of its wait queue.
+        self._http = web.Server(self._handle, handler_cancellation=True, auto_decompress=False, access_log=None, logger=_parser_logger)
+        methods, max_request_bytes = service.__stretto_methods__, state.config.limits.max_request_bytes
+        json = JsonApi(self._backend, self._streams, service, max_request_bytes, access.needs_password)
+        msgpack = MsgpackApi(self._backend, self._streams, methods.values(), max_request_bytes)
+        self._routes: dict[str, tuple[str, Handler]] = {
+            **{f"/call/{name}": ("POST", partial(json.call, method)) for name, method in methods.items()},
+            "/events": ("GET", json.events),
+            "/openapi.json": ("GET", json.openapi),
+            wire.Execute.path: ("POST", msgpack.execute),
+            wire.ReadStale.path: ("POST", msgpack.read_stale),
+            wire.Subscribe.path: ("POST", msgpack.subscribe),
+            wire.Wait.path: ("POST", msgpack.wait),
+        }
+
+    async def listen(self, host: str, port: int, tls: SSLContext | None) -> int:
+        """Accept connections, and return the port; 0 picks a free one. Raises ConfigurationError."""
+        allow_connections(_MAX_CONNECTIONS)
+        try:
+            listeners = await listeners_at(host, port, _BACKLOG)
+        except OSError as error:
+            raise ConfigurationError(f"cannot listen on port {port} of {host}: {error.strerror}", key="--listen") from None
+        self._listener = Server(listeners, self._http, tls, self._failures)
+        return int(listeners[0].getsockname()[1])
+
+    async def run(self) -> NoReturn:
+        """Wait until cancelled. Raises StrettoError if the gateway cannot go on."""
+        await self._backend.failed.wait()
+        raise StrettoError("the gateway stopped because its client failed; the log has the traceback")
+
+    async def close(self) -> None:
+        """Accept no more requests, and let outstanding calls finish."""
+        try:
+            if self._listener is not None:
+                self._listener.close()
+            self._streams.close()
+            self._http.pre_shutdown()
+            await self._http.shutdown(_DRAIN_S)
+        finally:
+            self._backend.close()
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        try:
+            return await self._route(request)
+        except StrettoError as error:
+            return error_response(error)
+        except Exception as error:
+            self._failures.bear("a request", error)
+            return error_response(OutcomeUnknown("the gateway failed, and its log has the traceback; the operation may have happened"))
+
+    async def _route(self, request: web.BaseRequest) -> web.StreamResponse:
+        path = request.path
+        if path == "/livez":
+            return web.Response(text="ok\n")
+        if path == "/readyz":
+            return await self._readiness()
+        user = self._access.admit(request)
+        if path not in self._routes:
+            raise InvalidRequest(f"no route {path!r}: GET /openapi.json lists the service's methods", HTTPStatus.NOT_FOUND)
+        verb, handler = self._routes[path]
+        if request.method != verb:
+            raise InvalidRequest(f"{path} takes {verb}, not {request.method}", HTTPStatus.METHOD_NOT_ALLOWED, headers={"Allow": verb})
+        return await handler(request, user)
+
+    async def _readiness(self) -> web.Response:
+        try:
+            await self._backend.execute(b"", _PROBE_TIMEOUT_NS, True)
+        except StrettoError:
+            return web.Response(text="not ready\n", status=HTTPStatus.SERVICE_UNAVAILABLE)
+        return web.Response(text="ok\n")

@@ -1,0 +1,92 @@
+"""The users of the Redis and HTTP gateways. They have the same roles as the clients of a cluster."""
+
+from __future__ import annotations
+
+import hmac
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from stretto.core.errors import ConfigurationError
+from stretto.core.text_files import read_text
+from stretto.runtime.system.file_reload import Renewed
+
+DEFAULT: Final = b"default"
+"""The user of clients that name none."""
+READER, WRITER = ROLES = ("reader", "writer")
+
+
+class User(NamedTuple):
+    """Someone with a role. `password`: None if none is needed."""
+
+    name: bytes
+    role: str
+    password: bytes | None
+
+
+class Users:
+    """The users of a gateway, by their names."""
+
+    def __init__(self, users: Iterable[User]) -> None:
+        self._by_name = {user.name: user for user in users}
+
+    @property
+    def by_name(self) -> Mapping[bytes, User]:
+        """All of them."""
+        return self._by_name
+
+    @property
+    def unnamed(self) -> User | None:
+        """The user of a client that has not logged in; None if it must give a password first."""
+        user = self.by_name.get(DEFAULT)
+        return user if user is not None and user.password is None else None
+
+    def find(self, name: bytes, password: bytes) -> User | None:
+        """The user with this name and password."""
+        user = self.by_name.get(name)
+        return user if user is not None and (user.password is None or hmac.compare_digest(user.password, password)) else None
+
+
+class RenewedUsers(Users):
+    """The users that `read()` finds in `file`. If that is renewed, the next one who connects is judged by what it says then."""
+
+    def __init__(self, file: Path, read: Callable[[Path], Users], log: logging.Logger) -> None:
+        super().__init__(())
+        self._renewed = Renewed([file], partial(read, file), log)
+
+    @property
+    def by_name(self) -> Mapping[bytes, User]:
+        return self._renewed.value.by_name
+
+
+def with_password(password: str | None) -> Users:
+    """Only the default user, who may do everything, with this password or none."""
+    return Users([User(DEFAULT, WRITER, None if password is None else password.encode())])
+
+
+def read_password(file: Path) -> Users:
+    """The same, with the password that a file holds. Raises ConfigurationError."""
+    password = read_text(file).strip()
+    if not password:
+        raise ConfigurationError("holds no password", file=file)
+    return with_password(password)
+
+
+def read_users(file: Path) -> Users:
+    """The users of a file: a line for each, with name, role and password. Raises ConfigurationError."""
+    users: dict[bytes, User] = {}
+    for number, line in enumerate(read_text(file).splitlines(), 1):
+        words = line.split()
+        if not words or words[0].startswith("#"):
+            continue
+        if len(words) != 3 or words[1] not in ROLES:
+            raise ConfigurationError(f"line {number} is not a name, a role ({' or '.join(ROLES)}) and a password", file=file)
+        name, role, password = words
+        if name.encode() in users:
+            raise ConfigurationError(f"line {number} names {name} again", file=file)
+        users[name.encode()] = User(name.encode(), role, password.encode())
+    if not users:
+        raise ConfigurationError("names no user", file=file)
+    return Users(users.values())
