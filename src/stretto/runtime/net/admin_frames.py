@@ -28,7 +28,7 @@ from stretto.security.keys import Keys, derive
 from stretto.security.layout import QUESTION, START_BYTES, start_of
 from stretto.security.once import open_once, seal_once
 
-ANY_CLUSTER = bytes(CLUSTER_BYTES)
+ANY_CLUSTER = b"*" * CLUSTER_BYTES
 """The digest in a request for the configuration."""
 
 _CONFIG = b"config"
