@@ -9,13 +9,13 @@ from typing import Any
 
 from stretto.services.service import Service
 from stretto.services.signatures import restored_of
-from stretto.services.versions import code_version, has_version_constant
+from stretto.services.versions import code_version, first_version, has_version_constant, is_service_class, previous_of, run_upgrades
 
 _OWN = {"errors", "version", "upgrade"}
 """The names that several combined services may all define, besides names with two underscores."""
 
 
-def combine(*services: type[Service], version: int = 1) -> type[Service]:
+def combine(*services: type[Service], version: int = 1, previous: type[Service] | None = None) -> type[Service]:
     """Return a service with the methods and containers of all `services`. `cluster.service(One)` gives the methods of one of them.
 
     Assign the result to a module-level name, which the configuration then names. Their `upgrade` and `restored` methods are called one
@@ -23,6 +23,9 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
 
     The services share one `version`, as in `Service`, so a change of any of them needs a number above all that were active. The default is
     the latest of their versions; name it if several have one.
+
+    `previous` is the combined service of the version before. By default, it is made of the same services, with those of this `version`
+    replaced by their own `previous`. Name it to add or remove a service.
 
     Raises TypeError if `version` is too low or must be named, and if two services have a method, a container or anything else of the same
     name. A private name, such as `__helper`, belongs to one class alone. A base class that several have exists once, with its containers.
@@ -37,14 +40,14 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
             _refuse_own(service, vars(self).keys() & _OWN)
             _warn_of_hidden(service, {name: value for name, value in vars(self).items() if name not in before}, services)
 
-    def upgrade(self: Any, old: int) -> None:
-        for method in dict.fromkeys(service.upgrade for service in services):
-            method(self, old)
+    def upgrade(self: Any, old: Any) -> None:
+        run_upgrades(combined, self, old, self.version)
 
     def restored(self: Any) -> None:
         for method in dict.fromkeys(restoring):
             method(self)
 
+    vars(upgrade)["__stretto_parts__"] = services
     restoring = [method for service in services if (method := restored_of(service)) is not None]
     version = _latest_version(services) if version == 1 else version
     for place, service in enumerate(services):
@@ -69,7 +72,35 @@ def combine(*services: type[Service], version: int = 1) -> type[Service]:
     bases = [base for service in services for base in (service, _end_of(service))]
     if restoring:
         attributes["restored"] = restored
-    return type("".join(service.__name__ for service in services), tuple(bases), attributes)
+    if previous := previous or _default_previous(services, version):
+        _check_previous(services, version, previous)
+        attributes["previous"] = previous
+    combined = type("".join(service.__name__ for service in services), tuple(bases), attributes)
+    return combined
+
+
+def _default_previous(services: tuple[type[Service], ...], version: int) -> type[Service] | None:
+    """Combine the services as they were before `version`; None if none of them has a `previous`."""
+    latest = max(services, key=first_version, default=Service)
+    if previous_of(latest) is None:
+        return None
+    before = [previous_of(service) if first_version(service) == version else service for service in services]
+    old_version = max(map(code_version, before))
+    if not old_version < version == first_version(latest):
+        raise TypeError(
+            f"{latest.__name__} names `previous` in version {first_version(latest)}, but combined services share one version: give the"
+            f" changed service and combine() version {max(version, old_version + 1)}, or pass the old combined service as previous="
+        )
+    return combine(*before, version=old_version)
+
+
+def _check_previous(services: tuple[type[Service], ...], version: int, previous: type[Service]) -> None:
+    if not is_service_class(previous) or code_version(previous) >= version:
+        raise TypeError(f"combine(): previous={previous!r} is not a service class of a version below {version}; pass a higher version=")
+    for service in services:
+        _refuse_own(service, _attributes_of(service).keys() & {"previous"})
+        if previous_of(service) in previous.__bases__ and first_version(service) <= code_version(previous):
+            raise TypeError(f"{service.__name__} has changed, but version {service.version} was active before; give it version {version}")
 
 
 def _latest_version(services: tuple[type[Service], ...]) -> int:
@@ -94,6 +125,8 @@ def _attributes_of(service: type[Service]) -> dict[str, Any]:
     """Return the attributes that the service defines, or inherits from classes other than `Service`."""
     classes = [base for base in reversed(service.__mro__) if base not in Service.__mro__]
     own = _OWN if restored_of(service) is None else {*_OWN, "restored"}
+    if previous_of(service) is not None:
+        own = {*own, "previous"}
     return {name: value for base in classes for name, value in vars(base).items() if not name.startswith("__") and name not in own}
 
 

@@ -16,7 +16,7 @@ from typing import Any
 from stretto.core.state_machine import mutable_attribute_warning
 from stretto.services.signatures import restored_of
 from stretto.services.undo_log import Container
-from stretto.services.versions import code_version
+from stretto.services.versions import code_version, first_version, is_service_class
 
 _COMBINING = "stretto.services.combine"
 """The module whose `restored` calls that of every part."""
@@ -27,7 +27,7 @@ _DEPTH = 5
 
 def warn_of_definition(service: Any) -> None:
     """Warn of the pitfalls that show when the class is made."""
-    for find in (_hidden_restored, _hidden_errors, _early_version):
+    for find in (_hidden_restored, _hidden_errors, _early_version, _ignored_previous):
         for text in find(service):
             warnings.warn(f"{service.__name__}.{text}", stacklevel=1)
 
@@ -101,8 +101,15 @@ def _hidden_errors(service: Any) -> Iterator[str]:
             yield f"errors hides those of {base.__name__}, which arrive as ApplicationError; add *{base.__name__}.errors"
 
 
+def _ignored_previous(service: Any) -> Iterator[str]:
+    """A `previous` of the same name is surely meant as the old version."""
+    previous: Any = vars(service).get("previous")
+    if is_service_class(previous) and previous.__name__ == service.__name__ and first_version(service) == 1:
+        yield f"previous is ignored, since its version is not lower; write version = {code_version(previous) + 1}"
+
+
 def _early_version(service: Any) -> Iterator[str]:
     """What `__init__` derives from the version would hold for older calls too."""
     code = getattr(service.__init__, "__code__", None)
-    if code is not None and "version" in code.co_names and code_version(service) > 1:
+    if code is not None and "version" in code.co_names and code_version(service) > first_version(service):
         yield "__init__ seems to use the version: there it is that of the code, not the active one; read self.version in the operations"

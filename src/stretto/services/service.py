@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, MutableMapping, MutableSequence, MutableSet, Sequence
 from functools import partial, reduce
+from itertools import pairwise
 from operator import or_
 from random import Random
 from sys import getsizeof
@@ -35,14 +36,15 @@ from msgspec import Raw
 from stretto.core.errors import ApplicationError, NotActive, NotPermitted, OperationFailed, OperationSkipped, OutOfMemory, ResultTooLarge
 from stretto.core.results import LARGE
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
-from stretto.services.attributes import mutable_attributes
-from stretto.services.chunks import ServicePast, ServiceRefill
-from stretto.services.deep_stack import on_own_stack, present_variables, with_reserve
+from stretto.services.chunks import ServicePast
+from stretto.services.deep_stack import on_own_stack, with_reserve
 from stretto.services.encoded_containers import WorkingCopies
 from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, may_hide_overflow, place_of, release_locals
 from stretto.services.growth import growth_of
+from stretto.services.instance import ServiceInstance, VersionedRefill, split_version
 from stretto.services.interruption import is_interrupt, keep_whole, raise_interrupted
-from stretto.services.lint import warn_of_definition, warn_of_instance
+from stretto.services.lint import warn_of_definition
+from stretto.services.migration import check_successor, migrate
 from stretto.services.signatures import Mark, Method, Runner, methods_of, restored_of
 from stretto.services.sizes import SizeEstimate
 from stretto.services.undo_log import Container, Journal, roll_back
@@ -53,10 +55,11 @@ from stretto.services.versions import (
     check_inherited_version,
     check_versions,
     code_version,
+    first_version,
     has,
     has_version_constant,
+    lineage,
     since_of,
-    written,
 )
 
 keep_whole(__name__)
@@ -116,6 +119,7 @@ class _Context:
         "entropy",
         "events",
         "journal",
+        "lazy_attributes",
         "may_grow",
         "memory_alarm",
         "random",
@@ -127,6 +131,7 @@ class _Context:
         self.journal: Journal = []
         self.containers: dict[str, Container] = {}
         self.copies = WorkingCopies(self.journal)
+        self.lazy_attributes: dict[str, Callable[[], Container]] = {}  # of the old service, during its successor's `upgrade`
         self.sealed = False
         self.time_ns: int | None = None  # None for a query outside the log, which has no randomness either
         self.asked_for_more = False  # whether such a query has asked for time or randomness, or published
@@ -144,10 +149,13 @@ class Service:
     `errors` lists the subclasses of ApplicationError that clients get as themselves; of their attributes, only the text reaches the
     client.
 
-    `version` is the version of this code, counted from 1. Inside an operation, `self.version` is the active version, which is lower until
-    all replicas have the new code. Every change of what an operation does needs a new version, and `if self.version >= N` around it. A
-    service without later versions may have a method or a container called `version` or `upgrade` instead. A `version` that is no `int`,
-    such as "1.0", is an ordinary constant, and the service has version 1.
+    `version` is the version of this code, counted from 1. Every change of what an operation does needs a new version, which names the
+    unchanged old class as `previous`. Replicas run that class until all of them have the new one. A `previous` that is no service class of
+    a lower version is an ordinary member. The class then implements the earlier versions too, with `since`, `until` and `self.version`,
+    which is the active version inside an operation.
+
+    A service without later versions may have a method or a container called `version` or `upgrade`. A `version` that is no `int`, such as
+    "1.0", is an ordinary constant, and the service has version 1.
 
     A service may have a plain method `restored(self)`. It is called once when a cluster begins with a backup, on all replicas alike and
     before any operation, with the backup's version active. If it raises anything, the cluster does not begin.
@@ -203,16 +211,20 @@ class Service:
     def __delattr__(self, name: str) -> None:
         raise TypeError(f"{type(self).__name__}.{name} is deleted, which cannot be undone")
 
-    def upgrade(self, old: int) -> None:
-        """Change the state from version `old` to `self.version`. It is called once, on all replicas alike, when that becomes active.
+    def upgrade(self, old: Any) -> None:
+        """Migrate the state to `self.version`. It is called once, on all replicas alike, when that version becomes active.
 
-        The containers of both versions are there. Those that the new version does not have any more are emptied afterwards. If this raises
-        anything, its changes are undone, and version `old` stays active. A new cluster is upgraded from 1, with empty containers.
+        In a class with `previous`, `old` is the old service with its state; `self` already has the contents of the containers that kept
+        their names. Otherwise `old` is the old version's number, and `self` has the containers of both versions.
+
+        If this raises anything, its changes are undone, and the old version stays active. A new cluster is upgraded from version 1.
         """
 
     if not TYPE_CHECKING:  # or every misspelt name of a service would pass the type checker
 
         def __getattr__(self, name: str) -> Any:
+            if make := self.__stretto_context__.lazy_attributes.get(name):
+                return vars(self).setdefault(name, make())
             container = self.__stretto_context__.containers.get(name)
             if container is None:
                 raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
@@ -301,49 +313,52 @@ class ServiceMachine:
     `on_mistake(error, place)` is called with each such exception, before its text is made; it must not raise.
 
     It is a LargeMachine, and a VersionedMachine: it begins with version 1 active. It has the methods and containers of the active version
-    only: a call of a later one is `NotActive`, whether this code knows it or not.
+    only: a call of a later one is `NotActive`, whether this code knows it or not. `service` is the object that implements the active
+    version; an activation or a restore replaces it if the class has a `previous`.
     """
 
     def __init__(self, service_class: type[Service]) -> None:
-        self._methods = methods = _methods(service_class)
-        self.service = service_class()
-        self.mutable_attributes = mutable_attributes(self.service)
-        warn_of_instance(self.service, self.mutable_attributes)
-        self._variables = present_variables()
-        self._context = context = self.service.__stretto_context__
-        self._journal = context.journal
-        self.events = context.events
+        _methods(service_class)
+        self._instances = [*map(ServiceInstance, lineage(service_class))]  # all but the active one are in their initial state
+        self.events: list[tuple[str, bytes]] = self._instances[0].context.events
+        for old, new in pairwise(self._instances):
+            check_successor(old, new)
+            new.context.events = self.events
+        self.mutable_attributes = self._instances[-1].mutable_attributes
         self.on_mistake: Callable[[BaseException, str], None] = MistakeLog()
         self._is_limited: Callable[[], bool] = lambda: False
         self._is_deep = False
-        context.sealed = True
-        context.copies.close()
-        context.journal.clear()
         self.code_version = code_version(service_class)
-        self.version = 1
-        self._codes = {method.call_type: method.code for method in methods.values()}
         self._signatures: dict[int, tuple[str, ...]] = {}
-        self._decode = _call_decoder(methods)
-        self._refusal = failure_of(ApplicationError(f"no call of the replicas' {service_class.__name__}: the caller has other code"), ())
-        self._containers = dict(sorted(context.containers.items()))
-        self._size = SizeEstimate()
-        fields = [(name, container.state_type() | msgspec.UnsetType, msgspec.UNSET) for name, container in self._containers.items()]
-        state_type = msgspec.defstruct(service_class.__name__, fields, forbid_unknown_fields=True)
-        self._decode_state = decoder(state_type)
-        self._initial = self._decode_state(encode({name: container.state() for name, container in self._containers.items()}))
+        self._bind(self._instances[0])
         self._show(1)
 
-    def _show(self, version: int, *others: int) -> None:
-        """Give the service the methods of `version`, and the containers of `version` and of the `others`."""
+    def _bind(self, instance: ServiceInstance) -> None:
+        """Send calls to this instance. Its fields are copied, since every call reads them."""
+        self._instance = instance
+        self.service: Service = instance.service
+        self._methods = methods = _methods(type(self.service))
+        self._variables = instance.variables
+        self._context: _Context = instance.context
+        self._journal = self._context.journal
+        self._codes = {method.call_type: method.code for method in methods.values()}
+        self._decode = _call_decoder(methods)
+        self._refusal = _refusal_of(instance.name)
+        self._size = SizeEstimate()
+
+    def _index_of(self, version: int) -> int:
+        """The index of the instance that implements a version, or that follows it if it is skipped."""
+        return sum(instance.versions[-1] < version for instance in self._instances[:-1])
+
+    def _show(self, version: int) -> None:
+        """Make `version` the active one. Its instance must have the state."""
+        instance = self._instances[self._index_of(version)]
+        if instance is not self._instance:
+            self._instance.reset()
+            instance.context.memory_alarm = self._context.memory_alarm
+            self._bind(instance)
         self.version = version
-        attributes = vars(self.service)
-        if type(type(self.service).version) is int:  # else it is the service's own method or constant
-            attributes["version"] = version
-        for name, container in self._containers.items():
-            if any(has(shown, container) for shown in (version, *others)):
-                attributes[name] = container
-            else:
-                attributes.pop(name, None)
+        instance.show(version)
         self._run = {method.call_type: self._if_active(method, method.run) for method in self._methods.values()}
         self._run_deep = {method.call_type: self._if_active(method, method.run_deep) for method in self._methods.values()}
 
@@ -509,24 +524,15 @@ class ServiceMachine:
 
     def snapshot(self) -> bytes:
         """See StateMachine. It holds the active version, and the contents of its containers by name."""
-        containers = {name: container.state() for name, container in self._containers.items() if has(self.version, container)}
-        try:
-            return encode((self.version, containers))
-        except RecursionError:
-            return on_own_stack(encode, (self.version, containers))
+        return self._instance.snapshot(self.version)
 
     def restore(self, snapshot: bytes) -> None:
         """See StateMachine. Raises msgspec.DecodeError and changes nothing if the bytes are no snapshot of this service.
 
         A container that the snapshot lacks is as `__init__` makes it.
         """
-        try:
-            version, state = self._decoded(snapshot)
-        except RecursionError:
-            version, state = on_own_stack(self._decoded, snapshot)
-        for name, container in self._containers.items():
-            contents = getattr(state, name)
-            container.restore(getattr(self._initial, name) if contents is msgspec.UNSET else contents)
+        version, contents = split_version(snapshot)
+        self._reader_of(version).restore(contents)
         self._show(version)
 
     def restored(self, time_ns: int, entropy: int = 0) -> None:
@@ -543,38 +549,28 @@ class ServiceMachine:
             self._journal.clear()
             self.events.clear()  # there are no subscribers yet
 
-    def _decoded(self, snapshot: bytes) -> tuple[int, Any]:
-        version, contents = _decode_versioned(snapshot)
-        self._check_version(version)
-        return version, self._decode_state(contents)
-
-    def _check_version(self, version: int) -> None:
-        if not 1 <= version <= self.code_version:
-            reason = f"it is of version {version}, and this code of {type(self.service).__name__} is of version {self.code_version}"
+    def _reader_of(self, version: int) -> ServiceInstance:
+        """The instance that can load a state of this version. Raises msgspec.DecodeError if there is none."""
+        instance = self._instances[self._index_of(version)]
+        if version not in instance.versions:
+            reason = f"it is of version {version}, and this code of {instance.name} is of version {self.code_version}"
+            if 1 <= version < self.code_version:
+                reason += f" and skips it; name the class of version {version} as `previous`"
             raise msgspec.DecodeError(reason)
+        return instance
 
     # A large state; see LargeMachine
 
     def past(self) -> Past:
         """See LargeMachine."""
-        return ServicePast(self.version, {name: container for name, container in self._containers.items() if has(self.version, container)})
+        return ServicePast(self.version, self._instance.containers_of(self.version))
 
     def refill(self) -> Refill:
         """See LargeMachine."""
-        containers = ServiceMachine(type(self.service))._containers
+        return VersionedRefill(self._refill_of)
 
-        def check(version: int, names: list[str]) -> None:
-            self._check_version(version)
-            unknown = [name for name in names if name not in containers or not has(version, containers[name])]
-            if unknown:
-                raise msgspec.DecodeError(f"version {version} of {type(self.service).__name__} has no container {unknown[0]!r}")
-
-        def finished(version: int) -> None:
-            for name, container in self._containers.items():
-                container.take(containers[name])
-            self._show(version)
-
-        return ServiceRefill(containers, check, finished)
+    def _refill_of(self, version: int) -> Refill:
+        return self._reader_of(version).refill(version, partial(self._show, version))
 
     def weight(self, undo: Undo) -> int:
         """See LargeMachine. This is an estimate from the shallow sizes of `_WEIGHED` changes."""
@@ -585,7 +581,7 @@ class ServiceMachine:
 
     def estimate_size(self) -> int:
         """See SizedMachine."""
-        return self._size.update(self._containers.values())
+        return self._size.update(self._instance.containers.values())
 
     # Versions; see VersionedMachine
 
@@ -594,42 +590,26 @@ class ServiceMachine:
         assert self.version <= version <= self.code_version
         if version == self.version:  # as for a memory alarm, when there may be no memory for another stack
             return encode(version)
-        return self._variables.run(lambda: on_own_stack(with_reserve, self._upgrade, version, time_ns, entropy))
+        return on_own_stack(with_reserve, self._upgrade, version, time_ns, entropy)
 
     def _upgrade(self, version: int, time_ns: int, entropy: int) -> bytes:
-        old, context, journal = self.version, self._context, self._journal
-        context.time_ns, context.entropy, context.random = time_ns, entropy, None
-        self._show(version, old)
+        instances = self._instances[self._index_of(self.version) : self._index_of(version) + 1]
         try:
-            with context.copies.tracking():
-                type(self.service).upgrade(self.service, old)  # a container may have that name
+            migrate(instances, self.version, version, time_ns, entropy)
         except BaseException as error:
-            release_locals(error)
-            roll_back(journal[::-1])
-            self._show(old)
-            return self._failed(error, type(self.service).upgrade.__code__) or TOO_DEEP
-        finally:
-            journal.clear()
-        for name, container in self._containers.items():
-            if not has(version, container):
-                container.restore(getattr(self._initial, name))
+            self._show(self.version)
+            if len(instances) > 1 and isinstance(error, ApplicationError):
+                # Replicas compare the text of an ApplicationError, which later code that skips this version could not reproduce.
+                error = RuntimeError(error).with_traceback(error.__traceback__)
+            return self._variables.run(self._failed, error, None) or TOO_DEEP
         self._show(version)
         return encode(version)
 
     def signature(self, version: int) -> tuple[str, ...]:
         """See VersionedMachine. Replicas send the signature each second, so it is cached."""
         if version not in self._signatures:
-            self._signatures[version] = self._signature(version)
+            self._signatures[version] = self._instances[self._index_of(version)].signature(version)
         return self._signatures[version]
-
-    def _signature(self, version: int) -> tuple[str, ...]:
-        methods = [method.signature() for method in self._methods.values() if has(version, method)]
-        containers = [
-            f"{type(container).__name__} {name}: {written(container.state_type())}"
-            for name, container in self._containers.items()
-            if has(version, container)
-        ]
-        return tuple(sorted([f"service {type(self.service).__name__}", *methods, *containers]))
 
 
 def newest(service_class: type[Service]) -> ServiceMachine:
@@ -647,6 +627,7 @@ class ServiceCodec:
     def __init__(self, service_class: type[Service]) -> None:
         self.methods = _methods(service_class)
         self.name = service_class.__name__
+        self._lineage = lineage(service_class)
         self._decode_call = _call_decoder(self.methods)
         self._names = {method.call_type: method.name for method in self.methods.values()}
         own = (ApplicationError, OperationFailed, OperationSkipped, NotActive, NotPermitted, OutOfMemory, ResultTooLarge)
@@ -675,7 +656,7 @@ class ServiceCodec:
     def decode(self, method: str, result: bytes) -> Any:
         """Decode the result of a call of `method`: return what it returned, or raise the ApplicationError with which it failed."""
         if result.startswith(FAILURE):
-            raise self.failure(result)
+            raise self._not_active(method, result) or self.failure(result)
         decode = self.method(method).decode_result
         try:
             try:
@@ -684,6 +665,16 @@ class ServiceCodec:
                 return on_own_stack(decode, result)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise OperationFailed(f"{self.name}.{method} gave a result that is not of its annotated type: {error}") from None
+
+    def _not_active(self, method: str, result: bytes) -> NotActive | None:
+        """Explain a refusal by a `previous` class. That class cannot do so itself, since it knows nothing of later versions."""
+        if len(self._lineage) == 1 or all(result != _refusal_of(old.__name__) for old in self._lineage[:-1]):
+            return None
+        for new, old in pairwise(reversed(self._lineage)):
+            before = old.__stretto_methods__.get(method)
+            if before is None or before.signature() != self.method(method).signature():
+                return NotActive(f"this call of {method} needs version {first_version(new)} of {self.name}, which is not the active one")
+        return None
 
     def method(self, name: str) -> Method:
         """The operation or query of this name. Raises AttributeError if there is none."""
@@ -713,4 +704,5 @@ def _call_decoder(methods: Mapping[str, Method]) -> Callable[[bytes], Any]:
     return decoder(reduce(or_, (method.call_type for method in methods.values())))
 
 
-_decode_versioned = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw]).decode
+def _refusal_of(service: str) -> bytes:
+    return failure_of(ApplicationError(f"no call of the replicas' {service}: the caller has other code"), ())

@@ -3,10 +3,13 @@
 Replicas are replaced one by one, so two releases of a service run side by side. The *active* version is part of the replicated state, and
 an entry of the log changes it on all replicas alike. Newer code behaves as the active version until then; replicas compare the *signature*
 that their code gives for the active version.
+
+A class that names an older one as `previous` leaves the earlier versions to it. Any other class implements all versions up to its own.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from msgspec import inspect
@@ -39,6 +42,53 @@ def code_version(service: Any) -> int:
     if version < 1:
         raise TypeError(f"{service.__name__}.version: {version!r} is not a version; count from 1, or rename the constant")
     return version
+
+
+def previous_of(service: Any) -> Any:
+    """The `previous` of this class if that is a service class of a lower version, else None."""
+    return service.previous if first_version(service) > 1 else None
+
+
+def first_version(service: Any) -> int:
+    """The lowest version that this class implements: that of the class, or base class, that names `previous`; 1 if none does."""
+    owner = next((base for base in service.__mro__ if "previous" in vars(base)), None)
+    if not is_service_class(owner) or not is_service_class(previous := vars(owner)["previous"]):
+        return 1
+    return code_version(owner) if code_version(previous) < code_version(owner) <= code_version(service) else 1
+
+
+def is_service_class(value: Any) -> bool:
+    """Whether a value is a subclass of `Service`."""
+    return issubclass(type(value), type) and hasattr(value, "__stretto_methods__")
+
+
+def lineage(service: Any) -> list[Any]:
+    """This class and all those that it reaches through `previous`, the oldest first."""
+    previous = previous_of(service)
+    return [service] if previous is None else [*lineage(previous), service]
+
+
+def upgrades_of(service: Any, old: int, new: int) -> dict[Callable[[Any, Any], None], bool]:
+    """The `upgrade` methods that lead a class from version `old` to `new`, in order; a combined service has those of its parts.
+
+    The value says whether the method takes the old service rather than its version. Such a method belongs to one `previous`, so it runs
+    only when that class is replaced, even if later versions inherit it.
+    """
+    bases = [base for base in service.__mro__ if "upgrade" in vars(base)]
+    owner = next(base for base in bases if first_version(base) == 1 or code_version(base) <= new)
+    method = owner.upgrade
+    if parts := getattr(method, "__stretto_parts__", ()):
+        return dict(entry for part in parts for entry in upgrades_of(part, old, new).items())
+    if previous_of(owner) is None or first_version(owner) < code_version(owner):
+        return {method: False}
+    return {method: True} if old < first_version(owner) else {}
+
+
+def run_upgrades(service_class: Any, service: Any, old: Any, new: int) -> None:
+    """Call the `upgrades_of` a class on `service`. `old` is the service that it replaces, or else the version that was active."""
+    version = old if isinstance(old, int) else code_version(type(old))
+    for method, takes_service in upgrades_of(service_class, version, new).items():
+        method(service, old if takes_service else version)
 
 
 def has_version_constant(service: Any) -> bool:

@@ -133,8 +133,8 @@ class Versions(Part):
         ours, other = (min(lines, default="nothing")[:_SHOWN] for lines in (here - there, there - here))
         return (
             f"this replica's code differs from that of others, though it is the same version, {own.version}, of the service: it has"
-            f" {ours}, where they have {other}. Every change of a service needs a new `version`, and `since` or `until` where it adds or"
-            " removes something"
+            f" {ours}, where they have {other}. Every change of a service needs a new `version`, and the unchanged old class as"
+            " `previous`"
         )
 
     # Changing the configuration

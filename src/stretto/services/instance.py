@@ -1,0 +1,143 @@
+"""One object of a service class, and the state in its containers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import msgspec
+
+from stretto.core.state_machine import Refill, encode
+from stretto.services.attributes import mutable_attributes
+from stretto.services.chunks import ServiceRefill
+from stretto.services.deep_stack import on_own_stack, present_variables
+from stretto.services.interruption import keep_whole
+from stretto.services.lint import warn_of_instance
+from stretto.services.signatures import Method
+from stretto.services.undo_log import Container
+from stretto.services.values import decoder
+from stretto.services.versions import code_version, first_version, has, written
+
+keep_whole(__name__)
+
+R = TypeVar("R")
+
+_decode_versioned = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw]).decode
+
+
+class ServiceInstance:
+    """A service object whose `__init__` has returned. A machine has one for its class, and one for each `previous` class."""
+
+    def __init__(self, service_class: Any) -> None:
+        self.name: str = service_class.__name__
+        self.methods: dict[str, Method] = service_class.__stretto_methods__
+        self.versions = range(first_version(service_class), code_version(service_class) + 1)
+        """The versions that the class implements."""
+        self.service = service_class()
+        self.mutable_attributes = mutable_attributes(self.service)
+        warn_of_instance(self.service, self.mutable_attributes)
+        self.variables = present_variables()
+        self.context = context = self.service.__stretto_context__
+        context.sealed = True
+        context.copies.close()
+        context.journal.clear()
+        self.containers: dict[str, Container] = dict(sorted(context.containers.items()))
+        fields = [(name, container.state_type() | msgspec.UnsetType, msgspec.UNSET) for name, container in self.containers.items()]
+        self._decode_state = decoder(msgspec.defstruct(self.name, fields, forbid_unknown_fields=True))
+        self._initial = self._decode_state(encode({name: container.state() for name, container in self.containers.items()}))
+
+    def containers_of(self, version: int) -> dict[str, Container]:
+        """The containers that exist in a version, by name."""
+        return {name: container for name, container in self.containers.items() if has(version, container)}
+
+    def new_containers(self) -> dict[str, Container]:
+        """The containers of another object of this class, as `__init__` makes them."""
+        return ServiceInstance(type(self.service)).containers
+
+    def show(self, version: int, *others: int) -> None:
+        """Set the service's `version`, and give it the containers of that version and of the `others` as attributes."""
+        attributes = vars(self.service)
+        if type(type(self.service).version) is int:  # else it is the service's own method or constant
+            attributes["version"] = version
+        for name, container in self.containers.items():
+            if any(has(shown, container) for shown in (version, *others)):
+                attributes[name] = container
+            else:
+                attributes.pop(name, None)
+
+    def signature(self, version: int) -> tuple[str, ...]:
+        """See VersionedMachine."""
+        methods = [method.signature() for method in self.methods.values() if has(version, method)]
+        containers = [f"{type(each).__name__} {name}: {written(each.state_type())}" for name, each in self.containers_of(version).items()]
+        return tuple(sorted([f"service {self.name}", *methods, *containers]))
+
+    def snapshot(self, version: int) -> bytes:
+        """Encode the version, and the contents of its containers by name."""
+        return _at_any_depth(encode, (version, {name: container.state() for name, container in self.containers_of(version).items()}))
+
+    def restore(self, contents: msgspec.Raw) -> None:
+        """Load the contents of a snapshot, and reset the containers that it lacks. Raises msgspec.DecodeError and changes nothing."""
+        state = _at_any_depth(self._decode_state, contents)
+        for name, container in self.containers.items():
+            stored = getattr(state, name)
+            container.restore(getattr(self._initial, name) if stored is msgspec.UNSET else stored)
+
+    def refill(self, version: int, on_finish: Callable[[], None]) -> Refill:
+        """Receive a state of this version in chunks. The present state stays until the refill finishes."""
+        containers = self.new_containers()
+
+        def check(found: int, names: list[str]) -> None:
+            if found != version:
+                raise msgspec.DecodeError(f"a state of version {version} has a chunk of version {found}")
+            if unknown := [name for name in names if name not in containers or not has(version, containers[name])]:
+                raise msgspec.DecodeError(f"version {version} of {self.name} has no container {unknown[0]!r}")
+
+        def finished(_: int) -> None:
+            self._take(containers)
+            on_finish()
+
+        return ServiceRefill(containers, check, finished)
+
+    def reset(self) -> None:
+        """Return to the initial state. The former contents stay intact, since another instance may have taken them."""
+        self._take(self.new_containers())
+
+    def reset_unused(self, version: int) -> None:
+        """Reset the containers that do not exist in this version."""
+        for name, container in self.containers.items():
+            if not has(version, container):
+                container.restore(getattr(self._initial, name))
+
+    def _take(self, containers: dict[str, Container]) -> None:
+        for name, container in self.containers.items():
+            container.take(containers[name])
+
+
+class VersionedRefill:
+    """A Refill that passes all chunks to `refill_of(version)`, since only the first chunk shows which class can decode them."""
+
+    def __init__(self, refill_of: Callable[[int], Refill]) -> None:
+        self._refill_of = refill_of
+        self._refill: Refill | None = None
+
+    def add(self, piece: bytes) -> None:
+        """See Refill."""
+        if self._refill is None:
+            self._refill = self._refill_of(split_version(piece)[0])
+        self._refill.add(piece)
+
+    def finish(self) -> None:
+        """See Refill."""
+        (self._refill or self._refill_of(1)).finish()
+
+
+def split_version(data: bytes) -> tuple[int, msgspec.Raw]:
+    """The version and the contents of a snapshot or a chunk. Raises msgspec.DecodeError."""
+    return _at_any_depth(_decode_versioned, data)
+
+
+def _at_any_depth(function: Callable[[Any], R], value: Any) -> R:
+    try:
+        return function(value)
+    except RecursionError:
+        return on_own_stack(function, value)

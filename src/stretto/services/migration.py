@@ -1,0 +1,190 @@
+"""Takes the state of a service to a later version: completely, or not at all.
+
+The state passes through each class on the way. A container whose stored form stays valid is moved to the next class, in constant time. Any
+other is converted: encoded, and decoded with its new type. Then that class's `upgrade` runs. All journals are kept until the last step has
+succeeded, so that a failure can undo every step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack
+from functools import partial
+from itertools import pairwise
+from typing import Any, get_args, get_origin
+
+import msgspec
+
+from stretto.core.state_machine import encode
+from stretto.services.chunks import ServicePast, ServiceRefill
+from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
+from stretto.services.failures import release_locals
+from stretto.services.instance import ServiceInstance
+from stretto.services.interruption import keep_whole
+from stretto.services.undo_log import Container, Journal, roll_back
+from stretto.services.values import decoder
+from stretto.services.values.evolution import check_new_fields, is_stored_alike
+from stretto.services.versions import has, run_upgrades, upgrades_of
+
+keep_whole(__name__)
+
+_CHUNK_BYTES = 1 << 20
+"""How much of a moved container is copied at a time, if `upgrade` reads it from the old service."""
+
+
+def check_successor(old: ServiceInstance, new: ServiceInstance) -> None:
+    """Raise TypeError if replacing the old class by the new one would lose data, break old clients or make replicas diverge."""
+    old_version, version = old.versions[-1], new.versions[0]
+    targets = new.containers_of(version)
+    for name, source in old.containers_of(old_version).items():
+        if name in targets:
+            if _kind(source) is not _kind(targets[name]):
+                raise TypeError(
+                    f"{new.name}.{name} was a {type(source).__name__} in version {old_version}, and cannot become a"
+                    f" {type(targets[name]).__name__}; give it another name, and fill it in upgrade(self, old)"
+                )
+            check_new_fields(source.state_type(), targets[name].state_type(), f"{new.name}.{name}")
+        elif not any(upgrades_of(type(new.service), old_version, version).values()):
+            raise TypeError(
+                f"{old.name}.{name} is missing in version {version}, so its data would be lost; keep it, or define upgrade(self, old)"
+                f" beside `previous`, and copy what you need from old.{name} there"
+            )
+    for name, before in old.methods.items():
+        if has(old_version, before) and (method := new.methods.get(name)):
+            if method.since != before.since:
+                raise TypeError(f"{method.where} must keep since={before.since}, which is part of the name that clients call")
+            for old_type, new_type in zip(before.parameters.values(), method.parameters.values(), strict=False):
+                check_new_fields(old_type, new_type, method.where)
+
+
+def migrate(instances: Sequence[ServiceInstance], old_version: int, version: int, time_ns: int, entropy: int) -> None:
+    """Take the state from the first instance to the last, which may be the same. All but the first must be in their initial state.
+
+    If a conversion or an `upgrade` raises, this undoes all steps and re-raises. Otherwise the caller must reset the first instance, if
+    it is not the last.
+    """
+    for instance in instances:
+        instance.context.time_ns, instance.context.entropy, instance.context.random = time_ns, entropy, None
+    if version not in instances[-1].versions:
+        raise ValueError(f"this code of {instances[-1].name} skips version {version}")
+    with ExitStack() as undo:
+        undo.callback(_undo_journal, instances[0].context.journal)
+        _upgrade_in_place(instances[0], old_version, version)
+        for old, new in pairwise(instances):
+            _replace(old, new, undo)
+            _upgrade_in_place(new, new.versions[0], version)
+        undo.pop_all()
+    for instance in instances:
+        instance.context.journal.clear()
+    for instance in instances[1:-1]:
+        instance.reset()
+    instances[-1].reset_unused(version)
+
+
+def _undo_journal(journal: Journal) -> None:
+    roll_back(journal[::-1])
+    journal.clear()
+
+
+def _upgrade_in_place(instance: ServiceInstance, old_version: int, wanted: int) -> None:
+    """Go as far towards the `wanted` version as one class does, with `since` and `until`."""
+    version = min(wanted, instance.versions[-1])
+    if version > old_version:
+        instance.show(version, old_version)
+        _run_upgrade(instance, old_version, version)
+    instance.show(version)
+
+
+def _run_upgrade(instance: ServiceInstance, old: Any, version: int) -> None:
+    try:
+        with instance.context.copies.tracking():
+            instance.variables.run(run_upgrades, type(instance.service), instance.service, old, version)
+    except BaseException as error:
+        release_locals(error)
+        raise
+
+
+def _replace(old: ServiceInstance, new: ServiceInstance, undo: ExitStack) -> None:
+    """Pass the state from the last version of one class to the first version of the next."""
+    version = new.versions[0]
+    targets = new.containers_of(version)
+    copies = {}  # what `upgrade` gets in place of old containers that have moved, or cannot be iterated
+    undo.callback(new.reset)
+    for name, source in old.containers_of(old.versions[-1]).items():
+        target = targets.get(name)
+        if target is not None and _can_move(source, target):
+            target.take(source)
+            undo.callback(source.take, target)  # undoing may leave the contents in another dict or list
+            copies[name] = partial(_copy_moved, old, name, ServicePast(version, {name: target}), new.context.journal)
+            continue
+        if target is not None:
+            new.variables.run(_convert, source, target, f"{new.name}.{name}")
+        if _is_plain_map(source):
+            copies[name] = partial(_copy_unmoved, old, name)
+    undo.callback(_undo_journal, new.context.journal)
+    new.show(version)
+    for name in copies:
+        del vars(old.service)[name]
+    old.context.lazy_attributes = copies
+    try:
+        _run_upgrade(new, old.service, version)
+    finally:
+        old.context.lazy_attributes = {}
+        old.show(old.versions[-1])
+
+
+def _kind(container: Container) -> type:
+    return next(kind for kind in (Map, SortedSet, List, Cell, Container) if isinstance(container, kind))
+
+
+def _declaration(container: Any) -> Any:
+    """The container's class with its type arguments, such as `Map[int, str]`."""
+    return getattr(container, "__orig_class__", None)
+
+
+def _is_plain_map(container: Container) -> bool:
+    return get_origin(_declaration(container)) is Map
+
+
+def _can_move(source: Container, target: Container) -> bool:
+    old, new = get_args(_declaration(source)), get_args(_declaration(target))
+    return type(source) is type(target) and (old == new or (old[:-1] == new[:-1] and is_stored_alike(old[-1], new[-1])))
+
+
+def _convert(source: Container, target: Container, where: str) -> None:
+    try:
+        state = decoder(target.state_type())(encode(source.state()))
+    except msgspec.DecodeError as error:
+        raise TypeError(f"{where} does not fit its new type: {error}; add a default, or fill a new container in upgrade") from None
+    if isinstance(target, Map | SortedSet) and len(dict(state) if isinstance(target, Map) else set(state)) < len(state):
+        raise TypeError(f"{where}: several keys become equal in their new type; fill a new container in upgrade")
+    target.restore(state)
+
+
+def _new_copy(old: ServiceInstance, name: str) -> Container:
+    """A container that can hold a copy of an old one. A Map becomes a SortedMap, since `upgrade` must be able to visit its items."""
+    if not _is_plain_map(old.containers[name]):
+        return old.new_containers()[name]
+    kind: Any = SortedMap
+    copy: Container = kind[get_args(_declaration(old.containers[name]))]()
+    old.context.copies.attach(copy, f"{old.name}.{name}")
+    return copy
+
+
+def _copy_unmoved(old: ServiceInstance, name: str) -> Container:
+    copy = _new_copy(old, name)
+    _convert(old.containers[name], copy, f"{old.name}.{name}")
+    return copy
+
+
+def _copy_moved(old: ServiceInstance, name: str, past: ServicePast, journal: Journal) -> Container:
+    """Copy a container as it was when it moved. `journal` has the changes since."""
+    copy = _new_copy(old, name)
+    refill = ServiceRefill({name: copy}, check=lambda version, names: None, finished=lambda version: None)
+    past.note(journal[::-1])
+    cursor: bytes | None = b""
+    while cursor is not None:
+        chunk, cursor = past.read(cursor, _CHUNK_BYTES)
+        if chunk:
+            refill.add(chunk)
+    return copy

@@ -1,0 +1,97 @@
+"""Compares a declared type with its successor in the next version of a service."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator
+from copy import deepcopy
+from datetime import timedelta
+from decimal import Decimal
+from enum import Enum, EnumType
+from functools import partial
+from inspect import getclosurevars, iscode, isfunction
+from typing import Any, get_origin
+
+import msgspec
+from msgspec import inspect
+
+from stretto.services.values.declared import _arguments, is_mutable_type
+from stretto.services.values.models import adapt, expand, is_model
+
+_PLAIN_CLASSES = (list, dict, tuple, str, bytes, bytearray, int, float, bool, Decimal, timedelta)
+
+
+def check_new_fields(old: Any, new: Any, where: str) -> None:
+    """Raise TypeError if decoding an old value as the new type may run a default factory that differs between replicas."""
+    old_fields: dict[tuple[Any, ...], list[set[str]]] = {}
+    for path, record in _records(old):
+        old_fields.setdefault(path, []).append({field.encode_name for field in record.fields})
+    for path, record in _records(new):
+        names = {field.encode_name for field in record.fields}
+        stored = min(old_fields.get(path, [names]), key=lambda each: len(each ^ names))  # the nearest member of a union
+        for field in record.fields:
+            if field.encode_name not in stored and not _is_constant(field.default_factory):
+                raise TypeError(
+                    f"{where}: the new field {field.name} of {record.cls.__name__} has a default_factory whose value may differ between"
+                    " replicas; give it a constant default, and set other values in upgrade or in an operation"
+                )
+
+
+def _is_constant(factory: Any) -> bool:
+    """Whether a factory is known to give equal values. Calling it twice would not tell: `date.today` would pass."""
+    factory = get_origin(factory) or factory
+    if factory is msgspec.NODEFAULT or factory in _PLAIN_CLASSES or isinstance(factory, EnumType):
+        return True
+    if isinstance(factory, partial):
+        return factory.func is deepcopy or _is_constant(factory.func)
+    if isinstance(factory, type) and (dataclasses.is_dataclass(factory) or is_model(factory) or issubclass(factory, msgspec.Struct)):
+        _, record = next(_records(factory))
+        return all(_is_constant(field.default_factory) for field in record.fields)
+    if isfunction(factory) and factory.__name__ == "<lambda>" and not any(map(iscode, factory.__code__.co_consts)):
+        names = getclosurevars(factory)
+        used = [*names.nonlocals.values(), *names.globals.values(), *names.builtins.values(), *(factory.__defaults__ or ())]
+        return all(isinstance(value, (*_PLAIN_CLASSES, Enum)) or _is_constant(value) for value in used)
+    return False
+
+
+def is_stored_alike(old: Any, new: Any) -> bool:
+    """Whether both types are stored encoded, and converting a value would give the same bytes, as for two copies of one dataclass."""
+    layouts = [[(path, _layout(part)) for path, part in _walk(inspect.type_info(adapt(each)))] for each in (old, new)]
+    return is_mutable_type(old, "") and layouts[0] == layouts[1]
+
+
+def _layout(part: Any) -> Any:
+    """What decides the encoding of a type, apart from the types within it."""
+    info: Any = expand(part)
+    if hasattr(info, "fields"):
+        kind = get_origin(info.cls) or info.cls
+        config = getattr(kind, "__struct_config__", None)
+        if hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_attrs__") or getattr(config, "omit_defaults", False):
+            return kind  # its own code or defaults take part
+        options = [getattr(config, name, None) for name in ("array_like", "frozen", "tag", "tag_field")]
+        return type(part), options, getattr(kind, "model_config", None), [(field.encode_name, field.required) for field in info.fields]
+    if isinstance(info, inspect.EnumType):
+        return info.cls.__bases__, [member.value for member in info.cls]
+    if arguments := _arguments(info):
+        return type(info), len(arguments), getattr(info, "min_length", None), getattr(info, "max_length", None)
+    return part
+
+
+def _records(declared: Any) -> Iterator[tuple[tuple[Any, ...], Any]]:
+    return ((path, expand(part)) for path, part in _walk(inspect.type_info(declared)) if hasattr(expand(part), "fields"))
+
+
+def _walk(part: Any, path: tuple[Any, ...] = (), within: tuple[Any, ...] = ()) -> Iterator[tuple[tuple[Any, ...], Any]]:
+    """Yield a type and those within it, each with the tags and field names that lead to it. Unlike class names, these are stored."""
+    while isinstance(part, inspect.Metadata):
+        part = part.type
+    info: Any = expand(part)
+    if getattr(info, "tag", None) is not None:
+        path = (*path, info.tag)
+    yield path, part
+    if not hasattr(info, "fields"):
+        for argument in _arguments(info):
+            yield from _walk(argument, path, within)
+    elif info.cls not in within:
+        for field in info.fields:
+            yield from _walk(field.type, (*path, field.encode_name), (*within, info.cls))
