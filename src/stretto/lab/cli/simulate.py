@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,7 @@ from stretto.cli.console import Console
 from stretto.cli.options import durability_option, json_option, protocol_option, service_option
 from stretto.cli.output import print_facts, print_json, writing
 from stretto.core import trace as traces
+from stretto.core.state_machine import StateMachine
 from stretto.lab.calibration import costs
 from stretto.lab.cli.options import faults_option, seed_option, settings_option, weather_option
 from stretto.lab.simulation.fabric import Fabric
@@ -28,6 +30,8 @@ from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import NULL_SERVICE, SimulationSpec
 from stretto.lab.verify import history
 from stretto.moved import with_former_keys
+from stretto.services.service import ServiceMachine
+from stretto.services.versions import previous_of
 
 
 def simulation_of(spec: SimulationSpec, trace: traces.Tracer | None = None) -> Simulation:
@@ -36,8 +40,14 @@ def simulation_of(spec: SimulationSpec, trace: traces.Tracer | None = None) -> S
     protocol = catalog.protocol_for(spec.config())
     draw = catalog.workload_beside(spec.service)
     workload = short_bytes if draw is None else partial(draw, keys=spec.keys)
-    newer = catalog.next_release(spec.service) if "roll_out" in spec.faults else None
-    return Simulation(spec, protocol, catalog.service(spec.service), workload, trace, catalog.model_beside(spec.service), newer)
+    machine, newer = _releases(spec.service) if "roll_out" in spec.faults else (catalog.service(spec.service), None)
+    return Simulation(spec, protocol, machine, workload, trace, catalog.model_beside(spec.service), newer)
+
+
+def _releases(service: str) -> tuple[Callable[[], StateMachine], Callable[[], StateMachine] | None]:
+    """The code before and after a rollout: the service's `previous` and itself, or else itself and a copy with the next version."""
+    machine, previous = catalog.service(service), previous_of(catalog.service_class(service))
+    return (machine, catalog.next_release(service)) if previous is None else (partial(ServiceMachine, previous), machine)
 
 
 @click.command("simulate")
