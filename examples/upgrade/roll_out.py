@@ -7,7 +7,7 @@ Run it, in this folder:
 
     $ python roll_out.py
     3 replicas have the first release; 16 clients call it
-    a client of the second release: NotActive: reserve exists from version 2 on; version 1 is active
+    a client of the second release: NotActive: this call of reserve needs version 2 of Inventory, which is not the active one
     replica 0 has the second release; the longest time without an answer was 64 ms
     replica 1 has the second release; the longest time without an answer was 101 ms
     replica 2 has the second release; the longest time without an answer was 96 ms

@@ -21,7 +21,7 @@ def test_no_call_fails_while_the_replicas_get_a_new_release() -> None:
     environment = os.environ | {"PYTHONPATH": str(ROOT / "src"), "PYTHONDONTWRITEBYTECODE": "1"}
     done = subprocess.run([sys.executable, "roll_out.py"], cwd=folder, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
-    assert "NotActive: reserve exists from version 2 on; version 1 is active" in done.stdout
+    assert "NotActive: this call of reserve needs version 2 of Inventory, which is not the active one" in done.stdout
     assert re.search(r"^version 2 is active", done.stdout, re.MULTILINE), done.stdout
     assert re.search(r"40 apples are reserved", done.stdout), done.stdout
     last = done.stdout.splitlines()[-1]

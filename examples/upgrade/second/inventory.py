@@ -1,5 +1,7 @@
 """The inventory, one release later: a container and a method are new, and nothing goes below zero any more."""
 
+import inventory_v1  # type: ignore[import-not-found]
+
 from stretto import ApplicationError, Map, Service, operation, query
 
 
@@ -11,14 +13,15 @@ class Inventory(Service):
     """How much there is of each item, and for whom some of it is reserved."""
 
     version = 2
+    previous = inventory_v1.Inventory  # a copy of the first release; it runs until version 2 is active
     errors = (NotEnough,)
 
     def __init__(self) -> None:
         self.stock = Map[str, int]()
-        self.reserved = Map[tuple[str, str], int](since=2)
+        self.reserved = Map[tuple[str, str], int]()
 
-    def upgrade(self, old: int) -> None:
-        """The first release allowed what does not exist."""
+    def upgrade(self, old: inventory_v1.Inventory) -> None:
+        """The first release allowed negative stock."""
         if self.stock.get("pears", 0) < 0:
             self.stock["pears"] = 0
 
@@ -26,12 +29,12 @@ class Inventory(Service):
     def change(self, item: str, amount: int) -> int:
         """Add so much, or take it if `amount` is negative. Returns what there is then."""
         now = self.stock.get(item, 0) + amount
-        if self.version >= 2 and now < 0:  # until version 2 is active, this must do what the first release does
+        if now < 0:
             raise NotEnough(f"{self.stock.get(item, 0)} {item}")
         self.stock[item] = now
         return now
 
-    @operation(since=2)
+    @operation
     def reserve(self, item: str, who: str, amount: int) -> int:
         """Take so much aside for somebody. Returns what is left."""
         left = self.change(item, -amount)
