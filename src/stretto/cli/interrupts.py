@@ -1,11 +1,21 @@
-"""How a command that has started processes is ended."""
+"""How signals stop a command."""
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
+
+
+def obey_sigterm_as_init() -> None:
+    """As process 1 of a container, exit on SIGTERM like any other process, until the command installs its own handler.
+
+    Linux drops a signal for which process 1 has no handler: see pid_namespaces(7).
+    """
+    if os.getpid() == 1:
+        signal.signal(signal.SIGTERM, lambda number, frame: os._exit(128 + number))
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from stretto.cli.extras import remedy
+from stretto.cli.interrupts import obey_sigterm_as_init
 from stretto.cli.lazy import LazyGroup
 from stretto.cli.output import INTERRUPTED, echo
 from stretto.cli.suggestions import suggestion, unknown_command
@@ -94,6 +95,7 @@ def run(arguments: list[str]) -> int:
 
 def main() -> None:
     """What the installed script calls."""
+    obey_sigterm_as_init()
     from stretto.runtime.system.threads import notice_failed_starts
 
     notice_failed_starts()
