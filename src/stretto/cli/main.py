@@ -35,6 +35,7 @@ _COMMANDS = {
     "log": "Look at the data that a replica keeps on disk, or skip an operation.",
     "call": "Call a method of one's own service.",
     "kv": "Read and change a replicated key-value store.",
+    "gateway": "Serve a service over HTTP.",
     "redis": "Let Redis clients use a cluster.",
 }
 """What programs and operators need, with a summary."""
