@@ -86,7 +86,16 @@ def schema_components(types: Sequence[Any], ref_template: str = "#/$defs/{name}"
 
 def unknown_fields(given: Any, declared: Any) -> list[Any]:
     """The names, or else positions, of the fields in the plain data `given` that are dropped when it gets this type."""
-    return _unknown_fields(given, inspect.type_info(declared))
+    if not isinstance(given, dict | list | tuple):
+        return []
+    try:
+        kind = _type_info(declared)
+    except TypeError:  # an annotation is not hashable
+        kind = inspect.type_info(declared)
+    return _unknown_fields(given, kind)
+
+
+_type_info = cache(inspect.type_info)
 
 
 def _unknown_fields(given: Any, kind: inspect.Type) -> list[Any]:
@@ -121,6 +130,7 @@ def _unknown_fields(given: Any, kind: inspect.Type) -> list[Any]:
     return unknown + [field for part in parts for field in _unknown_fields(*part)]
 
 
+@cache
 def _input_names(model: Any) -> dict[str, inspect.Type] | None:
     """The keys that a model reads from its input, with their types; None if it may read any."""
     config, validators = model.model_config, model.__pydantic_decorators__.model_validators.values()
