@@ -133,15 +133,16 @@ def cluster(side: Side, arguments: Sequence[str]) -> Measure:
     """Measures one side by `stretto bench` with these arguments."""
     of_side = () if side.order is None else ("--order", side.order)
     command = [sys.executable, "-P", "-m", "stretto", "bench", *arguments, *of_side, "--json"]
+    return lambda: _of_cluster(json_output(command, side))
 
-    def measure() -> dict[str, float]:
-        with _process(command, side) as process:
-            output, errors = process.communicate()
-        if process.returncode:
-            raise StrettoError(f"stretto bench on the code in {side.source} failed: {_last_line(errors)}")
-        return _of_cluster(msgspec.json.decode(output))
 
-    return measure
+def json_output(command: list[str], side: Side) -> Any:
+    """Run a measurement on one side, and decode its output. Raises StrettoError if it fails."""
+    with _process(command, side) as process:
+        output, errors = process.communicate()
+    if process.returncode:
+        raise StrettoError(f"stretto bench on the code in {side.source} failed: {_last_line(errors)}")
+    return msgspec.json.decode(output)
 
 
 def _of_cluster(figures: Mapping[str, Any]) -> dict[str, float]:

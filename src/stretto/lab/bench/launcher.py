@@ -26,6 +26,7 @@ _PREVIOUS_NAMES = {
     "stretto.runtime.net.mmsg": "stretto.runtime.batching",
     "stretto.runtime.net.sockets": "stretto.runtime.sockets",
     "stretto.runtime.system.loop": "stretto.runtime.loop",
+    "stretto.services.service": "stretto.core.service",
 }
 
 

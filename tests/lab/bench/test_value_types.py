@@ -1,0 +1,15 @@
+"""`stretto bench --values` reports every type. Speed is not asserted."""
+
+from pathlib import Path
+
+import pytest
+
+from stretto.cli.main import run
+
+
+@pytest.mark.thorough
+def test_checkout_compared_with_itself_stores_identical_bytes(capsys):
+    assert run(["bench", "--values", "--pairs", "1", "--against", str(Path(__file__).parents[3])]) == 0
+    output = capsys.readouterr().out
+    assert output.count("identical") == 5
+    assert output.count("15 of 15") == 2
