@@ -120,7 +120,13 @@ class Map(containers.Map[Any, Any]):
     _value_type: MutableType
 
     def __getitem__(self, key: Any) -> Any:
-        return self._working.get(self, key, key, self._items[key], self._value_type.decode)
+        stored, working, slot = self._items[key], self._working, (id(self), key)  # `WorkingCopies.get`, inlined for speed
+        if slot in working.copies:
+            return working.copies[slot][2]
+        value = self._value_type.decode(stored)
+        if working.is_open:
+            working.copies[slot] = self, key, value
+        return value
 
     def get(self, key: Any, default: Any = None) -> Any:
         return Map.__getitem__(self, key) if key in self._items else default

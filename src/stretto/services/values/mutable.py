@@ -11,8 +11,9 @@ from typing import Any
 import msgspec
 from msgspec import Raw, inspect
 
+from stretto.core.state_machine import encode
 from stretto.services.deep_stack import on_own_stack
-from stretto.services.values.declared import ValueType, parts_of, type_name
+from stretto.services.values.declared import ValueType, has_dynamic_parts, has_other_keys, parts_of, type_name
 from stretto.services.values.encoding import encode_value
 from stretto.services.values.models import is_model
 
@@ -20,10 +21,11 @@ from stretto.services.values.models import is_model
 class MutableType(ValueType):
     """The declared type of values that a container keeps encoded. A `Raw` appears in a snapshot exactly as the value itself would."""
 
-    __slots__ = ("_has_strays",)
+    __slots__ = ("_encode", "_has_strays")
 
     def __init__(self, declared: Any, where: str, role: str) -> None:
         super().__init__(declared, where, role)
+        self._encode = encode_value if has_dynamic_parts(self.declared) or has_other_keys(self.declared) else encode
         self._has_strays = _StrayFinder(inspect.type_info(self.declared)).find
 
     def _check_immutable(self) -> None:
@@ -36,17 +38,19 @@ class MutableType(ValueType):
     def changed(self, value: Any, stored: Raw | None) -> Raw | None:
         """As `accept`, but return None if the encoding equals `stored`."""
         try:
-            encoded = Raw(encode_value(value))
+            data = self._encode(value)
+            encoded = Raw(data)
             has_strays = self._has_strays(value)
             if encoded == stored and not has_strays:
                 return None
-            decoded = self.decode(encoded)
-            canonical = Raw(encode_value(decoded))  # a field of type float may have held an int
-            if has_strays or canonical != encoded or decoded != value:
-                _check_same(value, decoded, "$")
+            decoded = self.decode(data)
+            canonical = self._encode(decoded)  # a field of type float may have held an int
+            if canonical == data and not has_strays and decoded == value:
+                return encoded
+            _check_same(value, decoded, "$")
         except (TypeError, ValueError, ArithmeticError) as error:
             raise TypeError(f"{self._where}: {self._role} cannot be stored as {type_name(self.declared)}: {error}") from None
-        return None if canonical == stored else canonical
+        return None if Raw(canonical) == stored else Raw(canonical)
 
     def restored(self, value: Any) -> Raw:
         """Encode a value that was decoded from a snapshot."""
@@ -74,7 +78,7 @@ class _StrayFinder:
             field_count, nested = record
             if len(getattr(value, "__dict__", ())) > field_count:
                 return True
-            return bool(nested) and self.find([getattr(value, name, None) for name in nested])
+            return self.find([getattr(value, name, None) for name in nested]) if nested else False
         if self._records and isinstance(value, dict | list | tuple):
             return any(map(self.find, value.values() if isinstance(value, dict) else value))
         return False
