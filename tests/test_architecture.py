@@ -68,7 +68,7 @@ IMPURE_MODULES = {
     "contextvars",
     "sched",
     "secrets",
-    "uuid",
+    *(f"uuid.{name}" for name in ("getnode", "uuid1", "uuid4", "uuid6", "uuid7", "uuid8")),
     "os.urandom",
     "os.getrandom",
     "os.times",

@@ -9,6 +9,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from functools import cached_property
 from pathlib import Path
+from runpy import run_path
 from typing import Annotated, Any, Generic, Literal, NotRequired, TypedDict, TypeVar
 from uuid import UUID, uuid4
 
@@ -357,3 +358,9 @@ class Everything(Service):
 @pytest.mark.filterwarnings("error::UserWarning")
 def test_check_service_draws_everyday_types():
     check_service(Everything, max_examples=20, max_operations=8)
+
+
+def test_example_of_the_reference_runs(tmp_path):
+    page = (Path(__file__).parents[2] / "docs/reference/types.md").read_text(encoding="utf-8")
+    (tmp_path / "shop.py").write_text(page.split("```python")[1].split("```")[0], encoding="utf-8")
+    assert run_path(str(tmp_path / "shop.py"))["shop"].add("Bob", "jam").items == ["jam"]
