@@ -11,6 +11,7 @@ from contract_services import Accounts, Bank, Overdrawn
 
 import stretto
 from hosting import Processes, local_config, patient
+from http_gateways import running_gateway
 from stretto.batteries import Locks, NoJob, NotLocked, Queues, hold, hold_async, take, take_async, watch, watch_async
 from stretto.client.subscription import BEHIND, FIRST, SUBSCRIBED, Interest
 from stretto.testing import EmbeddedCluster
@@ -35,7 +36,13 @@ def native(folder):
         replicas.end()
 
 
-KINDS = [embedded, native]
+@contextmanager
+def http(folder):
+    with native(folder) as config, running_gateway(config, folder) as gateway:
+        yield gateway.url
+
+
+KINDS = [embedded, native, http]
 """Each runs a cluster of `Bank`, and yields the argument of `connect`."""
 
 
