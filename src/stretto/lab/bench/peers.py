@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from http.client import HTTPConnection, HTTPException
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
@@ -15,14 +18,18 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from stretto.core.errors import StrettoError
-from stretto.lab.bench.writer import HOST, etcd_client
+from stretto.lab.bench.writer import HOST, post_json
 from stretto.lab.support.children import interrupts_blocked
 from stretto.runtime.net.ports import free_ports
 
 _START_TIMEOUT_S = 60
 _ETCD_MEMBERS = 3
 
-_REQUIREMENTS = {"redis": ("redis-server", "redis", "redis hiredis"), "etcd": ("etcd", "pyetcd", "etcd-sdk-python protobuf")}
+_REQUIREMENTS = {
+    "redis": ("redis-server", "redis", "redis hiredis"),
+    "etcd": ("etcd", "pyetcd", "etcd-sdk-python protobuf"),
+    "etcd-http": ("etcd", "http.client", ""),
+}
 """For each peer: its server program, its client's module, and the packages that provide the client."""
 
 
@@ -36,7 +43,7 @@ class Servers(NamedTuple):
 
 
 def missing(peer: str) -> str | None:
-    """Why "redis" or "etcd" cannot be measured on this machine; None if it can."""
+    """Why a peer cannot be measured on this machine; None if it can."""
     program, module, packages = _REQUIREMENTS[peer]
     if which(program) is None:
         return f"{program} is not on the PATH"
@@ -66,7 +73,7 @@ def start_redis(stack: ExitStack, *, replicas: int = 0, on_disk: bool = False) -
     return Servers("redis-wait" if replicas else "redis", str(primary), [server.process.pid for server in servers], description)
 
 
-def start_etcd(stack: ExitStack) -> Servers:
+def start_etcd(stack: ExitStack, client: str = "etcd") -> Servers:
     """Start an etcd cluster with default settings. Clients get the leader's address, which saves them a hop. `stack` stops it."""
     ports = free_ports(HOST, _ETCD_MEMBERS)  # the port after each is free too
     peer_urls = {port: f"http://{HOST}:{port + 1}" for port in ports}
@@ -82,15 +89,31 @@ def start_etcd(stack: ExitStack) -> Servers:
         }
         servers.append(_Server(stack, ["etcd", *(f"--{name}={value}" for name, value in settings.items())]))
 
-    def status_with_leader() -> Any:
-        with etcd_client(ports[0]) as client:
-            status = client.status()
-        return status if status.leader else None
+    def find_leader() -> tuple[int, str] | None:
+        for port in ports:
+            status = _post(port, "/v3/maintenance/status", {})
+            if status.get("leader") == status["header"]["member_id"]:
+                return port, status["version"]
+        return None
 
-    status = _wait_for(status_with_leader, servers, import_module("pyetcd").Etcd3Exception, import_module("grpc").RpcError)
-    [leader] = (port for port, url in peer_urls.items() if url in status.leader.peer_urls)
-    description = f"etcd {status.version} through pyetcd {version('etcd-sdk-python')} (gRPC), with {_ETCD_MEMBERS} members"
-    return Servers("etcd", str(leader), [server.process.pid for server in servers], description)
+    leader, release = _wait_for(find_leader, servers, OSError, HTTPException)
+    way = f"pyetcd {version('etcd-sdk-python')} (gRPC)" if client == "etcd" else "its JSON gateway and http.client"
+    description = f"etcd {release} through {way}, with {_ETCD_MEMBERS} members"
+    return Servers(client, str(leader), [server.process.pid for server in servers], description)
+
+
+def start_gateway(stack: ExitStack, cluster: Servers) -> Servers:
+    """Start an HTTP gateway for a Stretto cluster. It counts as one more server. `stack` stops it."""
+    [port] = free_ports(HOST, 1)
+    gateway = _Server(stack, [sys.executable, "-m", "stretto", "gateway", "--config", cluster.address, "--listen", f"{HOST}:{port}"])
+    _wait_for(partial(_post, port, "/call/get", {"key": ""}), [gateway], OSError, HTTPException)
+    description = f"{cluster.description}, through one stretto gateway and http.client"
+    return Servers("http", str(port), [*cluster.processes, gateway.process.pid], description)
+
+
+def _post(port: int, path: str, body: object) -> Any:
+    with closing(HTTPConnection(HOST, port, timeout=_START_TIMEOUT_S)) as connection:
+        return post_json(connection, path, body)
 
 
 class _Server:

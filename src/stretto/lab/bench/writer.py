@@ -15,11 +15,15 @@ import json
 import multiprocessing
 import signal
 import sys
+from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http.client import HTTPConnection, HTTPException
 from importlib import import_module
 from itertools import cycle
 from multiprocessing.connection import Connection
+from threading import local
 from time import monotonic, process_time
 from typing import Any
 
@@ -94,7 +98,36 @@ def _etcd_put(port: str) -> Put:
     return put
 
 
-_CLIENTS = {"stretto": _stretto_put, "redis": _redis_put, "redis-wait": _redis_wait_put, "etcd": _etcd_put}
+def post_json(connection: HTTPConnection, path: str, body: object) -> Any:
+    """Return the decoded reply. Raises HTTPException unless its status is 200."""
+    connection.request("POST", path, json.dumps(body).encode(), {"Content-Type": "application/json"})
+    response = connection.getresponse()
+    reply = response.read()
+    if response.status != 200:
+        raise HTTPException(f"status {response.status}: {reply.decode(errors='replace').strip()}")
+    return json.loads(reply)
+
+
+def _http_put(path: str, port: str) -> Put:
+    """The JSON gateways of Stretto and etcd take the same body. Each thread keeps one connection."""
+    thread = local()
+
+    def put(key: bytes, value: bytes) -> None:
+        if not hasattr(thread, "connection"):
+            thread.connection = HTTPConnection(HOST, int(port), timeout=_TIMEOUT_S)
+        post_json(thread.connection, path, {"key": b64encode(key).decode(), "value": b64encode(value).decode()})
+
+    return put
+
+
+_CLIENTS: dict[str, Callable[[str], Put]] = {
+    "stretto": _stretto_put,
+    "redis": _redis_put,
+    "redis-wait": _redis_wait_put,
+    "etcd": _etcd_put,
+    "http": partial(_http_put, "/call/put"),
+    "etcd-http": partial(_http_put, "/v3/kv/put"),
+}
 
 
 # Kinds of concurrency. Each returns a function that fills one window.
@@ -190,7 +223,7 @@ def _preload(client: str, address: str) -> None:
     """Import the client library once, rather than in every worker."""
     if client == "stretto":
         stretto.connect(address).close()
-    else:
+    elif not client.endswith("http"):
         import_module("pyetcd" if client == "etcd" else "redis")
 
 

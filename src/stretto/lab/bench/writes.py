@@ -31,7 +31,7 @@ from stretto.lab.bench.windows import Variant, cluster_of, running, spent_ns, wa
 
 CLUSTERS = {"stretto": (), "unicast": ("--no-multicast",), "keys": ("--keys",), "multipaxos": ("--protocol", "multipaxos-batched")}
 """The systems that are Stretto, with their options of `stretto cluster init`."""
-PEERS = {"redis": "redis", "redis-wait": "redis", "etcd": "etcd"}
+PEERS = {"redis": "redis", "redis-wait": "redis", "etcd": "etcd", "etcd-http": "etcd-http"}
 """The other systems, with the peer that each needs."""
 
 _BLOCKING = ("processes", "threads")
@@ -149,7 +149,9 @@ def _why_skipped(name: str, loads: Sequence[Load], durability: str) -> str | Non
         return None
     if not any(load.kind in _BLOCKING for load in loads):
         return "it is measured with processes and threads only"
-    if name == "etcd" and durability != "disk":
+    if name == "http":
+        return None if find_spec("aiohttp") else "aiohttp is not installed: pip install 'stretto[gateway]'"
+    if name.startswith("etcd") and durability != "disk":
         return "it always writes to disk; compare it with --durability disk"
     return peers.missing(PEERS[name])
 
@@ -158,8 +160,10 @@ def _start(stack: ExitStack, name: str, durability: str, side: Side) -> Servers:
     if name in CLUSTERS:
         file, replicas = cluster_of(stack, name, side, "--durability", durability, *CLUSTERS[name])
         return Servers("stretto", file, replicas, " ".join([f"{len(replicas)} replicas of {side.source}", *CLUSTERS[name]]))
-    if name == "etcd":
-        return peers.start_etcd(stack)
+    if name == "http":
+        return peers.start_gateway(stack, _start(stack, "stretto", durability, side))
+    if name.startswith("etcd"):
+        return peers.start_etcd(stack, name)
     return peers.start_redis(stack, replicas=2 if name == "redis-wait" else 0, on_disk=durability == "disk")
 
 
@@ -167,7 +171,7 @@ def _measure(systems: Mapping[str, tuple[Servers, Side]], load: Load, schedule: 
     with ExitStack() as stack:
         variants = []
         for name, (servers, side) in systems.items():
-            if name in PEERS and load.kind not in _BLOCKING:
+            if name.removesuffix(_OTHER) not in CLUSTERS and load.kind not in _BLOCKING:
                 continue
             progress(f"starting the workers of {name}", None)
             command = [sys.executable, "-P", writer.__file__, servers.client, servers.address, load.kind, str(load.writers)]

@@ -12,7 +12,7 @@ from stretto.lab.cli.bench.measurement import Measurement, Options, check_window
 if TYPE_CHECKING:
     from stretto.lab.bench.writes import Load
 
-SYSTEMS = ("stretto", "unicast", "keys", "multipaxos", "redis", "redis-wait", "etcd")
+SYSTEMS = ("stretto", "unicast", "keys", "multipaxos", "redis", "redis-wait", "etcd", "http", "etcd-http")
 
 _MAX_WRITERS = {"processes": 256, "threads": 1_000, "tasks": 10_000, "futures": 10_000}
 _WINDOW = {"warm_up_s": 0.1, "seconds": 0.5}
