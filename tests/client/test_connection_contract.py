@@ -42,7 +42,13 @@ def http(folder):
         yield gateway.url
 
 
-KINDS = [embedded, native, http]
+@contextmanager
+def seeded(folder):
+    with native(folder) as config:
+        yield f"stretto://{config.replicas[0].host}:{config.replicas[0].port}/{config.name}"
+
+
+KINDS = [embedded, native, pytest.param(seeded, marks=pytest.mark.thorough), http]
 """Each runs a cluster of `Bank`, and yields the argument of `connect`."""
 
 
