@@ -6,12 +6,10 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
-from runpy import run_path
 
 import pytest
 
 from stretto.runtime.local.cluster import LocalCluster
-from stretto.testing import local
 from waiting import wait_for
 
 PAGE = (Path(__file__).parent.parent / "docs" / "services.md").read_text(encoding="utf-8")
@@ -31,7 +29,7 @@ def python(folder, *arguments):
 
 
 def test_every_example_is_a_file_that_is_run_here():
-    assert sorted(FILES) == ["auction.py", "bid.py", "inventory.py", "look.py"]
+    assert sorted(FILES) == ["auction.py", "bid.py", "look.py"]
     assert PAGE.count("```python") == len(FILES)
 
 
@@ -58,9 +56,3 @@ def test_the_programs_call_a_cluster_and_an_observer(folder, start_stretto):
         wait_for(lambda: python(folder, "look.py").startswith("Bid(bidder='Ada', amount=10) "), "the observer answers")
     finally:
         LocalCluster(folder).stop()
-
-
-def test_the_second_version_works(folder):
-    inventory = local(run_path(str(folder / "inventory.py"))["Inventory"])
-    inventory.reserve("pen", 2)
-    assert inventory.available("pen") == -2

@@ -1,0 +1,69 @@
+"""docs/how-to/change-a-service.md, with its files and on real processes."""
+
+import re
+import shutil
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from stretto.runtime.local.cluster import LocalCluster, in_service
+from waiting import wait_for
+
+PAGE = (Path(__file__).parent.parent / "docs" / "how-to" / "change-a-service.md").read_text(encoding="utf-8")
+OLD, NEW = (dedent(source) for source in re.findall(r"```python\n(.*?) *```", PAGE, re.DOTALL))
+
+
+@pytest.mark.thorough
+def test_failed_upgrade_fix_removal_of_old_class_and_old_backup(tmp_path, start_stretto):
+    def stretto(*arguments):
+        process = start_stretto(*arguments, cwd=tmp_path)
+        output, errors = process.communicate(timeout=120)
+        assert process.returncode == 0, (output, errors)
+        return output
+
+    def deploy(source):
+        (tmp_path / "shop.py").write_text(source)
+        shutil.rmtree(tmp_path / "__pycache__", ignore_errors=True)
+
+    def wait_until(name, value):
+        wait_for(lambda: all(in_service(each["metrics"]) and each["metrics"][name] == value for each in cluster.status()), name)
+
+    def restart_all(source):
+        stretto("cluster", "down")
+        deploy(source)
+        stretto("cluster", "up")
+
+    fixed = NEW.replace("version = 2", "version = 3")
+    deploy(OLD)
+    (tmp_path / "shop_v1.py").write_text(OLD)
+    stretto("cluster", "init", "--service", "shop:Shop", "--durability", "disk")
+    cluster = LocalCluster(tmp_path)
+    try:
+        stretto("cluster", "up")
+        stretto("call", "place", "1", "tea")
+        stretto("backup", "make", "first.backup")
+
+        restart_all(NEW.replace("old.euros", "old.dollars"))
+        wait_until("attempted_version", 2)
+        assert "Order(item='milk')" in stretto("call", "place", "2", "milk")
+
+        deploy(fixed)
+        for index in range(3):
+            cluster.end(index)
+            stretto("cluster", "up")
+        wait_until("version", 3)
+        assert "note='brown'" in stretto("call", "place", "3", "rice", "brown")
+        wait_for(lambda: "not stored" not in stretto("status"), "the upgrade is stored")
+
+        restart_all(re.sub(r"import shop_v1|previous = .*|def upgrade.*\n.*\n.*", "", fixed))
+        assert "Order(item='milk', note='')" in stretto("call", "place", "2", "other")
+
+        stretto("cluster", "down")
+        for data in tmp_path.glob("replica-*.data"):
+            shutil.rmtree(data)
+        deploy(fixed)
+        stretto("cluster", "up", "--restore", "first.backup")
+        assert "Order(item='tea', note='')" in stretto("call", "place", "1", "other")
+    finally:
+        cluster.stop()
