@@ -46,7 +46,7 @@ def test_failed_upgrade_fix_removal_of_old_class_and_old_backup(tmp_path, start_
 
         restart_all(NEW.replace("old.euros", "old.dollars"))
         wait_until("attempted_version", 2)
-        assert "Order(item='milk')" in stretto("call", "place", "2", "milk")
+        assert "Order(item='milk', note='')" in stretto("call", "place", "2", "milk")
 
         deploy(fixed)
         for index in range(3):
@@ -54,7 +54,7 @@ def test_failed_upgrade_fix_removal_of_old_class_and_old_backup(tmp_path, start_
             stretto("cluster", "up")
         wait_until("version", 3)
         assert "note='brown'" in stretto("call", "place", "3", "rice", "brown")
-        wait_for(lambda: "not stored" not in stretto("status"), "the upgrade is stored")
+        wait_for(lambda: "stored" not in start_stretto("status", cwd=tmp_path).communicate(timeout=120)[0], "the upgrade is stored")
 
         restart_all(re.sub(r"import shop_v1|previous = .*|def upgrade.*\n.*\n.*", "", fixed))
         assert "Order(item='milk', note='')" in stretto("call", "place", "2", "other")

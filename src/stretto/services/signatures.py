@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from types import CodeType, NoneType
 from typing import Any, TypeAlias, get_type_hints
@@ -25,7 +25,7 @@ from stretto.services.values.encoding import (
     lost_fields,
 )
 from stretto.services.values.models import adapt
-from stretto.services.versions import tag_of, written
+from stretto.services.versions import previous_of, tag_of, written
 
 Runner: TypeAlias = Callable[[Any, Any], bytes]
 
@@ -75,6 +75,8 @@ class Method:
     encode_call: Callable[[Any], bytes]
     decode_call: Callable[[bytes], Any]
     decode_result: Callable[[bytes], Any]
+    added_parameters: int = 0
+    """How many of the last parameters a `previous` class lacks."""
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Encode a call with these arguments. Raises TypeError that names the parameter whose argument does not fit."""
@@ -97,8 +99,18 @@ class Method:
             for field in lost_fields(given, whole):
                 warnings.warn(f"{self.where}: the field {field!r} of an argument is lost, since the annotated type lacks it", stacklevel=1)
             if list(lost_fields(whole, given)):  # each replica would run their default factories, such as uuid4
-                return again
-        return encoded
+                encoded = again
+        return self._without_added_defaults(call, encoded) if self.added_parameters else encoded
+
+    def _without_added_defaults(self, call: msgspec.Struct, encoded: bytes) -> bytes:
+        """Omit the added parameters that a call does not use, so that it works before their version is active."""
+        parts = msgspec.msgpack.decode(encoded, type=list[msgspec.Raw])
+        defaults = call.__struct_defaults__[-self.added_parameters :]
+        for argument, default in zip(reversed(msgspec.structs.astuple(call)), reversed(defaults), strict=False):
+            if argument is not default:
+                break
+            parts.pop()
+        return encode(parts)
 
     @cached_property
     def _has_dataclasses(self) -> bool:
@@ -140,6 +152,10 @@ def methods_of(service_class: type) -> dict[str, Method]:
             elif isinstance(member, cached_property) or hasattr(member.fget if isinstance(member, property) else member, "cache_clear"):
                 reason = "undo and checkpoints miss a cache, so replicas answer differently if it depends on the state"
                 warnings.warn(f"{base.__name__}.{name} is cached; {reason}", stacklevel=1)
+    for name, before in getattr(previous_of(service_class), "__stretto_methods__", {}).items():
+        if name in methods:
+            added = len(methods[name].parameters) - len(before.parameters) + before.added_parameters
+            methods[name] = replace(methods[name], added_parameters=max(0, added))
     return methods
 
 
