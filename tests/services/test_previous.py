@@ -160,6 +160,10 @@ def test_early_call_of_new_client_raises_not_active(request_):
         call(ServiceMachine(First), Third, *request_)
 
 
+def test_new_client_works_before_activation_without_new_parameter():
+    assert call(ServiceMachine(First), Third, "place", "tea") == 1
+
+
 def test_undo_works_on_converted_and_moved_containers():
     class Clearing(Second):
         @operation
@@ -240,6 +244,13 @@ def test_unchanged_container_is_not_copied():
     [before] = machine.service.data.storage()
     [after] = activate(machine, 2).data.storage()
     assert after is before
+
+
+def test_large_map_is_converted():
+    keys = range(LARGE + 2)
+    machine = filled(Map[int, int], SortedMap[int, float], {key: key for key in keys})
+    assert len(activate(machine, 2).data) == len(keys)
+    assert machine.snapshot() == encode((2, {"data": [(key, float(key)) for key in keys]}))
 
 
 def test_redefined_classes_replace_the_old_ones():
@@ -375,6 +386,20 @@ def test_constant_factories_fill_new_fields(record):
     new = record(id=ID, parts=(list[record(id=ID)], list), inner=(inner, inner))
     item = old()
     assert activate(filled(Map[int, old], Map[int, new], {1: item}), 2).data[1] == new(id=item.id)
+
+
+@pytest.mark.parametrize("old_record", [struct, dataclass, model])
+@pytest.mark.parametrize("new_record", [struct, dataclass, model])
+def test_copied_mutable_record_moves_only_if_stored_alike(old_record, new_record):
+    old, new = old_record(size=(int, int), id=ID), new_record(size=(int, int), id=ID)
+    machine = filled(Map[int, old], Map[int, new], {1: old()})
+    [before] = machine.service.data.storage()
+    [after] = activate(machine, 2).data.storage()
+    assert (after is before) == (old_record is new_record)
+    assert type(machine.service.data[1]) is new
+    snapshot = machine.snapshot()
+    machine.restore(snapshot)
+    assert machine.snapshot() == snapshot
 
 
 def test_varying_default_in_argument_is_refused():

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import pairwise
+from types import GenericAlias
 from typing import Any, get_args, get_origin
 
 import msgspec
@@ -21,9 +22,11 @@ from stretto.services.containers import Cell, List, Map, SortedMap, SortedSet
 from stretto.services.failures import release_locals
 from stretto.services.instance import ServiceInstance
 from stretto.services.interruption import keep_whole
+from stretto.services.sharded_dict import map_values
 from stretto.services.undo_log import Container, Journal, roll_back
 from stretto.services.values import decoder
 from stretto.services.values.evolution import check_new_fields, is_stored_alike
+from stretto.services.values.mutable import MutableType
 from stretto.services.versions import has, run_upgrades, upgrades_of
 
 keep_whole(__name__)
@@ -152,13 +155,32 @@ def _can_move(source: Container, target: Container) -> bool:
 
 
 def _convert(source: Container, target: Container, where: str) -> None:
+    """Give `target` the contents of `source`, which stays unchanged."""
     try:
+        if isinstance(source, Map) and isinstance(target, Map) and source._key_type.declared == target._key_type.declared:
+            _convert_values(source, target)
+            return
         state = decoder(target.state_type())(encode(source.state()))
     except msgspec.DecodeError as error:
         raise TypeError(f"{where} does not fit its new type: {error}; add a default, or fill a new container in upgrade") from None
     if isinstance(target, Map | SortedSet) and len(dict(state) if isinstance(target, Map) else set(state)) < len(state):
         raise TypeError(f"{where}: several keys become equal in their new type; fill a new container in upgrade")
     target.restore(state)
+
+
+def _convert_values(source: Map[Any, Any], target: Map[Any, Any]) -> None:
+    """Convert a map whose keys stay. That takes half the time, and only a few thousand values are decoded at once."""
+    value_type = target._value_type
+    decode = decoder(GenericAlias(list, value_type.declared))
+
+    def convert(values: list[Any]) -> Any:
+        decoded = decode(encode(values))
+        return map(value_type.restored, decoded) if isinstance(value_type, MutableType) else decoded
+
+    target.restore([])
+    target._items = map_values(source._items, convert)
+    if isinstance(target, SortedMap):
+        target._order.extend(source._order.span() if isinstance(source, SortedMap) else source._items)
 
 
 def _new_copy(old: ServiceInstance, name: str) -> Container:

@@ -6,7 +6,8 @@ takes about a millisecond for any number of items. A lookup is slower, so small 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
 from itertools import chain
 from typing import Any
 
@@ -94,6 +95,13 @@ class PartedDict:
         parts, mask = self._parts, self._mask
         return [parts[hash((key,)) & mask].get(key, default) for key in keys]
 
+    def map_values(self, convert: Callable[[list[Any]], Iterable[Any]]) -> PartedDict:
+        """See the module's function `map_values`."""
+        converted = {id(part): map_values(part, convert) for part in self.parts()}
+        result = copy(self)
+        result._parts = [converted[id(part)] for part in self._parts]
+        return result
+
     def clear(self) -> None:
         empty: dict[int, dict[Any, Any]] = {id(part): {} for part in self._parts}  # `parts` may be on its way through these places
         self._parts, self._size = [empty[id(part)] for part in self._parts], 0
@@ -147,6 +155,13 @@ class PartedDict:
 def values_of(items: dict[Any, Any] | PartedDict, keys: Iterable[Any], default: Any) -> list[Any]:
     """The values of many keys; `default` for each that is not there."""
     return items.values_of(keys, default) if isinstance(items, PartedDict) else [items.get(key, default) for key in keys]
+
+
+def map_values(items: dict[Any, Any] | PartedDict, convert: Callable[[list[Any]], Iterable[Any]]) -> Any:
+    """Return a copy of the same class with other values. `convert` gets the values of one part at a time."""
+    if isinstance(items, PartedDict):
+        return items.map_values(convert)
+    return dict(zip(items, convert([*items.values()]), strict=True))
 
 
 def enlarged(items: dict[Any, Any] | PartedDict, more: Sequence[tuple[Any, Any]]) -> dict[Any, Any] | PartedDict:

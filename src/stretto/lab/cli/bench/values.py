@@ -1,4 +1,4 @@
-"""`stretto bench --values`: which types a container takes, and the CPU time of changing a value of each."""
+"""`stretto bench --values`: which types a container takes, and the CPU time of changing a value of each and of an activation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _BASELINE = "frozen struct"
 
 
 def _measure(options: Options, progress: Progress) -> dict[str, Any]:
-    from stretto.lab.bench import value_types
+    from stretto.lab.bench import activation, value_types
     from stretto.lab.bench.against import Side, json_output, own_side, source_of
     from stretto.lab.bench.launcher import command_for
 
@@ -25,6 +25,7 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
         for name in sorted(sides, reverse=index % 2 == 0):
             runs[name].append(json_output(command_for(value_types), sides[name]))
     return {
+        "activation": {"records": activation.RECORDS, "cpu_s": activation.measure()},
         "uses": {name: results[0]["uses"] for name, results in runs.items()},
         "types": {name: _figures(name, runs["this"], runs.get("other", [])) for name in runs["this"][0]["cpu_us"]},
     }
@@ -51,6 +52,13 @@ def _show(found: dict[str, Any]) -> None:
             {"changing one": name, "CPU us": number(figures["cpu_us"], 2), f"of a {_BASELINE}": number(figures["of_frozen_struct"], 2)}
             | (_comparison(figures) if "other" in found["uses"] else {})
             for name, figures in found["types"].items()
+        ]
+    )
+    title = f"activation, {found['activation']['records']:,} records"
+    print_table(
+        [
+            {title: name} | {f"{change}, s": number(cpu_s, 3) for change, cpu_s in times.items()}
+            for name, times in found["activation"]["cpu_s"].items()
         ]
     )
     print_facts([(f"everyday uses, {side} checkout", f"{sum(uses.values())} of {len(uses)}") for side, uses in found["uses"].items()])
