@@ -55,6 +55,11 @@ def start_of(kind: int, cluster: bytes, process: bytes) -> bytes:
     return MAGIC + bytes((VERSION, kind)) + cluster + process
 
 
+def is_for_stream(sealed: bytes) -> bool:
+    """Whether a frame was sealed for a stream, and not as a datagram."""
+    return len(sealed) >= START_BYTES and sealed[3] == BY_STREAM
+
+
 def refusal_of(data: bytes) -> bytes | None:
     """Return the refusal that a node without keys sends for this datagram; None if the datagram needs none."""
     if len(data) <= START_BYTES or not data.startswith(MAGIC) or data[3] not in (TO_ONE, BY_STREAM):

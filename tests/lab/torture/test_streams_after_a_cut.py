@@ -28,7 +28,7 @@ class Owner:
         self.frames = 0
         self.failures = Failures(logging.getLogger("stretto.tests"))
 
-    def on_frame(self, host: int, frame: bytes) -> None:
+    def on_frame(self, connection: object, frame: bytes) -> None:
         self.frames += 1
 
     def is_from_member(self, header: bytes) -> bool:
@@ -72,8 +72,8 @@ def test_a_peer_that_was_cut_off_is_reached_again_at_once(network: Network) -> N
     async def main() -> None:
         loop = asyncio.get_running_loop()
         owner = Owner()
-        receiver = Streams(loop, listener(network, 1), (frame_prefix(CLUSTER),), 1 << 28, owner)
-        sender = Streams(loop, listener(network, 0), (frame_prefix(CLUSTER),), 1 << 28, Owner())
+        receiver = Streams(loop, host_address(1), listener(network, 1), (frame_prefix(CLUSTER),), 1 << 28, owner)
+        sender = Streams(loop, host_address(0), None, (frame_prefix(CLUSTER),), 1 << 28, Owner())
         endpoint = endpoint_to_int((host_address(1), 7000))
         await until(owner, 3, sender, endpoint, 60)
         network.cut("test", [f'oifname "{replica_port(1)}"'])

@@ -22,7 +22,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.framing import VERSION, Framing
 from stretto.replication.messages import Entries, Fetch, Request
 from stretto.runtime.host.path_probes import Probe, frame_of
-from stretto.runtime.net.addresses import endpoint_of, endpoint_to_int, member_endpoint
+from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, member_endpoint
 
 DATAGRAMS = int(os.environ.get("STRETTO_BAD_DATAGRAMS", "20000"))
 BETWEEN_CALLS = 50
@@ -109,7 +109,7 @@ def test_bad_datagrams_are_ignored_with_a_reason(processes: Callable[[ClusterCon
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as foreign, stretto.connect(config) as client:
         foreign.bind(("127.0.0.1", 0))
         foreign.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("127.0.0.1"))
-        hostile = Hostile(config, endpoint_to_int(foreign.getsockname()), random.Random(seed))
+        hostile = Hostile(config, FIRST_CLIENT, random.Random(seed))
         targets = [endpoint_of(member_endpoint(config, index)) for index in range(len(config.members))]
         targets.append((config.multicast.group, config.multicast.port))
         store = client.service(KeyValueStore)

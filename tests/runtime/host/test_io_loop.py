@@ -22,15 +22,16 @@ from stretto.runtime.host import bursts
 from stretto.runtime.host.io_loop import PlainWire, Wire
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.key_file import keys_of
-from stretto.runtime.net.sockets import NodeSockets, open_client_sockets, open_member_sockets
+from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets
 from stretto.security.keys import new_ring, write_keys
-from stretto.security.layout import ALL
+from stretto.security.layout import ALL, BY_STREAM
 from stretto.security.seals import Seals
 
 pytestmark = pytest.mark.skipif(Wire is PlainWire, reason="the C extension is not built")
 
 SEED = int(os.environ.get("STRETTO_SEED", "11"))
-CLIENT = 0x7F0000010123
+CLIENT = 1 << 50
+ENDPOINT = 0x7F0000010123
 COUNTERS = ("begun", "bursts", *(f"{unit}_{what}" for unit in ("datagrams", "messages") for what in ("received", "sent", "dropped")))
 
 
@@ -45,6 +46,8 @@ class Rig:
         self.host.transport.streams.send = lambda endpoint, message, frame: self.streamed.append((endpoint, message))
         self.wire, self.node = self.host.wire, Recorder(self.host)
         self.host.start(self.node)
+        if member is None:
+            self.sent.clear()  # its first probes
 
     def _pass_on(self, sock, datagrams):
         self.sent += datagrams
@@ -72,7 +75,7 @@ def rigged(kind, config, types=(Note,), member=0, most_messages=None):
     loop = asyncio.new_event_loop()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(bursts, "Wire", kind)
-        patch.setattr(NodeSockets, "endpoint", CLIENT + 9)  # the address of a client, which its frames name
+        patch.setattr("stretto.runtime.host.transport.random_client_address", lambda: CLIENT + 9)
         rig = Rig(loop, config, types, member, most_messages)
     try:
         yield rig
@@ -97,7 +100,7 @@ def frame_of(config, sender, *notes):
 
 def test_a_turn_ends_though_datagrams_without_messages_keep_coming():
     def scenario(rig, rng):
-        batches = iter([[(CLIENT, b"no frame")] * rig.wire.datagrams_a_call] * 500)
+        batches = iter([[(ENDPOINT, b"no frame")] * rig.wire.datagrams_a_call] * 500)
         rig.wire.take_turn((lambda: next(batches, []),))
         assert list(batches)
 
@@ -109,9 +112,9 @@ def test_bad_datagrams_are_heard_and_refused_alike():
 
     def scenario(rig, rng):
         hostile = Hostile(config, CLIENT, rng)
-        rig.host.peers.place({1: CLIENT, 1 << 63: CLIENT})
+        rig.host.peers.place({1: ENDPOINT, 1 << 63: ENDPOINT})
         for _ in range(400):
-            rig.turn(*((rng.choice((CLIENT, CLIENT, CLIENT + 1, 5)), hostile.datagram()) for _ in range(rng.randrange(6))))
+            rig.turn(*((rng.choice((ENDPOINT, ENDPOINT, ENDPOINT + 1, 5)), hostile.datagram()) for _ in range(rng.randrange(6))))
         return rig.sent
 
     rig = both(scenario, config, types=catalog.protocol_for(config).message_types)
@@ -126,7 +129,8 @@ def test_the_same_bytes_leave(member, multicast, most_messages):
 
     def scenario(rig, rng):
         rig.host.transport.largest_datagram = 300
-        destinations = [None, -1, 1, 2, rig.host.address, 77, 1 << 70, 230 << 40, *range(CLIENT, CLIENT + 5)]
+        rig.host.peers.place({CLIENT + index: ENDPOINT + index for index in range(1, 200)})
+        destinations = [None, -1, ENDPOINT, 1, 2, rig.host.address, 77, 1 << 70, 230 << 40, *range(CLIENT, CLIENT + 5)]
         for _ in range(150):
             for destination in rng.choices(destinations, k=rng.randrange(4)):
                 for number in range(rng.choice((1, 2, 15, 16, 70))):
@@ -180,7 +184,7 @@ def test_sealed_frames_are_heard_refused_and_answered_alike(tmp_path):
             at = rng.randrange(len(sealed))
             changed = sealed[:at] + bytes((sealed[at] ^ 0x80,)) + sealed[at + 1 :]
             for data in rng.choice(([sealed], [sealed], [sealed, sealed], [changed, sealed], [sealed[:at]], [frame])):
-                rig.turn((rng.choice((peer.at, peer.at, peer.at, CLIENT)), data))
+                rig.turn((rng.choice((peer.at, peer.at, peer.at, ENDPOINT)), data))
             peer.listen()
         return peer.heard
 
@@ -210,6 +214,20 @@ def test_a_message_arrives_only_if_the_departures_have_changed(tmp_path, kind, f
     assert bool(peer.heard) == may_leave == (fate != "refused")
 
 
+def test_only_a_frame_that_was_sealed_for_a_stream_names_its_connection(tmp_path):
+    write_keys(tmp_path / "ring", new_ring())
+    config = local_config(3, keys=str(tmp_path / "ring"))
+    with rigged(Wire, config) as rig:
+        client, transport = Peer(config, None, ENDPOINT, rig), rig.host.transport
+        frames = [frame_of(config, client.seals.node, Note(1))]
+        rig.turn((ENDPOINT, *client.seals.seal(0, frames)))
+        client.listen()
+        transport.streams.identify, own = Mock(), Mock()
+        transport.on_frame(Mock(), *client.seals.seal(ALL, frames))
+        transport.on_frame(own, *client.seals.seal(0, frames, BY_STREAM))
+        transport.streams.identify.assert_called_once_with(own, client.seals.node)
+
+
 def test_the_usual_case_runs_no_python_but_the_node(tmp_path):
     write_keys(tmp_path / "ring", new_ring())
     config = local_config(3, keys=str(tmp_path / "ring"))
@@ -233,7 +251,8 @@ def test_a_member_that_fails_gets_nothing_more_and_sends_nothing(member, numbers
 
     def scenario(rig, rng):
         rig.node.reaction = lambda source, note: {}[1] if note.number == 1 else rig.host.send(source, note)
-        rig.turn((CLIENT, frame_of(config, CLIENT, *map(Note, range(4)))), (CLIENT, frame_of(config, CLIENT, Note(9))))
+        peer = rig.host.peers.endpoints[1]
+        rig.turn((peer, frame_of(config, 1, *map(Note, range(4)))), (peer, frame_of(config, 1, Note(9))))
         return rig.sent
 
     rig = both(scenario, config, member=member)
@@ -261,7 +280,7 @@ def test_ctrl_c_ends_a_turn():
     def scenario(rig, rng):
         rig.node.reaction = interrupt
         with pytest.raises(KeyboardInterrupt):
-            rig.turn((CLIENT, frame_of(config, CLIENT, Note(1))))
+            rig.turn((ENDPOINT, frame_of(config, CLIENT, Note(1))))
         assert not rig.wire.in_burst
 
     assert not both(scenario, config).failures
@@ -271,7 +290,7 @@ def test_a_flood_ends_a_turn():
     config = local_config(3)
 
     def scenario(rig, rng):
-        flood = [(CLIENT, frame_of(config, CLIENT, Note(1)))] * rig.wire.datagrams_a_call
+        flood = [(ENDPOINT, frame_of(config, CLIENT, Note(1)))] * rig.wire.datagrams_a_call
         rig.wire.take_turn((lambda: flood,))
 
     assert 1_024 <= len(both(scenario, config).node.got) < 1_100
@@ -282,7 +301,7 @@ def test_nothing_is_left_of_turns_or_of_a_closed_host():
     with rigged(Wire, config) as rig:
         rig.node.on_message = rig.host.send
         rig.wire.pass_on = lambda sock, datagrams: 0
-        datagrams = [(CLIENT, frame_of(config, CLIENT, Note(1_000, b"text"))), (CLIENT, b"junk")]
+        datagrams = [(ENDPOINT, frame_of(config, CLIENT, Note(1_000, b"text"))), (ENDPOINT, b"junk")]
         blocks = []
         for _ in range(2):
             for _ in range(2_000):

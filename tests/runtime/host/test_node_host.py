@@ -15,7 +15,7 @@ from stretto.core.config import ClusterConfig, Limits
 from stretto.core.framing import Framing
 from stretto.runtime.host import bursts
 from stretto.runtime.host.node_host import NodeHost
-from stretto.runtime.net.addresses import endpoint_of, endpoint_to_int, member_endpoint
+from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, member_endpoint
 from stretto.runtime.net.mmsg import PlainReceiver, plain_send_many
 from stretto.runtime.net.tcp import with_length
 
@@ -103,6 +103,7 @@ def test_the_messages_of_one_burst_share_datagrams(play: Play) -> None:
                 server.port.send(source, Note(number))
 
         server.reaction = answer
+        await hosting.until(lambda: shared.port.wire.datagrams_received == single.port.wire.datagrams_received == 2)  # probes
         for client, datagrams in ((shared, 1), (single, 10)):
             sent = server.port.wire.datagrams_sent
             received = server.port.wire.datagrams_received
@@ -192,21 +193,19 @@ def test_a_node_that_always_sends_to_itself_does_not_starve_the_others(play: Pla
     play(local_config(1), scenario)
 
 
-def test_destinations_that_cannot_exist_are_dropped_and_counted(play: Play) -> None:
+def test_messages_for_unknown_addresses_are_dropped_and_counted(play: Play) -> None:
     async def scenario(hosting: Hosting) -> None:
         node, client = hosting.replica(0), hosting.client()
-        impossible = [-1, 3, 1 << 39, 224 << 40, 1 << 48, 1 << 90]
-        unlikely = [(127 << 24 | 1) << 16, (1 << 40) + 5]  # port 0; an address that no node has
+        unknown = [-1, 3, FIRST_CLIENT, 1 << 90, client.port.sockets.endpoint]  # older logs name clients by their endpoints
 
         def answer(source: int, note: Note) -> None:
-            for destination in (*impossible, *unlikely, source):
+            for destination in (*unknown, source):
                 node.port.send(destination, note)
 
         node.reaction = answer
         client.port.send(0, Note(1))
         await hosting.until(lambda: client.got)
-        assert node.port.metrics()["messages_dropped"] == len(impossible)
-        assert node.port.metrics()["datagrams_dropped"] >= 1
+        assert node.port.metrics()["messages_dropped"] == len(unknown)
         client.port.send(0, Note(2, bytes(3_000)))  # the same, over streams
         await hosting.until(lambda: len(client.got) == 2)
 
@@ -221,7 +220,7 @@ def test_foreign_datagrams_are_refused_with_a_reason(play: Play) -> None:
         types = (Note,)
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.bind(("127.0.0.1", 0))
-            own = endpoint_to_int(sock.getsockname())
+            own = FIRST_CLIENT
             limit = config.limits.max_datagram_bytes
 
             def framed(sender: int, cluster: bytes = config.digest(), text: bytes = b"") -> bytes:
@@ -235,7 +234,7 @@ def test_foreign_datagrams_are_refused_with_a_reason(play: Play) -> None:
                 "not a message of this protocol": framed(own).replace(b"\x93\x28", b"\x93\x29"),
                 "another cluster or configuration": framed(own, bytes(8)),
                 "datagram larger than max_datagram_bytes": framed(own, text=bytes(limit)),
-                "sender does not match its address": framed(own + 1),
+                "sender does not match its address": framed(own - 1),
             }
             for datagram in (*strange.values(), framed(1), framed(0), framed(own)):
                 sock.sendto(datagram, endpoint_of(member_endpoint(config, 0)))
@@ -313,17 +312,32 @@ def test_a_closed_node_gets_nothing_from_a_connection_that_was_being_accepted(pl
     """It would set its timers again, and upkeep would look at closed sockets for as long as they run."""
 
     async def scenario(hosting: Hosting) -> None:
-        client = hosting.client()
-        client.reaction = lambda source, note: client.port.set_timer("again", MS)
+        replica = hosting.replica(1)
+        replica.reaction = lambda source, note: replica.port.set_timer("again", MS)
         frame = Framing(hosting.config.digest(), 0, (Note,), 1_000).pack_alone(Note(1))
-        with socket.create_connection(endpoint_of(client.port.address)) as connection:
+        with socket.create_connection(endpoint_of(replica.port.sockets.endpoint)) as connection:
             connection.sendall(with_length(bytes(frame)))
             for _ in range(turns):
                 await asyncio.sleep(0)
-            client.port.close()
-            client.got.clear()
+            replica.port.close()
+            replica.got.clear()
             await asyncio.sleep(0.02)
-        assert not client.port.failures.counts
-        assert not client.got
+        assert not replica.port.failures.counts
+        assert not replica.got
 
     play(local_config(3), scenario)
+
+
+def test_the_oldest_client_is_forgotten_until_it_is_heard_again(play: Play) -> None:
+    async def scenario(hosting: Hosting) -> None:
+        replica = hosting.replica(0)
+        replica.reaction, peers = replica.port.send, replica.port.peers
+        assert peers.max_clients >= hosting.config.limits.max_sessions
+        peers.max_clients = 2
+        first, second, third = (hosting.client() for _ in range(3))
+        await hosting.until(lambda: third.port.address in peers.endpoints)
+        assert peers.endpoints.keys() == {0, second.port.address, third.port.address}
+        first.port.send(0, Note(1))
+        await hosting.until(lambda: first.got)
+
+    play(local_config(1), scenario)

@@ -127,13 +127,14 @@ def test_a_client_sends_again_as_soon_as_it_knows_that_a_path_is_narrow(play: Pl
         sent_again: list[int] = []
         client.retransmissions = 1  # type: ignore[attr-defined]
         client.send_again = lambda: sent_again.append(client.port.transport.largest_datagram)  # type: ignore[attr-defined]
+        del client.port.upkeep._client  # cached at the start, when the node lacked these two
         await hosting.until(lambda: sent_again)
         assert sent_again == [1_372]
 
     play(config, scenario)
 
 
-def test_a_client_is_answered_where_its_probes_come_from(play: Play) -> None:
+def test_a_client_is_answered_where_its_last_probe_or_frame_came_from(play: Play) -> None:
     config = local_config(1)
 
     async def scenario(hosting: Hosting) -> None:
@@ -144,13 +145,10 @@ def test_a_client_is_answered_where_its_probes_come_from(play: Play) -> None:
             elsewhere.setblocking(False)
             probe = Probe(False, client.port.address, 1_472, config.common() | {"setting of a later release": 1}, message_version=VERSION)
             elsewhere.sendto(frame_of(probe, 0), endpoint_of(member_endpoint(config, 0)))
-            await hosting.until(lambda: client.port.address in server.port.peers.endpoints)
-            assert server.port.peers.endpoints[client.port.address] == endpoint_to_int(elsewhere.getsockname())
+            await hosting.until(lambda: server.port.peers.endpoints.get(client.port.address) == endpoint_to_int(elsewhere.getsockname()))
             server.port.send(client.port.address, Note(1))
             await hosting.until(lambda: server.port.wire.datagrams_sent == 1)
             assert len(elsewhere.recv(2_000)) > 0
-        ticking(client)  # it tells where it is itself
-        await hosting.until(lambda: client.port.address not in server.port.peers.endpoints)
         client.port.send(0, Note(2))
         await hosting.until(lambda: client.got)
 

@@ -76,7 +76,8 @@ def test_a_failure_closes_the_sockets_that_were_opened() -> None:
 def test_a_client_has_the_address_from_which_it_reaches_replicas() -> None:
     sockets = open_client_sockets(local_config(3, multicast=True))
     host, port = endpoint_of(sockets.endpoint)
-    assert (host, port) == sockets.datagrams.getsockname() == sockets.streams.getsockname()
+    assert (host, port) == sockets.datagrams.getsockname()
+    assert sockets.streams is None
     assert host == "127.0.0.1"
     assert text_of(sockets.endpoint) == f"127.0.0.1:{port}"
     sockets.close()

@@ -15,11 +15,11 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
-from hosting import Hosting, Note, Scenario, local_config
+from hosting import Hosting, Note, Recorder, Scenario, local_config
 from stretto.core.config import ClusterConfig, Limits
 from stretto.core.framing import Framing
 from stretto.runtime.net import tcp as streams_module
-from stretto.runtime.net.addresses import endpoint_of, member_endpoint
+from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, member_endpoint
 from stretto.runtime.net.admin_frames import Questions
 from stretto.runtime.net.tcp import frame_prefix, with_length
 
@@ -195,7 +195,7 @@ def test_a_frame_is_not_sent_again_while_it_is_on_its_way(play: Play) -> None:
 
             def is_connected() -> bool:
                 one.port.send(2, note)
-                return any(not peer.is_down and peer._transport is not None for peer in peers.values())
+                return any(peer.connection is not None for peer in peers.values())
 
             await hosting.until(is_connected)
             for _ in range(20):
@@ -236,7 +236,7 @@ def test_foreign_connections_are_refused_and_closed(play: Play) -> None:
         (1 << 31).to_bytes(4, "big") + framed(elsewhere): "frame larger than max_stream_bytes",
         with_length(b""): "empty datagram",
         with_length(b"St"): "datagram cut short",
-        with_length(Questions(bytes(8)).ask(None)[0]): "not a Stretto datagram",
+        with_length(Questions(b"stranger").ask(None)[0]): "not a Stretto datagram",
     }
     kept = {
         with_length(framed(elsewhere)): "sender does not match its address",
@@ -254,7 +254,7 @@ def test_foreign_connections_are_refused_and_closed(play: Play) -> None:
             await asyncio.sleep(0.005)
             writer.write(data[half:])
             if data in kept:
-                writer.write(with_length(framed((127 << 24 | 1) << 16 | 4_711, len(data))))
+                writer.write(with_length(framed(FIRST_CLIENT, len(data))))
                 await hosting.until(lambda: node.got and node.got[-1][1].number == len(data))  # noqa: B023
             else:
                 with contextlib.suppress(ConnectionResetError):
@@ -280,19 +280,76 @@ def test_idle_connections_are_closed_and_opened_again(play: Play, monkeypatch: p
     play(local_config(3), scenario)
 
 
-def test_peers_that_are_down_make_room_for_others(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(streams_module, "_MAX_PEERS", 4)
+def test_frames_for_clients_that_have_left_are_bounded_and_expire(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(streams_module, "_MAX_PEERS", 2)
+    monkeypatch.setattr(streams_module, "_STREAM_REQUEST_WAITS_S", (0.01, 0.01))
 
     async def scenario(hosting: Hosting) -> None:
         one, other = hosting.replica(0), hosting.replica(1)
-        for port in range(10, 20):
-            one.port.send((127 << 24 | 1) << 16 | port, Note(0, LARGE))
-        peers = one.port.transport.streams.peers
-        await hosting.until(lambda: len(peers) == 4 and all(peer.is_down for peer in peers.values()))
+        for client in [await known_client(hosting, one) for _ in range(4)]:
+            client.port.close()
+            one.port.send(client.port.address, Note(0, LARGE))
         one.port.send(1, Note(1, LARGE))
-        await hosting.until(lambda: other.got)
+        one.port.wire.take_turn(())
+        streams = one.port.transport.streams
+        assert streams.counters["dropped"] == 2
+        await hosting.until(lambda: other.got and len(streams.peers) == 1)
+        assert (streams.counters["dropped"], streams.queued_bytes) == (4, 0)
 
     play(local_config(3), scenario)
+
+
+async def known_client(hosting: Hosting, replica: Recorder) -> Recorder:
+    client = hosting.client()
+    await hosting.until(lambda: client.port.address in replica.port.peers.endpoints)
+    return client
+
+
+def test_a_client_connects_when_asked_even_if_the_first_request_is_lost(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(streams_module, "_STREAM_REQUEST_WAITS_S", (0.01, 60))
+
+    async def scenario(hosting: Hosting) -> None:
+        replica = hosting.replica(0)
+        client = await known_client(hosting, replica)
+        with patch.object(replica.port.transport, "on_stream_needed") as lost:
+            replica.port.send(client.port.address, Note(1, LARGE))
+            replica.port.wire.take_turn(())
+        lost.assert_called_once()
+        await hosting.until(lambda: client.got)
+        client.port.send(0, Note(2, LARGE))
+        await hosting.until(lambda: replica.got)
+        assert client.got == [(0, Note(1, LARGE))]
+        assert len(replica.port.transport.streams.connections) == 1
+
+    play(local_config(1), scenario)
+
+
+def test_an_equal_reply_is_sent_again_as_soon_as_the_first_has_arrived(play: Play) -> None:
+    """With delayed ACKs, the first would still count as in flight."""
+
+    async def scenario(hosting: Hosting) -> None:
+        replica = hosting.replica(0)
+        client = await known_client(hosting, replica)
+        replica.reaction = lambda source, note: replica.port.send(source, Note(0, bytes(2_000)))
+        for number in range(40):
+            client.port.send(0, Note(number, bytes(0 if number % 4 == 3 else 2_000)))
+            await hosting.until(lambda: len(client.got) > number)  # noqa: B023
+
+    play(local_config(1), scenario)
+
+
+def test_a_connection_that_opens_while_the_loop_is_blocked_does_not_time_out(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(streams_module, "_CONNECT_TIMEOUT_S", 0.002)
+
+    async def scenario(hosting: Hosting) -> None:
+        replica, client = hosting.replica(0), hosting.client()
+        client.port.send(0, Note(1, LARGE))
+        for _ in range(6):
+            time.sleep(0.005)
+            await asyncio.sleep(0)
+        await hosting.until(lambda: replica.got)
+
+    play(local_config(1), scenario)
 
 
 def test_a_connection_that_was_reset_before_it_is_served_is_refused(play):
@@ -315,7 +372,7 @@ def test_a_connection_that_was_reset_before_it_is_served_is_refused(play):
 
 def test_for_a_new_connection_the_one_that_is_silent_for_longest_is_closed(play, monkeypatch):
     """So members and operators always get one, however many programs there are."""
-    monkeypatch.setattr(streams_module, "_MAX_CONNECTIONS", 3)
+    monkeypatch.setattr(streams_module, "MOST_CONNECTIONS", 3)
 
     async def scenario(hosting):
         replica = hosting.replica(0)
@@ -331,7 +388,7 @@ def test_for_a_new_connection_the_one_that_is_silent_for_longest_is_closed(play,
 
 
 def test_connections_that_come_all_at_once_do_not_stay_beyond_the_limit(play, monkeypatch):
-    monkeypatch.setattr(streams_module, "_MAX_CONNECTIONS", 3)
+    monkeypatch.setattr(streams_module, "MOST_CONNECTIONS", 3)
 
     async def scenario(hosting):
         replica = hosting.replica(0)

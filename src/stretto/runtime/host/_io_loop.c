@@ -136,9 +136,11 @@ is_from(Wire *self, PyObject *sender, PyObject *source, PyObject *peer)
     PyObject *place = PyDict_GetItemWithError(self->endpoints, sender), *node;
     int is_so;
 
+    if (place == NULL)
+        return 0;
     if (peer == NULL)
-        return !PyErr_Occurred() && PyObject_RichCompareBool(place == NULL ? sender : place, source, Py_EQ) > 0;
-    if (place == NULL || (node = PyObject_GetAttr(peer, NAME(node))) == NULL)
+        return PyObject_RichCompareBool(place, source, Py_EQ) > 0;
+    if ((node = PyObject_GetAttr(peer, NAME(node))) == NULL)
         return 0;
     is_so = PyObject_RichCompareBool(node, sender, Py_EQ) > 0;
     Py_DECREF(node);
@@ -349,18 +351,13 @@ add_datagrams(PyObject *datagrams, PyObject *endpoint, PyObject *frames)
     return 0;
 }
 
-/* Where another node is; NULL for this node, and for one without a place (stretto.runtime.net.addresses). */
+/* Where another node is; NULL for this node, and for one whose endpoint is unknown. */
 static PyObject *
 endpoint_of(Wire *self, PyObject *node)
 {
     PyObject *endpoint = PyDict_GetItemWithError(self->endpoints, node);
-    unsigned long long first_byte;
 
-    if (PyErr_Occurred() || PyObject_RichCompareBool(node, self->address, Py_NE) <= 0)
-        return NULL;
-    endpoint = endpoint == NULL ? node : endpoint;
-    first_byte = PyLong_AsUnsignedLongLong(endpoint) >> 40; /* an error gives all ones */
-    return first_byte >= 1 && first_byte < 224 ? Py_NewRef(endpoint) : NULL;
+    return endpoint != NULL && PyObject_RichCompareBool(node, self->address, Py_NE) > 0 ? Py_NewRef(endpoint) : NULL;
 }
 
 /* Append the datagrams for usual messages, and return 1. Returns 0 for any others. */

@@ -17,7 +17,7 @@ from stretto.core.node import Address, Message, Node
 from stretto.runtime.datadir.disk import Disk
 from stretto.runtime.host.io_loop import Wire
 from stretto.runtime.host.transport import Transport
-from stretto.runtime.net.addresses import FIRST_ENDPOINT, LAST_ENDPOINT, endpoint_to_int
+from stretto.runtime.net.addresses import endpoint_to_int
 from stretto.runtime.net.mmsg import Datagram, Receiver
 from stretto.runtime.net.sockets import NodeSockets
 from stretto.runtime.system.histogram import Histogram
@@ -248,7 +248,7 @@ class Bursts:
             sender, messages = self.wire.framing.unpack(frame)
         except Refused as refused:
             return self._transport.on_undecodable(source, frame, refused.reason)
-        if self._peers.endpoints.get(sender, sender) != source:
+        if self._peers.endpoints.get(sender) != source and not self._peers.learn_client(sender, source):
             return self._transport.refuse_stranger(sender, source)
         self.wire.messages_received += len(messages)
         return self.wire.deliver(sender, messages)
@@ -304,10 +304,10 @@ class Bursts:
         if destination == transport.address:
             wire.to_self.extend(messages)
             return []
-        endpoints = self._group if destination is None else [self._peers.endpoints.get(destination, destination)]
-        if destination is not None and not FIRST_ENDPOINT <= endpoints[0] <= LAST_ENDPOINT:
+        if destination is not None and destination not in self._peers.endpoints:
             wire.messages_dropped += len(messages)
             return []
+        endpoints = self._group if destination is None else [self._peers.endpoints[destination]]
         frames, oversize = wire.framing.pack(messages, self._max_messages)
         if transport.sealing is not None:
             frames = transport.sealing.seals.seal(ALL if destination is None else destination, frames)

@@ -87,6 +87,7 @@ class Upkeep:
         self._set_latest()
         bursts.on_active = self.wake
         transport.on_unknown_frame = self._on_unknown_frame
+        transport.on_stream_needed = self.probing.request_stream
         if transport.sealing is not None:
             transport.sealing.on_unlisted = lambda endpoint: self.inquire([endpoint])
 

@@ -25,7 +25,7 @@ from stretto.core.config import OBSERVER
 from stretto.core.framing import PROBE_MAGIC, UNSTATED_VERSION, VERSION
 from stretto.core.node import Address
 from stretto.runtime.host.transport import Transport
-from stretto.runtime.net.addresses import FIRST_ENDPOINT, endpoint_to_int, text_of
+from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_to_int, text_of
 from stretto.runtime.net.message_versions import VersionGuard
 from stretto.security.layout import ALL
 
@@ -39,7 +39,6 @@ _ROUNDS = 5
 """The number of consecutive rounds that must lose the larger probes before a path's limit is lowered."""
 _GROUP_SECONDS = 1.0
 """The time between two probes of the multicast group, in seconds."""
-_MOST_CLIENTS = 1_024
 _SHOWN_CHARACTERS = 80
 
 
@@ -47,7 +46,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True):
     """The sender: its address, and its settings (`ClusterConfig.common`). It takes datagrams of up to `largest` bytes.
 
     `asks`: whether the receiver should answer, with as many bytes; `group`: whether the sender also sends probes to the multicast group,
-    and whether this is one of them.
+    and whether this is one of them; `wants_stream`: whether the sender has frames for the receiver, a client, which should connect.
 
     A later release may add fields at the end, and settings. Unknown ones are ignored.
     """
@@ -58,6 +57,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True):
     settings: dict[str, str | int]
     group: Annotated[int, msgspec.Meta(ge=0, le=2)] = 0
     message_version: int = UNSTATED_VERSION
+    wants_stream: bool = False
 
 
 _UNUSED, _USED, _SENT_THERE = 0, 1, 2
@@ -167,7 +167,8 @@ class Probing:
     """What a node learns by probes, and what it does with that.
 
     - `paths`: those to the other members. The smallest decides how large the host's datagrams are; larger messages go over streams.
-    - Clients tell their address and their largest datagram. Answers go to the new address, and larger ones over a stream.
+    - A client's probes tell each member its endpoint and its largest datagram, and keep NAT mappings open.
+    - A member asks a client to open a stream for larger messages.
     - Nodes with other settings do not hear each other, and both log the setting.
     - A node of an earlier epoch asks for the present members, and so does a client of a later one.
 
@@ -187,7 +188,6 @@ class Probing:
         self.answered_ns: dict[Address, int] = {}
         """When each member last answered a probe, by the monotonic clock."""
         self.group = GroupProbing(transport)
-        self._clients: dict[Address, int] = {}  # endpoints of clients that have moved, or take only small datagrams
 
     def begin_round(self) -> None:
         """Take note of the answers to the last probes, and send the next ones."""
@@ -200,6 +200,12 @@ class Probing:
                 self._transport.send_probes(member, self._peers.endpoints[member], [frame_of(probe, size) for size in sizes])
         if (group := self.group.due()) is not None:
             self._transport.send_probes(ALL, group, [frame_of(self._own_probe(asks=False, group=_SENT_THERE), _SMALLEST)])
+
+    def request_stream(self, client: Address) -> None:
+        """Ask a client to connect to this member."""
+        if (endpoint := self._peers.endpoints.get(client)) is not None:
+            probe = msgspec.structs.replace(self._own_probe(asks=False), wants_stream=True)
+            self._transport.send_probes(client, endpoint, [frame_of(probe, 0)])
 
     def on_frame(self, source: int, frame: bytes) -> bool:
         """Handle a datagram that is no frame for the node. Returns whether it is a probe."""
@@ -219,10 +225,13 @@ class Probing:
             self.group.on_probe(probe)
         if any(probe.settings.get(key) != self._settings.get(key) for key in (*self._settings, "epoch")):
             self._tell_of_settings(source, probe.settings)
-        elif probe.address >= FIRST_ENDPOINT:
-            self._place_client(probe.address, source, probe.largest)
+        elif probe.address >= FIRST_CLIENT:
+            if self._peers.endpoints.get(probe.address) == source or self._peers.learn_client(probe.address, source):
+                self._transport.limit_datagrams(probe.address, probe.largest)
         elif self._peers.endpoints.get(probe.address) != source:
             self._peers.on_stranger(probe.address, source)
+        elif probe.wants_stream:  # a caller's thread may be reading the socket, and streams belong to the loop's
+            self._transport.loop.call_soon(self._transport.open_stream, probe.address)
         elif probe.address in self.paths and not probe.asks:
             self.paths[probe.address].on_answer(len(frame))
             self.answered_ns[probe.address] = monotonic_ns()
@@ -239,7 +248,7 @@ class Probing:
         if epochs[0] != epochs[1]:
             if int(epochs[0]) > int(epochs[1]):
                 self._inquire([source])
-            elif self._transport.address >= FIRST_ENDPOINT:  # a restored cluster counts its epochs anew
+            elif self._transport.address >= FIRST_CLIENT:  # a restored cluster counts its epochs anew
                 self._inquire(self._peers.others)
             return
         who, protocols = f"the node at {text_of(source)}", (settings.get("protocol"), self._settings["protocol"])
@@ -250,27 +259,3 @@ class Probing:
             if (theirs := settings.get(key)) != ours:
                 shown = repr(theirs)[:_SHOWN_CHARACTERS]
                 self._warn(f"setting {key}", f"{key}: {who} has {shown}, this one {ours!r}; they do not hear each other until it is equal")
-
-    # Clients
-
-    def _place_client(self, client: Address, endpoint: int, largest: int) -> None:
-        """Record a client's endpoint and its `largest` datagram, in bytes, if the client has moved or takes only small datagrams.
-
-        With keys, clients prove where they are (`Sealing.place`), and nothing else is believed.
-        """
-        transport, clients = self._transport, self._clients
-        if transport.sealing is not None and self._peers.endpoints.get(client) != endpoint:
-            return
-        self._forget_client(client)
-        if (transport.sealing is None and endpoint != client) or largest < transport.largest_datagram:
-            if len(clients) >= _MOST_CLIENTS:
-                self._forget_client(next(iter(clients)))
-            clients[client] = self._peers.endpoints[client] = endpoint
-            transport.limit_datagrams(endpoint, largest)
-
-    def _forget_client(self, client: Address) -> None:
-        endpoint = self._clients.pop(client, None)
-        if endpoint is not None:
-            self._transport.limit_datagrams(endpoint, None)
-            if self._transport.sealing is None:
-                del self._peers.endpoints[client]

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address
-from stretto.runtime.net.addresses import text_of
+from stretto.core.roles import FIRST_WITH_KEY
+from stretto.runtime.net.addresses import FIRST_CLIENT, text_of
 from stretto.runtime.system.error_policy import Failures
+
+_MIN_CLIENT_CAPACITY = 16_384
+"""Subscribers and readers have no session, so a low `max_sessions` does not limit the number of clients."""
 
 
 def logger_of(member: Address | None) -> logging.Logger:
@@ -29,7 +34,10 @@ class Peers:
         self.member = member
         """This node's address if it is a replica or sequencer; None for a client."""
         self.endpoints: dict[Address, int] = {}
-        """The members that are known, and clients that have moved. Any other client's address is its endpoint."""
+        """The members that are known, and where each client was last heard. Messages for any other address are dropped."""
+        self.max_clients = max(config.limits.max_sessions, _MIN_CLIENT_CAPACITY)
+        """Beyond this number, the oldest client is forgotten until it is heard again."""
+        self._clients: deque[Address] = deque()  # those without keys, the oldest first
         self.others: list[int] = []
         """The endpoints of `other_replicas`."""
         self.strangers: dict[Address, int] = {}
@@ -61,6 +69,24 @@ class Peers:
         self.place({node: endpoint})
         if previous != endpoint and node < len(self.config.members):
             logger_of(self.member).info(f"{self.config.name_of(node)} is at {text_of(endpoint)} now; it was at {text_of(previous)}")
+
+    def accepts_client(self, address: Address) -> bool:
+        """Whether this node serves clients, and one can have this address."""
+        return self.member is not None and address >= FIRST_CLIENT and (address >= FIRST_WITH_KEY) == bool(self.config.keys)
+
+    def learn_client(self, sender: Address, source: int) -> bool:
+        """Reply to `sender` at `source` from now on, if it is a client without keys. Returns whether it is.
+
+        A client with keys has to prove its endpoint by a handshake, which calls `move`.
+        """
+        if self.config.keys or not self.accepts_client(sender):
+            return False
+        if sender not in self.endpoints:
+            if len(self._clients) >= self.max_clients:
+                del self.endpoints[self._clients.popleft()]
+            self._clients.append(sender)
+        self.endpoints[sender] = source
+        return True
 
     def on_stranger(self, sender: Address, source: int) -> None:
         """Note that a frame from the endpoint `source` claims to be from the node `sender`, which is not known to be there.

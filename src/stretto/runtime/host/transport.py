@@ -13,18 +13,20 @@ from stretto.core.framing import Framing, Refused, claimed_sender
 from stretto.core.node import Address, Message
 from stretto.runtime.host.encryption import Sealing
 from stretto.runtime.host.peers import Peers
-from stretto.runtime.net.addresses import text_of
+from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, random_client_address, text_of
 from stretto.runtime.net.admin_frames import Question, Questions
 from stretto.runtime.net.mmsg import BATCHED, Datagram, Send
 from stretto.runtime.net.resolver import Names
 from stretto.runtime.net.sockets import NodeSockets
-from stretto.runtime.net.tcp import Streams, frame_prefix
+from stretto.runtime.net.tcp import Connection, Streams, frame_prefix
 from stretto.runtime.system.error_policy import Failures
 from stretto.security.keys import Keys
-from stretto.security.layout import BY_STREAM, Why, refusal_in, refusal_of
+from stretto.security.layout import BY_STREAM, Why, is_for_stream, refusal_in, refusal_of
 
 _TCP_HEADER_IS_LONGER_BY = 12
 """The size of a TCP header minus that of a UDP header, in bytes."""
+_MAX_LIMITS = 1_024
+"""The most clients whose datagram limit is remembered."""
 
 
 class Transport:
@@ -66,10 +68,12 @@ class Transport:
         """Called with the messages of each frame that is accepted from a stream."""
         self.on_unknown_frame: Callable[[int, bytes], bool] = lambda source, frame: False
         """Called with a datagram that is not for the node. It is refused unless this returns True."""
+        self.on_stream_needed: Callable[[Address], None] = lambda client: None
+        """Called while frames wait for a client to connect."""
         self._message_types = message_types
         self._send = send
         self._reply = reply
-        self._limits: dict[int, int] = {}  # the largest datagram by endpoint, in bytes after encryption
+        self._limits: dict[int, tuple[Address, int]] = {}  # by endpoint: the client and its largest datagram, in bytes after encryption
         self._questions = Questions(peers.config.cluster_digest())
         self.sealing: Sealing | None = None
         if keys is not None:
@@ -86,7 +90,7 @@ class Transport:
     def _own_address(self) -> Address:
         if self.peers.member is not None:
             return self.peers.member
-        return self.sockets.endpoint if self.sealing is None else self.sealing.seals.node
+        return random_client_address() if self.sealing is None else self.sealing.seals.node
 
     def _listed_endpoint(self, member: Address) -> int | None:
         return self.sockets.names.known().get(member)
@@ -94,7 +98,8 @@ class Transport:
     def _open_streams(self) -> Streams:
         config = self.peers.config
         prefixes = (frame_prefix(config.digest()),) if self.sealing is None else self.sealing.prefixes
-        return Streams(self.loop, self.sockets.streams, prefixes, config.limits.max_stream_bytes, self)
+        host, _ = endpoint_of(self.sockets.endpoint)
+        return Streams(self.loop, host, self.sockets.streams, prefixes, config.limits.max_stream_bytes, self)
 
     def close(self) -> None:
         """Close the streams and the sockets."""
@@ -156,24 +161,26 @@ class Transport:
         size = self.largest_datagram
         self.streams.limit_segments(size - _TCP_HEADER_IS_LONGER_BY if size < self.most_datagram_bytes else 0)
 
-    def limit_datagrams(self, endpoint: int, size: int | None) -> None:
-        """Send frames of more than `size` bytes to this endpoint over a stream. None removes the limit."""
-        if size is None:
-            self._limits.pop(endpoint, None)
-        else:
-            self._limits[endpoint] = size + self.overhead_bytes
+    def limit_datagrams(self, client: Address, size: int) -> None:
+        """Send frames of more than `size` bytes to this client over a stream, while it keeps its endpoint."""
+        endpoint = self.peers.endpoints[client]
+        self._limits.pop(endpoint, None)
+        if size < self.largest_datagram:
+            if len(self._limits) >= _MAX_LIMITS:
+                del self._limits[next(iter(self._limits))]
+            self._limits[endpoint] = client, size + self.overhead_bytes
         self.pass_on = self._pass_on_by_size if self._limits else self._send
         self.on_change()
 
     def _pass_on_by_size(self, sock: socket.socket, datagrams: list[Datagram]) -> int:
         """Replaces `pass_on` while there are limits: a datagram that is too large for its endpoint goes over a stream."""
-        passed, largest = [], self._limits
+        passed = []
         for endpoint, frame in datagrams:
-            if len(frame) > largest.get(endpoint, len(frame)):
-                if self.streams.takes(endpoint, frame):
-                    self.streams.send(endpoint, frame, frame)
-            else:
+            client, largest = self._limits.get(endpoint, (0, len(frame)))
+            if len(frame) <= largest:
                 passed.append((endpoint, frame))
+            elif self.streams.takes(client, frame):
+                self.streams.send(client, frame, frame)
         return len(datagrams) - len(passed) + self._send(sock, passed)
 
     # Sending
@@ -188,15 +195,31 @@ class Transport:
 
     def stream(self, messages: Sequence[Message], nodes: Sequence[Address]) -> None:
         """Send messages that are too large for a datagram. A message that no stream accepts now is not even packed."""
-        streams, sealing = self.streams, self.sealing
-        endpoints = {node: self.peers.endpoints.get(node, node) for node in nodes}
         for message in messages:
-            takers = [node for node in nodes if streams.takes(endpoints[node], message)]
+            takers = [node for node in nodes if self.streams.takes(self._destination(node), message)]
             if takers:
                 frame = self.framing.pack_alone(message)
                 for node in takers:
-                    for sent in [frame] if sealing is None else sealing.seals.seal(node, [frame], BY_STREAM):
-                        streams.send(endpoints[node], message, sent)
+                    self._stream_frame(node, message, frame)
+
+    def _destination(self, node: Address) -> int:
+        return node if node >= FIRST_CLIENT else self.peers.endpoints[node]
+
+    def _stream_frame(self, node: Address, message: Message | bytes, frame: bytes | bytearray) -> None:
+        for sent in [frame] if self.sealing is None else self.sealing.seals.seal(node, [frame], BY_STREAM):
+            self.streams.send(self._destination(node), message, sent)
+
+    def request_stream(self, client: Address) -> None:
+        try:
+            self.on_stream_needed(client)
+        except OSError as error:
+            self.failures.bear("sending", error)
+
+    def open_stream(self, member: Address) -> None:
+        """Name this client to a member by an empty frame. That opens a stream, or shows whether the open one still works."""
+        frame = self.framing.empty_frame
+        if member in self.peers.endpoints and self.streams.takes(self._destination(member), frame):
+            self._stream_frame(member, frame, frame)
 
     # Refused input
 
@@ -224,9 +247,10 @@ class Transport:
 
     # Input from streams
 
-    def on_frame(self, host: int, frame: bytes) -> None:
-        """Handle a frame that arrived over a stream from this IPv4 address."""
-        sealing = self.sealing
+    def on_frame(self, connection: Connection, frame: bytes) -> None:
+        """Handle a frame from a stream. A client's may come from any host: a NAT need not map its TCP and its UDP alike."""
+        sealing, host = self.sealing, connection.host
+        may_identify = sealing is None or is_for_stream(frame)  # or a copy of an overheard multicast could divert the client's replies
         try:
             if sealing is not None:
                 endpoint, frame = sealing.seals.open_from_stream(frame)
@@ -234,7 +258,10 @@ class Transport:
             sender, messages = self.framing.unpack(frame)
         except Refused as refused:
             return self.refuse(refused.reason)
-        if self.peers.endpoints.get(sender, sender) >> 16 != host:
+        if self.peers.accepts_client(sender):
+            if may_identify:
+                self.streams.identify(connection, sender)
+        elif self.peers.endpoints.get(sender, 0) >> 16 != host:
             return self.refuse_stranger(sender, host << 16)
         return self.on_streamed(sender, messages)
 

@@ -1,16 +1,22 @@
-"""Endpoints as integers, IPv4 address << 16 | port. A client's address is such an integer, and the batched socket calls take them."""
+"""Endpoints as integers, IPv4 address << 16 | port, as the batched socket calls take them; and the addresses of clients."""
 
 from __future__ import annotations
 
 import socket
 from functools import lru_cache
+from random import SystemRandom
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
+from stretto.core.roles import FIRST_WITH_KEY
 
-FIRST_ENDPOINT = 1 << 40
-LAST_ENDPOINT = (224 << 40) - 1
-"""The unicast endpoints, 1.0.0.0:0 to 223.255.255.255:65535. The address of every client without keys lies in this range."""
+FIRST_CLIENT = 1 << 48
+"""The lowest address of a client. It is above all endpoints, which older logs contain as the addresses of clients."""
+
+
+def random_client_address() -> int:
+    """A new address for a client without keys. It is only a name: clients behind different NATs may have the same local endpoint."""
+    return SystemRandom().randrange(FIRST_CLIENT, FIRST_WITH_KEY)
 
 
 @lru_cache(maxsize=4_096)

@@ -17,7 +17,8 @@ from stretto.runtime.net.resolver import Names
 
 _BUFFER_BYTES = 4 << 20
 """The size of the socket buffers that the kernel is asked for, in bytes."""
-_ATTEMPTS = 32
+_BACKLOG = 1_024
+"""The most connections that wait to be accepted. One large event makes all its subscribers connect at once."""
 _AGAIN_S = 1.0
 """The time between two looks whether the network is there, in seconds."""
 _IP_MULTICAST_ALL = 49  # Linux; the socket module has no name for it
@@ -53,14 +54,14 @@ def check_is_ours(host: str, key: str) -> None:
 
 @dataclass
 class NodeSockets:
-    """The sockets of a node: `datagrams` and `streams` at one endpoint. A replica also receives multicasts, through `group`.
+    """The sockets of a node. A member listens for `streams` at the endpoint of `datagrams`. A replica receives multicasts through `group`.
 
     `names`: where the members are, as far as that was known when they were opened.
     """
 
     names: Names
     datagrams: socket.socket
-    streams: socket.socket
+    streams: socket.socket | None = None
     group: socket.socket | None = None
 
     @property
@@ -70,7 +71,7 @@ class NodeSockets:
 
     def duplicate(self) -> NodeSockets:
         """Duplicate the sockets. The duplicates stay open, with all queued data, when the originals are closed."""
-        return NodeSockets(self.names, self.datagrams.dup(), self.streams.dup(), self.group and self.group.dup())
+        return NodeSockets(self.names, self.datagrams.dup(), self.streams and self.streams.dup(), self.group and self.group.dup())
 
     def close(self) -> None:
         """Close all sockets."""
@@ -101,7 +102,7 @@ def _open_member_sockets(config: ClusterConfig, address: int, names: Names) -> N
         _bind_member(datagrams, host, port, key)
         _bind_member(streams, host, port, key)
         _check_keys(config, host)
-        streams.listen(128)
+        streams.listen(_BACKLOG)
         group = None
         if config.multicast is not None:
             _send_multicast_from(datagrams, config.multicast, host)
@@ -114,7 +115,7 @@ def _open_member_sockets(config: ClusterConfig, address: int, names: Names) -> N
 
 
 def open_client_sockets(config: ClusterConfig, known: Names | None = None) -> NodeSockets:
-    """Open the sockets of a client, at a free port of the local address that reaches the replicas. Raises ConfigurationError.
+    """Open the UDP socket of a client, at a free port of the local address that reaches the replicas. Raises ConfigurationError.
 
     The members' names are looked up, but only one replica's has to be found. If one is `known`, nothing waits for the lookups.
     """
@@ -128,24 +129,17 @@ def open_client_sockets(config: ClusterConfig, known: Names | None = None) -> No
 def _open_client_sockets(config: ClusterConfig, names: Names) -> NodeSockets:
     host = _local_host_towards(config, names)
     _check_keys(config, host)
-    for attempt in range(_ATTEMPTS):
-        opened: list[socket.socket] = []
-        try:
-            datagrams = _datagram_socket(opened)
-            datagrams.bind((host, 0))
-            streams = _stream_socket(opened)
-            streams.bind(datagrams.getsockname())
-            streams.listen(128)
-            if config.multicast is not None:
-                _send_multicast_from(datagrams, config.multicast, host)
-            return NodeSockets(names, datagrams, streams)
-        except BaseException as error:
-            for sock in opened:
-                sock.close()
-            taken = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
-            if not taken or attempt == _ATTEMPTS - 1:
-                raise
-    raise AssertionError("unreachable")
+    opened: list[socket.socket] = []
+    try:
+        datagrams = _datagram_socket(opened)
+        datagrams.bind((host, 0))
+        if config.multicast is not None:
+            _send_multicast_from(datagrams, config.multicast, host)
+        return NodeSockets(names, datagrams)
+    except BaseException:
+        for sock in opened:
+            sock.close()
+        raise
 
 
 def open_again(config: ClusterConfig, sockets: NodeSockets, member: int | None) -> NodeSockets | None:
@@ -184,7 +178,7 @@ def open_anew(config: ClusterConfig, sockets: NodeSockets) -> NodeSockets:
         if config.multicast is not None:
             _send_multicast_from(datagrams, config.multicast, host)
             group = None if sockets.group is None else _open_group(config.multicast, host, opened)
-        return NodeSockets(sockets.names, datagrams, sockets.streams.dup(), group)
+        return NodeSockets(sockets.names, datagrams, sockets.streams and sockets.streams.dup(), group)
     except BaseException:
         for sock in opened:
             sock.close()
