@@ -92,6 +92,15 @@ class Epoch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cluster: str
 
 
+class BootstrapEpoch(Epoch, frozen=True):
+    """Epoch 0 of a cluster that is re-created from a file with `[epoch]`. It is never in a file.
+
+    The replicas bootstrap as usual. Then they commit a change to the same members with the file's epoch number, so that file stays valid.
+    """
+
+    next_number: int
+
+
 class Multicast(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The IP multicast group of the replicas. Without this table, clients send each request to every replica.
 
@@ -298,6 +307,17 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if is_of_epoch and all(own == former or own not in named for own, former in zip(self.places, named, strict=True)):
             return self
         return msgspec.structs.replace(self, replicas=tuple(Member(host, port) for host, port in named), epoch=epoch)
+
+    def for_bootstrap(self) -> ClusterConfig:
+        """Return the configuration with which these members begin a new cluster; see `BootstrapEpoch`."""
+        if self.epoch is None or not self.epoch.number:
+            return self
+        return msgspec.structs.replace(self, epoch=BootstrapEpoch(0, self.epoch.cluster, self.epoch.number))
+
+    @property
+    def is_recreating(self) -> bool:
+        """Whether this is a configuration of a `BootstrapEpoch`."""
+        return isinstance(self.epoch, BootstrapEpoch)
 
     def observed_at(self, place: Place) -> ClusterConfig:
         """Return the configuration that reaches the observer at `place`: a separate cluster with that observer as its only member."""

@@ -21,6 +21,9 @@ from stretto.storage.format import CHECKPOINT, HEADER_BYTES, SEGMENT, Codec, Fra
 _END_BITS = 40
 """The width of the segment offset within `Store.written`, in bits."""
 
+MOVED_SERVICE = "If the service class has moved, keep its previous path in the configuration, and import the class in that module"
+"""Advice for data whose digest does not match, if the previous path is not known."""
+
 _RECORDS_A_FRAME = 16
 """The number of records in a frame of a checkpoint. Between two frames, the thread that encodes them lets other threads run."""
 
@@ -173,8 +176,7 @@ class Store:
         )
         if (found.index, found.protocol) == (own.index, own.protocol):
             reason = "this was written with another name, service or number of replicas, or by an earlier version with other addresses"
-        if found.protocol == own.protocol:
-            reason += "; if the members have changed since, start the replica once with its former configuration"
+            reason += f". {MOVED_SERVICE}"
         raise ConfigurationError(reason, file=f"{self._files.place}/{file.name}")
 
     def _begin(self, contents: list[File]) -> None:

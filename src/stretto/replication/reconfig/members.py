@@ -38,6 +38,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from stretto.core.config import BootstrapEpoch
 from stretto.core.membership import Membership, Place
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
@@ -125,7 +126,7 @@ class Reconfiguration(Part):
         self._unsynced: int | None = None  # `Port.written` when the end of the epoch was persisted
         self._config = shared.config
         self.handlers = {Join: self.on_join, Reconfigure: self.on_reconfigure, NewEpoch: self.on_new_epoch}
-        self.timers = {"epoch": self.on_timer}
+        self.timers = {"epoch": self.on_timer, "renumber": self.on_renumber_timer}
 
     # Changing the members
 
@@ -174,6 +175,24 @@ class Reconfiguration(Part):
         """As the leader, begin to change the members to these. Returns `reason` and `progress` of a ReconfigureReply."""
         if wanted == self._config.places:
             return "", None  # the answer to an earlier question was lost
+        return self._propose(epoch, wanted)
+
+    def enter_view(self) -> None:
+        """See `Part`. The leader of a `BootstrapEpoch` ends it as soon as it can."""
+        if self._config.is_recreating:
+            self.port.set_timer("renumber", 0)
+
+    def leave_view(self) -> None:
+        self.port.cancel_timer("renumber")
+
+    def on_renumber_timer(self) -> None:
+        """As the leader, propose the same members for the epoch that the configuration file names."""
+        if self.group.is_leader and self.group.successor is None:
+            self.port.set_timer("renumber", self._config.timeouts.ns("retransmit"))
+            if self.group.accepting:
+                self._propose(self.group.epoch, self._config.places)
+
+    def _propose(self, epoch: int, wanted: tuple[Place, ...]) -> tuple[str, int | None]:
         if reason := self._why_not(epoch, wanted):
             return reason, None
         new = [self.joining[place] for place in wanted if place not in self._config.places]
@@ -239,7 +258,8 @@ class Reconfiguration(Part):
         known = [group.incarnations[places.index(place)] if place in places else self.joining[place].join.incarnation for place in wanted]
         leader = next((place for place in (places[group.index], *places) if place in wanted), wanted[0])
         cluster = self._config.cluster_digest()
-        return Membership(group.epoch + 1, cluster, group.life, wanted, tuple(known), wanted.index(leader), 0, b"")
+        epoch = self._config.epoch.next_number if isinstance(self._config.epoch, BootstrapEpoch) else group.epoch + 1
+        return Membership(epoch, cluster, group.life, wanted, tuple(known), wanted.index(leader), 0, b"")
 
     # The end of an epoch
 
@@ -290,6 +310,7 @@ class Reconfiguration(Part):
             "epoch": self.group.epoch,
             "membership": msgspec.to_builtins(self.group.successor if has_ended else self.group.membership),
             "is_ending": self._has_committed_change() and not has_ended,
+            "is_recreating": self._config.is_recreating,
             "places": list(map(_text, self._config.places)),
             "joining": [_text(place) for place in self.joining if self._is_joining(place)],
         }

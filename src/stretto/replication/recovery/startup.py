@@ -262,7 +262,8 @@ class Startup(Part):
             backup, problem = None, str(error)
         description = "" if backup is None else backup.description
         wall_s = None if self.port.wall_ns is None else self.port.wall_ns // 1_000_000_000
-        known = self._knows_of_state, description, problem, wall_s, self._observer
+        has_served = self._knows_of_state or (self.shared.config.is_recreating and backup is None)  # its members have changed
+        known = has_served, description, problem, wall_s, self._observer
         return self.port.send(source, BeginReply(message.nonce, self.ticket, group.status.value, *known))
 
     def _read_backup(self) -> Backup | None:

@@ -97,6 +97,8 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     """The latest durable membership that it knows; None if the members have never changed."""
     is_ending: bool = False
     """Whether it has committed a change that `membership` does not show yet."""
+    is_recreating: bool = False
+    """Whether it is in a `BootstrapEpoch`."""
     places: tuple[str, ...] = ()
     """The replicas' HOST:PORT, as its configuration has them."""
     joining: tuple[str, ...] = ()

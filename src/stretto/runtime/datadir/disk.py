@@ -19,12 +19,13 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.node import Message
 from stretto.core.protocol import ProtocolDefinition
 from stretto.runtime.datadir.ballast import BALLAST
+from stretto.runtime.datadir.config_file import LAST_CONFIG
 from stretto.runtime.datadir.epoch_file import EPOCH
 from stretto.runtime.datadir.files import DirectoryFiles, ReadOnlyDirectory
 from stretto.runtime.system.permissions import PRIVATE_DIRECTORY
 from stretto.storage.contents import is_data_file, read_contents
 from stretto.storage.files import Corrupt, NoRoom, ReadableFiles, StorageFailure
-from stretto.storage.format import BadHeader, Identity, OtherVersion, decode_header
+from stretto.storage.format import HEADER_BYTES, BadHeader, Identity, OtherVersion, decode_header
 from stretto.storage.store import Compaction, Store
 
 _MARK = "distrusted"
@@ -377,6 +378,26 @@ def has_records(data: Path) -> bool:
     return any(frame.payload for file in read_contents(ReadOnlyDirectory(data)) for frame in file.frames)
 
 
+def is_blank(data: Path) -> bool:
+    """Whether a directory holds neither records nor an observer's mark. It need not exist. False if it cannot be read."""
+    try:
+        return not any(
+            file.name == _OBSERVED or (is_data_file(file.name) and file.stat().st_size != HEADER_BYTES) for file in data.iterdir()
+        )
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+
+
+def stored_identity(data: Path) -> Identity | None:
+    """The owner of a member's data files; None if no file has an intact header, or if they are an observer's."""
+    with suppress(OSError):
+        names = os.listdir(data)
+        for name in () if _OBSERVED in names else sorted(filter(is_data_file, names)):
+            with (data / name).open("rb") as file, suppress(BadHeader, OtherVersion):
+                return decode_header(file.read(HEADER_BYTES)).identity
+    return None
+
+
 def open_disk(
     data: Path,
     definition: ProtocolDefinition,
@@ -426,7 +447,7 @@ def _move_files(data: Path, aside: Path) -> None:
             files.replace(_MARK, [b"a repair was interrupted"])
         aside.mkdir(PRIVATE_DIRECTORY)
         for name in files.names():
-            if name in (EPOCH, _OBSERVED) or is_data_file(name):
+            if name in (EPOCH, LAST_CONFIG, _OBSERVED) or is_data_file(name):
                 (data / name).rename(aside / name)
         files.sync_removals()
         (data / _MARK).rename(aside / _MARK)

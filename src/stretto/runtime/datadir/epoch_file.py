@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from zlib import crc32
 
@@ -12,6 +13,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership, Place
 from stretto.moved import names_of
 from stretto.runtime.datadir.files import DirectoryFiles
+from stretto.storage.store import MOVED_SERVICE
 
 EPOCH = "epoch"
 """The name of the file."""
@@ -72,18 +74,25 @@ def write_epoch(files: DirectoryFiles, epoch: LastEpoch) -> None:
     files.replace(EPOCH, [epoch.content()])
 
 
+def first_configs(config: ClusterConfig) -> Iterator[ClusterConfig]:
+    """Each configuration with which a cluster of this name, protocol and service may have begun. The addresses are placeholders."""
+    for n in range(1, _MOST_FIRST_MEMBERS + 1):
+        for service in names_of(config.service):
+            yield msgspec.structs.replace(config, epoch=None, service=service, replicas=config.replicas[:1] * n)
+
+
+def first_config(config: ClusterConfig) -> ClusterConfig | None:
+    """The one of `first_configs` with which this cluster began; None if `[epoch]` belongs to another cluster."""
+    return next((first for first in first_configs(config) if first.digest() == config.cluster_digest()), None)
+
+
 def check_same_cluster(config: ClusterConfig) -> None:
     """Raise ConfigurationError unless the cluster of a later epoch began with this name, protocol and service.
 
     Data and messages of such an epoch carry the digest of the first configuration, whatever the file says now.
     """
-    firsts = (
-        msgspec.structs.replace(config, epoch=None, service=service, replicas=config.replicas[:1] * n)
-        for n in range(1, _MOST_FIRST_MEMBERS + 1)
-        for service in names_of(config.service)
-    )
-    if config.epoch is not None and all(first.digest() != config.cluster_digest() for first in firsts):
+    if config.epoch is not None and first_config(config) is None:
         raise ConfigurationError(
             "the table [epoch], or the data directory, is of a cluster with another name, protocol or service than"
-            f" {config.name!r}, {config.protocol} and {config.service}; use that cluster's file"
+            f" {config.name!r}, {config.protocol} and {config.service}; use that cluster's file. {MOVED_SERVICE}"
         )

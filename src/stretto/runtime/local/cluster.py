@@ -13,7 +13,6 @@ from __future__ import annotations
 import fcntl
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -34,7 +33,7 @@ from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none, spoken_name, status_or_silent
 from stretto.runtime.admin.status import DOING
 from stretto.runtime.datadir.disk import has_records, is_damaged
-from stretto.runtime.datadir.epoch_file import EPOCH
+from stretto.runtime.datadir.epoch_file import EPOCH, read_epoch
 from stretto.runtime.datadir.identity_file import IDENTITY
 from stretto.runtime.local.members import any_member_runs, file_names, is_of_removed_member, outdated, with_latest_members
 from stretto.runtime.net.addresses import endpoint_of, member_endpoint
@@ -160,7 +159,6 @@ class LocalCluster:
         self._prefix = prefix
         self._read()
         self._changing = threading.Lock()
-        self._former: dict[int, Path] = {}  # by member, the file from before the members changed
 
     def _read(self) -> None:
         self.config = load_config(self.file)
@@ -208,12 +206,15 @@ class LocalCluster:
             dead = [address for address in addresses if address < self.config.n]
             answers = (status_or_silent(self.config, index, PROBE_SECONDS) for index in range(self.config.n) if index not in dead)
             present = with_latest_members(self.config, self.data, answers)
-            self._refuse_if_replaced(dead, present)
+            is_recreated = self.config.epoch is not None and bool(restore or self._restoring()) and not any(map(read_epoch, self.data))
+            if not is_recreated:
+                self._refuse_if_replaced(dead, present)
             self._refuse_taken_ports(addresses)
             self._refuse_to_ignore_data(dead)
-            self._refuse_if_lost(dead, present)
+            if not is_recreated:
+                self._refuse_if_lost(dead, present)
             damaged = self._damaged(addresses) if repair and self._on_disk else []
-            is_first = self._is_first_start
+            is_first = is_recreated or self._is_first_start
             is_new = is_first and len(addresses) == len(self.config.members)
             if restore is not None and (not (is_new or restore.absolute() == self._restoring()) or self._has_begun()):
                 reason = (
@@ -228,7 +229,7 @@ class LocalCluster:
             spare = 0 if is_first else self.config.n // 2
             try:
                 for address in addresses:
-                    if address in dead and self.config.epoch is not None and not self._has_data(address):
+                    if address in dead and self.config.epoch is not None and not is_first and not self._has_data(address):
                         tell(f"{self.name(address)} has no data here; from now on its directory is {self.data[address]}, and no other")
                     waiting.append(address)
                     try:
@@ -315,9 +316,6 @@ class LocalCluster:
             line = [*prefix, *command, "replica", "--config", str(self.file), "--at", new, "--data", str(self.data[index])]
             line += ["--log", str(self.logs[index])]
             self.pid_files[index].start(line, log)
-        copy = self.directory / f"before-{new}.toml"
-        shutil.copy(self.file, copy)
-        self._former = {other: self._former.get(other, copy) for other in range(self.config.n) if other != index}
         change = [*command, "member", "replace", former, new, "--config", str(self.file)]
         deadline = time.monotonic() + REPLACE_SECONDS
         while (done := subprocess.run(change, capture_output=True, text=True, check=False)).returncode:  # the new one is not ready
@@ -328,8 +326,6 @@ class LocalCluster:
 
     def restore(self, backup: Path) -> None:
         """Begin a new cluster of the present members with this backup. They must have ended, and their data must be gone."""
-        self._former = {}
-        self._forget_epochs()
         self.start(restore=backup)
 
     def stop(self) -> int:
@@ -430,10 +426,7 @@ class LocalCluster:
 
     def _start(self, address: int, *, repair: bool = False, restore: Path | None = None) -> Start:
         kind, index = self.name(address).split()
-        former = self._former.get(address)
-        # A replica that was down while the members changed needs its former file, to find a member that can tell it.
-        file = self.file if former is None or not self._has_data(address) else former
-        command = [*self._prefix(address), sys.executable, "-m", "stretto", kind, "--config", str(file), "--index", index]
+        command = [*self._prefix(address), sys.executable, "-m", "stretto", kind, "--config", str(self.file), "--index", index]
         command += ["--log", str(self.logs[address])]  # the process itself, so that it goes on in a new file if this one is moved away
         if address < self.config.n:
             command += ["--data", str(self.data[address]), *(["--repair"] if repair else [])]
@@ -466,7 +459,7 @@ class LocalCluster:
                     waiting.remove(address)
                     ended.append(address)
                     tell(f"{self.name(address)} has ended; its log is {self.logs[address]}")
-                elif in_service(metrics := self._metrics(address)):
+                elif in_service(metrics := self._metrics(address)) and not decode_status(metrics).is_recreating:
                     waiting.remove(address)
                     tell(f"{self.name(address)} is up")
                 else:
@@ -494,9 +487,10 @@ class LocalCluster:
         if has_run and self.config.n == 1 and answers[0].uptime_s < LISTEN_S:
             return  # the cluster may have grown by another copy of the file; then its members speak up
         statuses = [each.status for each in answers if each.has_replied and not each.epoch]  # only the first epoch can be begun
-        if len(statuses) == self.config.n and statuses.count(_LOST_STATE) > self.config.n // 2 and self.config.epoch is None:
+        may_begin = self.config.epoch is None or self._restoring() is not None
+        if may_begin and len(statuses) == self.config.n and statuses.count(_LOST_STATE) > self.config.n // 2:
             try:
-                backup = begin(self.config)
+                backup = begin(self.config.for_bootstrap())
             except StrettoError as error:
                 raise ClusterFailure(f"a majority of the replicas has no state, and {error}") from None
             tell(f"no replica has state: a new cluster begins {f'with {backup}' if backup else 'empty'}")

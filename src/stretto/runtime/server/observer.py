@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,7 @@ from stretto.core.membership import Membership, Place
 from stretto.core.protocol import ObservingNode, ProtocolDefinition, Start
 from stretto.core.state_machine import StateMachine
 from stretto.runtime.admin.discovery import Inquiry
+from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.datadir.disk import Disk
 from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.host.node_host import NodeHost
@@ -32,6 +33,9 @@ from stretto.runtime.system.error_policy import Failures
 from stretto.runtime.system.gc_policy import collected_between_turns
 from stretto.runtime.system.loop import DatagramLoop
 from stretto.security.keys import read_ring
+
+_SILENCE_S = 0.5
+"""The silence after which an observer asks whether the members wait for a restore."""
 
 _Joined: TypeAlias = tuple[Membership, int | None] | None
 """The members that include this process, and its incarnation, if it has joined them as a new one. None after a signal."""
@@ -91,6 +95,7 @@ class Observer:
             node, host, answering = self._start_nodes(self._to_ask(config), disk, name, ended, opened)
             if self.place in config.places:
                 opened.callback(loop.create_task(recover_if_moved(text_of(answering.sockets.endpoint))).cancel)
+            opened.callback(loop.create_task(_announce_to_empty_members(host, self.place)).cancel)
             opened.enter_context(self.show(answering, answering.config))
             if disk is not None:
                 opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
@@ -136,6 +141,21 @@ class Observer:
         host.start(node)
         self.tripwires.follow(host)
         return node, host, answering
+
+
+async def _announce_to_empty_members(host: NodeHost, place: Place) -> None:
+    """Follow the members into a `BootstrapEpoch`, so that `stretto begin` hears of this observer, which may have the last copy."""
+    while True:
+        received = host.wire.messages_received
+        await asyncio.sleep(_SILENCE_S)
+        config = host.config
+        if host.wire.messages_received != received or place in config.places:
+            continue
+        with suppress(RuntimeError, OSError):  # out of threads or file descriptors
+            statuses = statuses_of(await asyncio.to_thread(ask_members, config))
+            is_new = config is host.config and (config.epoch is None or config.epoch.number > 0)
+            if is_new and all(status.is_recreating and not status.life for status in statuses):
+                host.follow(Membership(0, config.cluster_digest(), b"", config.places, (), view=0, position=0, hash=b""))
 
 
 def _check_member(config: ClusterConfig, place: Place) -> None:

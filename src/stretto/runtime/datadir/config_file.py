@@ -1,0 +1,41 @@
+"""The settings with which a replica last used its data. The data files hold only a digest of them.
+
+Directories of release 0.1 lack this file, so every reader must do without it.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from stretto.core.config import ClusterConfig, Epoch
+from stretto.core.membership import Place
+
+LAST_CONFIG = "last-config"
+"""The name of the file."""
+
+
+class LastConfig(msgspec.Struct, frozen=True):
+    """The content of the file, which is JSON."""
+
+    service: str
+    epoch: Epoch | None
+    replicas: tuple[Place, ...]
+    address: Place
+    """The replica's own address, one of `replicas`."""
+
+
+def encode_last_config(config: ClusterConfig, address: Place) -> bytes:
+    """Return the file's content for the replica at `address`."""
+    epoch = config.epoch and Epoch(config.epoch.number, config.epoch.cluster)
+    return msgspec.json.encode(LastConfig(config.service, epoch, config.places, address)) + b"\n"
+
+
+def read_last_config(directory: Path) -> LastConfig | None:
+    """Read the file in `directory`. Returns None if it is missing or damaged."""
+    try:
+        found = msgspec.json.decode((directory / LAST_CONFIG).read_bytes(), type=LastConfig)
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+        return None
+    return found if found.address in found.replicas else None
