@@ -64,8 +64,15 @@ class LogThread(logging.Handler):
         """Keep a line for the thread."""
         if self._lines.qsize() >= _MOST_LINES:
             self._lose()
-        else:
+            return
+        try:
             self._lines.put(self.format(record))
+        except Exception as error:  # a faulty logging call must not change the result of the operation that makes it
+            details = {"source": f"{record.pathname}:{record.lineno}", "error": repr(error)}
+            self._lines.put(self._warning("a log record could not be formatted", details))
+
+    def _warning(self, event: str, details: dict[str, object]) -> str:
+        return self.format(logging.makeLogRecord({"levelname": "WARNING", "msg": event, "details": details}))
 
     def reopen(self) -> None:
         """Open the file again now. Never waits, so a signal handler may call it."""
@@ -105,10 +112,7 @@ class LogThread(logging.Handler):
     def _tell_of_lost(self) -> None:
         lost = self._lost
         if lost > self._told:
-            details = {"lines": lost - self._told}
-            self._write(
-                self.format(logging.makeLogRecord({"levelname": "WARNING", "msg": "lines of the log were lost", "details": details}))
-            )
+            self._write(self._warning("lines of the log were lost", {"lines": lost - self._told}))
             self._told = lost
 
     def _follow_file(self) -> None:
@@ -151,6 +155,8 @@ class JsonLine(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """The line, without its end."""
         line = {"time_s": round(record.created, 6), "level": record.levelname.lower(), "event": record.getMessage()}
+        if record.name and record.name.partition(".")[0] != "stretto":
+            line["logger"] = record.name
         line |= getattr(record, "details", {})
         if record.exc_info:
             line["traceback"] = self.formatException(record.exc_info)
