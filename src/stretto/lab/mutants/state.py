@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from stretto.lab.mutants.hunters import network, scenario
+from stretto.lab.mutants.hunters import network, operators, scenario
 from stretto.lab.mutants.mutant import Mutant
 
 _CHECKPOINT = "stretto.replication.rsm.checkpoint"
@@ -13,6 +13,7 @@ _TRANSFER = "stretto.replication.recovery.state_transfer"
 
 _SMALL = ("--set", "limits.checkpoint_operations=7")
 _CHUNKS = ("--set", "limits.max_transfer_bytes=200", "--set", "settle_ns=5000000000")
+_ORDERS = ("--service", "stretto.lab.models.orders:Orders", "--set", "keys=5", "--set", "think_ns=50000000", "--set", "fault_ns=1000000000")
 
 MUTANTS = (
     Mutant(
@@ -142,5 +143,21 @@ MUTANTS = (
         "if self._next is not None:  # a cluster",
         "if False:  # a cluster",
         scenario("test_observers.py::test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_started_anew"),
+    ),
+    Mutant(
+        "activation-loses-container",
+        "A new class takes over the unchanged containers of its previous class",
+        "stretto.services.migration",
+        "            target.take(source)\n",
+        "",
+        operators("roll_out", *_ORDERS),
+    ),
+    Mutant(
+        "checkpoint-keeps-old-class",
+        "A checkpoint from after an activation makes its version's class the active one",
+        "stretto.services.service",
+        "partial(self._show, version)",
+        "partial(self._show, self.version)",
+        operators("roll_out,restart", *_ORDERS, *_SMALL),
     ),
 )
