@@ -12,7 +12,26 @@ from tempfile import TemporaryDirectory
 
 SHOP = Path(__file__).resolve().parents[2] / "examples/shop"
 BIN = Path(sys.executable).parent
-CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance,unsupported_method"
+SETTINGS = """
+suppress-health-check = ["all"]
+parameters."query.timeout_ms" = 60000  # a short timeout is a valid way to get a 504
+
+[checks]
+enabled = false
+not_a_server_error.enabled = true
+status_code_conformance.enabled = true
+content_type_conformance.enabled = true
+response_schema_conformance.enabled = true
+unsupported_method.enabled = true
+
+[[operations]]  # a stream never ends
+include-path = "/events"
+enabled = false
+
+[[operations]]  # schemathesis 4.32 rewrites prefixItems in a response to the form of draft 4, and then rejects that
+include-path = ["/call/acquire_lock", "/call/lock_holders"]
+checks.response_schema_conformance.enabled = false
+"""
 
 
 def main(seconds, seed):
@@ -25,9 +44,8 @@ def main(seconds, seed):
         gateway = stack.enter_context(subprocess.Popen(serve, stdout=subprocess.PIPE, text=True, **options))
         stack.callback(gateway.terminate)
         url = gateway.stdout.readline().split()[-1]
-        # A short timeout is a valid way to get a 504, and a stream never ends.
-        Path(folder, "schemathesis.toml").write_text('[parameters]\n"query.timeout_ms" = 60000\n')
-        search = ["--exclude-path", "/events", "--checks", CHECKS, "--max-time", seconds, "--seed", seed, "--suppress-health-check", "all"]
+        Path(folder, "schemathesis.toml").write_text(SETTINGS)
+        search = ["--max-time", seconds, "--seed", seed]
         status = subprocess.run([BIN / "schemathesis", "run", f"{url}/openapi.json", *search], **options).returncode
     if status:
         print(f"replay with: make fuzz-http SECONDS={seconds} SEED={seed}")

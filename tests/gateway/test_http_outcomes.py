@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection, parse_headers
 
@@ -13,8 +14,9 @@ import pytest
 import stretto
 from hosting import local_config, patient
 from http_gateways import running_gateway
-from stretto.batteries import Counters
+from stretto.batteries import Counters, Queues, take
 from stretto.client.http import blocking
+from waiting import wait_for
 
 ADD = Counters.add_to_counter
 
@@ -157,3 +159,21 @@ def test_every_client_learns_that_the_cluster_was_recreated(config, processes, t
             with pytest.raises(stretto.ClusterReset):
                 caller.call(ADD, "a")
         assert [first.call(ADD, "a"), second.call(ADD, "a")] == [1, 2]
+
+
+@pytest.mark.thorough
+def test_waiting_worker_outlives_a_killed_gateway(config, processes, tmp_path):
+    def work():
+        with take(cluster, "jobs", timeout=600) as job:
+            return job.value
+
+    processes(config)
+    with running_gateway(config, tmp_path) as gateway, ThreadPoolExecutor() as threads, stretto.connect(gateway.url) as cluster:
+        worker = threads.submit(work)
+        wait_for(lambda: cluster.metrics()["completed"] >= 2, "the worker waits")
+        gateway.process.kill()
+        gateway.process.wait()
+        wait_for(lambda: cluster.metrics()["failures"], "the worker notices")
+        with running_gateway(config, tmp_path, port=gateway.port):
+            cluster.call(Queues.put_job, "jobs", b"job")
+            assert worker.result(60) == b"job"
