@@ -194,7 +194,7 @@ def test_a_replica_is_not_in_service_before_its_state_is_synced(play, synced, is
 
     async def scenario(hosting):
         with closing(disk_of(config, synced)) as disk:
-            node, question = hosting.replica(0, disk), SimpleNamespace(seal=json.loads)
+            node, question = hosting.replica(0, disk), SimpleNamespace(seal=json.loads, wants_config=False)
             if is_new_member:  # in service, without the beginning of its epoch
                 members = msgspec.to_builtins(Membership(1, config.digest(), b"life", config.places, (1,), 0, 9, b""))
                 node.metrics, node.standing = lambda: {"in_service": True, "membership": members}, object()
@@ -492,7 +492,7 @@ def test_a_failed_sync_ends_the_replica_and_is_not_retried(processes: Start, sin
 
 def test_a_failed_compaction_ends_the_replica(processes: Start, single: ClusterConfig) -> None:
     def prepare() -> None:
-        fsync, left = os.fsync, 7  # the checkpoint
+        fsync, left = os.fsync, 9  # the checkpoint
 
         def failing(descriptor: int) -> None:
             nonlocal left

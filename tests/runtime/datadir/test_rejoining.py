@@ -36,7 +36,7 @@ def test_records_of_another_life_are_gone_before_the_epoch_of_the_same_number_be
     left = LastEpoch(Membership(2, b"", b"same", config.places, (1, 1, 1), 0, 9, b""), 0, owner, PLACE)
     joined = Membership(1, b"", life, (PLACE,), (1,), 0, 5, b"")
     monkeypatch.setattr(Observer, "join", lambda self, runner, config, start, disk: (config, replace(start, membership=joined)))
-    with closing(_Member(ADAPTIVE, NullMachine, PLACE, tmp_path, None, left, None, None)) as member:
+    with closing(_Member(ADAPTIVE, config, NullMachine, PLACE, tmp_path, None, left, None, None)) as member:
         _, start = member.join(None, config, member.open(config, Start(), repair=False))
     with closing(Disk(tmp_path, ADAPTIVE, config, 0)) as disk:
         assert list(start.records) == disk.take_records() == ([record] if life == b"same" else [])
@@ -60,7 +60,7 @@ def test_the_records_of_a_member_stay_if_the_other_life_shows_only_when_it_is_jo
     known = LastEpoch(Membership(1, b"", b"its", (place,), (1,), 0, 9, b""), 1, None, place)
     joined = Start(membership=Membership(2, b"", b"ours", (PLACE,), (1,), 0, 5, b""))
     monkeypatch.setattr(Observer, "join", lambda self, runner, config, start, disk: (config, joined))
-    member = _Member(ADAPTIVE, NullMachine, PLACE, tmp_path, None, known, None, None)
+    member = _Member(ADAPTIVE, None, NullMachine, PLACE, tmp_path, None, known, None, None)
     member._disk = Mock()
     with pytest.raises(ConfigurationError, match="another cluster of this name"):
         member.join(None, Mock(places=()), Start())
@@ -84,4 +84,4 @@ def test_an_empty_process_at_a_members_former_address_does_not_become_it(monkeyp
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: said if index == 2 else None)
     monkeypatch.setattr(_Member, "_keep", Mock(side_effect=ConfigurationError("it starts")))
     with pytest.raises(ConfigurationError, match="former address of replica 0" if is_refused else "it starts"):
-        _Member(ADAPTIVE, NullMachine, (host, 1), None, None, None, None, None).run(None, config, Start(membership=members))
+        _Member(ADAPTIVE, config, NullMachine, (host, 1), None, None, None, None, None).run(None, config, Start(membership=members))
