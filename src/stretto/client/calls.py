@@ -52,7 +52,7 @@ class Calls:
         self._load_service = load_service
         self._methods: dict[Callable[..., Any], Method] = {}  # the methods called so far, by function
         self._services: dict[type, list[type[Service]]] = {}  # by `Method.call_type`, the classes that may declare its errors
-        self._codec_of: Callable[[type[Service]], ServiceCodec] = cache(ServiceCodec)
+        self._codec_of: Callable[..., ServiceCodec] = cache(ServiceCodec)
 
     @cached_property
     def _service(self) -> type[Service] | None:
