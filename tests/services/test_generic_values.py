@@ -3,7 +3,6 @@
 from typing import Generic, TypeVar
 
 import msgspec
-import pytest
 
 from stretto import Map, Service, operation
 from stretto.testing import local
@@ -29,14 +28,16 @@ def test_a_generic_struct_is_a_value_like_any_other():
     assert local(Pairs).keep(Pair(1, 2)) == Pair(1, 2)
 
 
-def test_its_arguments_must_be_immutable_too():
+def test_a_frozen_struct_with_mutable_arguments_changes_in_place():
     class Lists(Service):
         def __init__(self):
             self.pairs = Map[str, Pair[list[int]]]()
 
         @operation
-        def clear(self) -> None:
-            self.pairs.clear()
+        def add(self) -> Pair[list[int]]:
+            self.pairs.setdefault("one", Pair([], [])).first.append(1)
+            return self.pairs["one"]
 
-    with pytest.raises(TypeError, match="list"):
-        local(Lists)
+    lists = local(Lists)
+    lists.add()
+    assert lists.add() == Pair([1, 1], [])
