@@ -16,7 +16,7 @@ from stretto.client.calls import ServiceLoader
 from stretto.client.cluster import Cluster
 from stretto.client.embedded.cluster import EmbeddedCluster
 from stretto.client.embedded.connections import AsyncEmbeddedConnection, EmbeddedConnection
-from stretto.core.cluster_url import CLUSTER_VARIABLE, is_url, parse_url
+from stretto.core.cluster_url import CLUSTER_VARIABLE, is_gateway_url, is_url, parse_url
 from stretto.core.config import ClusterConfig, load_config, timeout_in_ns
 from stretto.core.errors import ConfigurationError
 from stretto.core.protocol import ProtocolDefinition
@@ -89,7 +89,7 @@ def _from_environment() -> str:
 
 def _gateway(target: Target, request_timeout_ms: float | None) -> HttpConnection | None:
     """A connection to the gateway that `target` names; None if it is not an HTTP URL."""
-    if not (isinstance(target, str) and target.strip().lower().startswith(("http://", "https://"))):
+    if not (isinstance(target, str) and is_gateway_url(target)):
         return None
     from stretto.client.http.blocking import HttpConnection
     from stretto.client.http.endpoint import Endpoint

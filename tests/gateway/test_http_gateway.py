@@ -111,6 +111,12 @@ def test_web_pages_cannot_call(gateway, header, value, status):
     assert gateway.call("add_to_counter", {"name": value})[1]["result"] == (2 if status == 200 else 1)
 
 
+def test_call_command_takes_the_url(gateway, tmp_path):
+    call = ["call", "--config", gateway.url, "add_to_counter", "shell", "3"]
+    assert forks.outcome(call, tmp_path)[0] == 2
+    assert forks.outcome([*call, "--service", "stretto.batteries:Counters"], tmp_path) == (0, "3\n", "")
+
+
 def test_get_calls_nothing(gateway):
     assert gateway.status("/call/echo") == 405
 

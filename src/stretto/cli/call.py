@@ -12,11 +12,10 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from stretto.cli.asking import client_service, open_cluster
-from stretto.cli.options import TakingDashes, client_service_option, json_option, source_option
+from stretto.cli.calling import find_service
+from stretto.cli.options import TakingDashes, client_service_option, json_option, source_or_gateway_option
 from stretto.cli.output import echo
 from stretto.core.cluster_url import ConfigSource
-from stretto.core.errors import ConfigurationError
 from stretto.services.values.json import from_literal, to_json, unknown_fields
 
 if TYPE_CHECKING:
@@ -24,12 +23,12 @@ if TYPE_CHECKING:
 
 
 @click.command(cls=TakingDashes)
-@source_option
+@source_or_gateway_option
 @client_service_option
 @click.argument("method", default="", metavar="[METHOD]")
 @click.argument("arguments", nargs=-1, metavar="[ARGUMENT]...")
 @json_option
-def command(source: ConfigSource, service_name: str | None, method: str, arguments: tuple[str, ...], as_json: bool) -> None:
+def command(source: ConfigSource | str, service_name: str | None, method: str, arguments: tuple[str, ...], as_json: bool) -> None:
     """Call a METHOD of the replicated service, and print what it returns. Without METHOD, list the methods.
 
     Each ARGUMENT is a Python or JSON literal, or plain text where the method takes text or bytes. Within a list or dict, put a Decimal
@@ -39,13 +38,9 @@ def command(source: ConfigSource, service_name: str | None, method: str, argumen
 
         stretto call put fruit/apple '{"colour": "red"}'
     """
-    from stretto.runtime.admin.seeds import load_source
     from stretto.services.service import Service
 
-    config = load_source(source)
-    service = client_service(source, config, service_name)
-    if not issubclass(service, Service):
-        raise ConfigurationError(f"{config.service} is a plain state machine, without methods to call", key="service", file=str(source))
+    service, connect = find_service(source, service_name, Service, "is a plain state machine, without methods to call")
     methods = service.__stretto_methods__
     if click.get_current_context().get_parameter_source("method") is click.core.ParameterSource.DEFAULT:
         signatures = [known.signature() for known in methods.values()]
@@ -54,7 +49,7 @@ def command(source: ConfigSource, service_name: str | None, method: str, argumen
     if method not in methods:
         raise click.UsageError(f"{service.__name__} has no method {method!r}; it has {', '.join(sorted(methods))}")
     values = _values(methods[method], arguments)
-    with open_cluster(config, service) as cluster:
+    with connect() as cluster:
         result = cluster.call(getattr(service, method), *values)
     if as_json:
         echo(to_json({"result": result}))

@@ -9,11 +9,10 @@ from typing import Any, TypeVar
 
 import click
 
-from stretto.cli.asking import client_service, open_cluster
-from stretto.cli.options import TakingDashes, client_service_option, json_option, source_option
+from stretto.cli.calling import find_service
+from stretto.cli.options import KEY_VALUE_STORE, TakingDashes, client_service_option, json_option, source_or_gateway_option
 from stretto.cli.output import echo, print_json
 from stretto.core.cluster_url import ConfigSource
-from stretto.core.errors import ConfigurationError
 
 INTEGER = click.IntRange(-(1 << 63), (1 << 63) - 1)
 """What a call can carry."""
@@ -33,7 +32,7 @@ def command() -> None:
 class Store:
     """The store of a configured cluster, and how keys and values are read and printed."""
 
-    def __init__(self, source: ConfigSource, service_name: str | None, as_hex: bool, as_json: bool) -> None:
+    def __init__(self, source: ConfigSource | str, service_name: str | None, as_hex: bool, as_json: bool) -> None:
         self._source = source
         self._service_name = service_name
         self._as_hex = as_hex
@@ -60,13 +59,10 @@ class Store:
     def call(self, name: str, *arguments: Any) -> Any:
         """Call this method of the KeyValueStore. Raises StrettoError if it fails."""
         from stretto.apps.kv import KeyValueStore
-        from stretto.runtime.admin.seeds import load_source
 
-        config = load_source(self._source)
-        service = client_service(self._source, config, self._service_name)
-        if not issubclass(service, KeyValueStore):
-            raise ConfigurationError(f"{config.service} is not a key-value store", key="service", file=str(self._source))
-        with open_cluster(config, service) as cluster:
+        default = KEY_VALUE_STORE if isinstance(self._source, str) else None
+        _, connect = find_service(self._source, self._service_name or default, KeyValueStore, "is not a key-value store")
+        with connect() as cluster:
             return cluster.call(getattr(KeyValueStore, name), *arguments)
 
     def show(self, result: Any, line: str | None) -> None:
@@ -88,13 +84,13 @@ class Store:
 def _options(function: Command) -> Command:
     """The options of every command here; the command gets a `store`."""
 
-    def with_store(source: ConfigSource, service_name: str | None, as_hex: bool, as_json: bool, **arguments: Any) -> Any:
+    def with_store(source: ConfigSource | str, service_name: str | None, as_hex: bool, as_json: bool, **arguments: Any) -> Any:
         return function(Store(source, service_name, as_hex, as_json), **arguments)
 
     with_store.__doc__ = function.__doc__
     with_store.__name__ = function.__name__
     hex_option = click.option("--hex", "as_hex", is_flag=True, help="Keys and values are in hexadecimal.")
-    return source_option(client_service_option(hex_option(json_option(with_store))))  # type: ignore[return-value]
+    return source_or_gateway_option(client_service_option(hex_option(json_option(with_store))))  # type: ignore[return-value]
 
 
 @command.command()

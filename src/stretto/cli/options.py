@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
-from stretto.core.cluster_url import CLUSTER_VARIABLE, ConfigSource, is_url, parse_source
+from stretto.core.cluster_url import CLUSTER_VARIABLE, ConfigSource, is_gateway_url, is_url, parse_source
 from stretto.core.config import DEFAULT_PROTOCOL, FILE_NAME
 from stretto.core.errors import ConfigurationError
 
@@ -105,10 +105,25 @@ source_option = click.option(
 )
 """`source`, a `ConfigSource`: for commands that act as clients."""
 
+source_or_gateway_option = click.option(
+    "--config",
+    "source",
+    type=click.Path(),
+    metavar="FILE|URL",
+    callback=lambda _context, _option, value: _find_gateway(value) or find_source(value),
+    help=SOURCE_HELP.replace("  [", " The http(s):// URL of a gateway works too.  ["),
+)
+"""`source`, a `ConfigSource`, or a gateway's URL as a `str`: for commands that only call the service."""
+
 config_option = click.option(
     "--config", "config_file", type=click.Path(), callback=lambda _context, _option, value: _find_file(value), help=CONFIG_HELP
 )
 """`config_file`, a `Path`: for commands that need the file itself."""
+
+
+def _find_gateway(given: str | None) -> str | None:
+    text = os.environ.get(CLUSTER_VARIABLE, "") if given is None else given
+    return text if is_gateway_url(text) else None
 
 
 def find_source(given: str | None) -> ConfigSource:

@@ -39,6 +39,11 @@ def is_url(text: str) -> bool:
     return _URL_START.match(text) is not None
 
 
+def is_gateway_url(text: str) -> bool:
+    """Whether the text is meant as the URL of an HTTP gateway."""
+    return text.lstrip().lower().startswith(("http://", "https://"))
+
+
 def parse_source(text: str) -> ConfigSource:
     """Parse a path or a URL. Raises what `parse_url` does."""
     return parse_url(text) if is_url(text) else Path(text)
