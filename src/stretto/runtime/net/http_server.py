@@ -10,7 +10,7 @@ import logging
 import socket
 import ssl
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from hmac import compare_digest
 from http import HTTPStatus
@@ -45,8 +45,8 @@ NOT_FOUND = Page(b"there is no such page\n", status=HTTPStatus.NOT_FOUND)
 class WebServer:
     """Serves GET at (host, port) while it is used as a context manager; `port` is the bound port. `key`: the setting named in errors.
 
-    `answer(path)` makes the page of a path, with its query; threads call it. With `token`, only requests that carry it are answered. With
-    `tls`, connections are encrypted.
+    `answer(path)` makes the page of a path, with its query; threads call it. With `token`, only requests that carry it are answered,
+    except that the paths in `probes` give their status, and no content, without one. With `tls`, connections are encrypted.
 
     Raises ConfigurationError if nothing can listen there.
     """
@@ -59,9 +59,10 @@ class WebServer:
         *,
         key: str,
         token: str = "",
+        probes: Collection[str] = (),
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        handler = type("Handler", (_Handler,), {"answer": staticmethod(answer), "token": token, "log": log})
+        handler = type("Handler", (_Handler,), {"answer": staticmethod(answer), "token": token, "probes": probes, "log": log})
         try:
             self._server = _Server(place, handler, tls, log)
         except OSError as error:
@@ -136,20 +137,20 @@ class _Server(ThreadingTCPServer):
 class _Handler(BaseHTTPRequestHandler):
     answer: Callable[[str], Page]
     token: str
+    probes: Collection[str]
     log: logging.Logger
     server_version, sys_version = "Stretto", ""
 
     def do_GET(self) -> None:
         """Check the token, and send the page."""
-        shown = self.headers.get("Authorization", "")
-        if self.token and not compare_digest(shown.encode("utf-8", "replace"), f"Bearer {self.token}".encode()):
-            page = Page(b"show the token: Authorization: Bearer TOKEN\n", status=HTTPStatus.UNAUTHORIZED)
+        authorization = self.headers.get("Authorization", "")
+        if not self.token or compare_digest(authorization.encode("utf-8", "replace"), f"Bearer {self.token}".encode()):
+            page = self._page()
+        elif not authorization and self.path.partition("?")[0] in self.probes:
+            status = self._page().status
+            page = Page(f"{status.phrase}\n".encode(), status=status)
         else:
-            try:
-                page = self.answer(self.path)
-            except Exception:
-                self.log.exception("a page failed", extra={"details": {"path": self.path}})
-                page = Page(b"this page failed; the log has the reason\n", status=HTTPStatus.INTERNAL_SERVER_ERROR)
+            page = Page(b"show the token: Authorization: Bearer TOKEN\n", status=HTTPStatus.UNAUTHORIZED)
         self.send_response(page.status)
         if page.status == HTTPStatus.UNAUTHORIZED:
             self.send_header("WWW-Authenticate", "Bearer")
@@ -162,6 +163,13 @@ class _Handler(BaseHTTPRequestHandler):
             self.wfile.write(page.content)
 
     do_HEAD = do_GET  # noqa: N815, the name that the base class looks for
+
+    def _page(self) -> Page:
+        try:
+            return self.answer(self.path)
+        except Exception:
+            self.log.exception("a page failed", extra={"details": {"path": self.path}})
+            return Page(b"this page failed; the log has the reason\n", status=HTTPStatus.INTERNAL_SERVER_ERROR)
 
     def log_message(self, *arguments: object) -> None:
         """Requests are not logged."""

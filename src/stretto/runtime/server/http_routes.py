@@ -9,6 +9,8 @@ No member knows the health of the whole cluster. So while these pages are being 
 from __future__ import annotations
 
 import logging
+import os
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from http import HTTPStatus
@@ -30,6 +32,11 @@ from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.addresses import endpoint_of
 from stretto.runtime.net.http_server import JSON, Page, WebServer
 from stretto.runtime.net.tls import tls_context
+
+_TOKEN_VARIABLE = "STRETTO_HTTP_TOKEN"
+
+_PROBES = ("/livez", "/readyz")
+"""These give their status without the token: a Kubernetes probe cannot take a header from a Secret."""
 
 _FRESH_SECONDS = 0.25
 """The longest time, in seconds, for which an answer of the node is used again."""
@@ -54,6 +61,7 @@ class Pages:
     def __init__(self, config: ClusterConfig, port: int) -> None:
         self._config = config
         self._port = port
+        self._token = _token_from_environment()
         self._shown: _NodePages | None = None
         self._problems: list[str] = []  # why a renewed certificate cannot be used
         self._is_listening = False
@@ -83,14 +91,14 @@ class Pages:
     def _listen(self) -> None:
         http = self._config.http
         assert http is not None
-        place = http.place(self._port)
+        place, token = http.place(self._port), self._token or http.token
         files = (Path(file) if file else None for file in (http.certificate, http.key))
         try:
-            tls = tls_context(place[0], *files, has_secret=bool(http.token), insecure=http.insecure, problems=self._problems)
+            tls = tls_context(place[0], *files, has_secret=bool(token), insecure=http.insecure, problems=self._problems)
         except ConfigurationError as error:
             raise ConfigurationError(error.reason, key="http", file=error.file) from None
         log = logging.getLogger("stretto.replica.http")
-        self._opened.enter_context(WebServer(place, self._answer, log, key="http.listen", token=http.token, tls=tls))
+        self._opened.enter_context(WebServer(place, self._answer, log, key="http.listen", token=token, probes=_PROBES, tls=tls))
         self._is_listening = True
 
     def _answer(self, path: str) -> Page:
@@ -101,6 +109,16 @@ class Pages:
             return shown.answer(page)
         text = f"not ready: the process starts, and loads its data\n{self._last.line}"
         return Page(text.encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
+
+
+def _token_from_environment() -> str | None:
+    """The token that overrides `http.token`, if any. Raises ConfigurationError for an empty one, which would open all routes."""
+    if _TOKEN_VARIABLE not in os.environ:
+        return None
+    token = os.environ[_TOKEN_VARIABLE].strip()  # a Secret that was made from a file ends with a newline
+    if not re.fullmatch("[!-~]+", token):
+        raise ConfigurationError(f"{_TOKEN_VARIABLE} is empty, or is not ASCII text without spaces; set it to a token, or unset it")
+    return token
 
 
 class _LastWarning(logging.Handler):
