@@ -1,6 +1,7 @@
 # Three replicas on one machine, to try Stretto. From the root of the source: docker compose -f deploy/compose.yaml up
 # Once, to begin the cluster: docker compose -f deploy/compose.yaml run --rm begin
 # Then: docker compose -f deploy/compose.yaml exec replica0 stretto kv put greeting hello --config /etc/stretto/cluster.toml
+# The data survives `docker compose down`; `down --volumes` deletes it.
 name: stretto
 
 x-replica: &replica
@@ -14,12 +15,15 @@ services:
   replica0:
     <<: *replica
     command: replica --config /etc/stretto/cluster.toml --at replica0:7000 --data /data
+    volumes: [./cluster.toml:/etc/stretto/cluster.toml:ro, data0:/data]
   replica1:
     <<: *replica
     command: replica --config /etc/stretto/cluster.toml --at replica1:7000 --data /data
+    volumes: [./cluster.toml:/etc/stretto/cluster.toml:ro, data1:/data]
   replica2:
     <<: *replica
     command: replica --config /etc/stretto/cluster.toml --at replica2:7000 --data /data
+    volumes: [./cluster.toml:/etc/stretto/cluster.toml:ro, data2:/data]
   begin:
     <<: *replica
     command: begin --config /etc/stretto/cluster.toml
@@ -33,3 +37,8 @@ services:
     image: prom/prometheus
     volumes: [./prometheus.yml:/etc/prometheus/prometheus.yml:ro, ./prometheus-rules.yml:/etc/prometheus/prometheus-rules.yml:ro]
     ports: ["127.0.0.1:9090:9090"]
+
+volumes:
+  data0:
+  data1:
+  data2:

@@ -15,6 +15,7 @@ import yaml  # type: ignore[import-untyped]
 
 from stretto.cli.main import run
 from stretto.core.config import load_config
+from stretto.runtime.local.cluster import loopback_config
 
 ROOT = Path(__file__).parent.parent
 DEPLOY = ROOT / "deploy"
@@ -25,7 +26,7 @@ def test_systemd_has_no_complaint(tmp_path: Path) -> None:
     if analyze is None:
         pytest.skip("systemd-analyze is not installed (Debian: apt install systemd)")
     unit = (DEPLOY / "stretto@.service").read_text(encoding="utf-8")
-    installed = unit.replace("ExecStart=stretto ", f"ExecStart={sys.executable} ")
+    installed = unit.replace("ExecStart=/opt/stretto/bin/stretto ", f"ExecStart={sys.executable} ")
     assert installed != unit
     (tmp_path / "stretto@.service").write_text(installed)
     said = subprocess.run([analyze, "verify", tmp_path / "stretto@.service"], capture_output=True, text=True, check=False)
@@ -34,20 +35,21 @@ def test_systemd_has_no_complaint(tmp_path: Path) -> None:
 
 def test_the_trial_in_containers(capsys: pytest.CaptureFixture[str]) -> None:
     config = load_config(DEPLOY / "cluster.toml")
-    services: dict[str, dict[str, Any]] = yaml.safe_load((DEPLOY / "compose.yaml").read_text(encoding="utf-8"))["services"]
+    compose = yaml.safe_load((DEPLOY / "compose.yaml").read_text(encoding="utf-8"))
+    services: dict[str, dict[str, Any]] = compose["services"]
     assert [member.host for member in config.replicas] == [name for name in services if name.startswith("replica")]
-    image = (DEPLOY / "Containerfile").read_text(encoding="utf-8")
-    volumes = re.findall(r"^VOLUME (.+)$", image, re.MULTILINE)
+    assert config.durability == "disk"
+    assert [services[member.host]["volumes"][-1] for member in config.replicas] == [f"{name}:/data" for name in compose["volumes"]]
     for name, service in services.items():
         mounted = dict(volume.split(":")[:2] for volume in service["volumes"])
-        assert all((DEPLOY / file).is_file() for file in mounted), name
+        assert all((DEPLOY / file).is_file() for file in mounted if file not in compose["volumes"]), name
         if "build" in service:
             context = DEPLOY / service["build"]["context"]
             assert (context / "pyproject.toml").is_file()
             assert (context / service["build"]["dockerfile"]).is_file()
             command = service["command"].split()
             assert run([*command, "--help"]) == 0, capsys.readouterr()  # each option exists
-            assert {word for word in command if word.startswith("/")} <= {*mounted.values(), *volumes}
+            assert {word for word in command if word.startswith("/")} <= set(mounted.values())
     assert services["replica1"]["command"].split()[3:5] == ["--at", "replica1:7000"]
     assert config.http is not None
     scraped = yaml.safe_load((DEPLOY / "prometheus.yml").read_text(encoding="utf-8"))
@@ -59,6 +61,15 @@ def test_the_trial_in_containers(capsys: pytest.CaptureFixture[str]) -> None:
     assert {f"/etc/prometheus/{rules}" for rules in scraped["rule_files"]} <= {
         volume.split(":")[1] for volume in services["prometheus"]["volumes"]
     }
+
+
+@pytest.mark.parametrize("token", ["", "\n", "two words"])
+def test_an_unusable_token_from_a_secret_is_refused(token, start_stretto, tmp_path, monkeypatch):
+    monkeypatch.setenv("STRETTO_HTTP_TOKEN", token)
+    (tmp_path / "cluster.toml").write_text(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore", http=True).to_toml())
+    replica = start_stretto("replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0")
+    assert "STRETTO_HTTP_TOKEN" in replica.communicate(timeout=60)[1]
+    assert replica.returncode == 2
 
 
 def test_the_image_has_what_the_package_offers() -> None:
