@@ -1,0 +1,99 @@
+{{/* The DNS domain of the replicas. */}}
+{{- define "stretto.domain" -}}
+{{ .Release.Name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The values on which replicas and their data must agree. Volumes store this text: keep its form. */}}
+{{- define "stretto.identity" -}}
+replicas={{ .Values.replicas }},service={{ .Values.service }},protocol={{ .Values.protocol }}
+{{- end }}
+
+{{/* The labels of a component. Takes (list $ COMPONENT). */}}
+{{- define "stretto.labels" -}}
+app.kubernetes.io/name: stretto
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{/*
+The selector of a workload. Takes (list $ COMPONENT). Selectors are immutable, so the API server
+refuses another identity even where checks.yaml cannot look up the volumes, as in `helm template`.
+*/}}
+{{- define "stretto.selector" -}}
+{{ include "stretto.labels" . }}
+stretto/identity: {{ include "stretto.identity" (first .) | sha256sum | trunc 16 | quote }}
+{{- end }}
+
+{{- define "stretto.config" -}}
+name = {{ .Release.Name | quote }}
+service = {{ .Values.service | quote }}
+protocol = {{ .Values.protocol | quote }}
+durability = "disk"
+security = "keys"
+
+{{ .Values.settings | default "" | trim }}
+{{ range until (int .Values.replicas) }}
+[[replicas]]
+host = "{{ $.Release.Name }}-{{ . }}.{{ include "stretto.domain" $ }}"
+port = 7000
+{{ end }}
+[http]
+listen = "0.0.0.0:7200"
+insecure = true # no TLS; the token is in STRETTO_HTTP_TOKEN
+{{- end }}
+
+{{/*
+A pod carries its cluster.toml as an annotation. A ConfigMap would change for all pods at once,
+even if the API server then refused the rest of the upgrade.
+*/}}
+{{- define "stretto.podAnnotations" -}}
+stretto/config: |
+  {{- include "stretto.config" . | nindent 2 }}
+{{- with .Values.podAnnotations }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* The source of a projected volume that turns that annotation into a file. */}}
+{{- define "stretto.configSource" -}}
+- downwardAPI:
+    items:
+      - path: cluster.toml
+        fieldRef:
+          fieldPath: metadata.annotations['stretto/config']
+{{- end }}
+
+{{/* The fields that all pods share. */}}
+{{- define "stretto.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- end }}
+
+{{/* The fields that all containers share. */}}
+{{- define "stretto.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+command: [stretto]
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* Preferred anti-affinity among the pods of a component. Takes (list $ COMPONENT). */}}
+{{- define "stretto.spread" -}}
+preferredDuringSchedulingIgnoredDuringExecution:
+  {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+  - weight: 100
+    podAffinityTerm:
+      topologyKey: {{ . }}
+      labelSelector:
+        matchLabels:
+          {{- include "stretto.labels" $ | nindent 10 }}
+  {{- end }}
+{{- end }}

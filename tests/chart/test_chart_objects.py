@@ -1,0 +1,80 @@
+"""The chart as Helm, a real API server and real controllers see it."""
+
+from contextlib import closing
+
+import pytest
+from control_plane import ControlPlane
+from helm_client import REDIS, HelmError, helm, render
+
+from waiting import wait_for
+
+pytestmark = pytest.mark.thorough
+
+CORE, APPS, POLICY = (f"/{group}/v1/namespaces/shop" for group in ("api", "apis/apps", "apis/policy"))
+ALL_PARTS = f"--set={REDIS},gateways.redis.tlsSecretName=tls,storage.className=fast,env[0].name=A,env[0].value=b,podAnnotations.a=b"
+
+
+@pytest.fixture
+def api(tmp_path):
+    with closing(ControlPlane(tmp_path)) as plane:
+        plane.start()
+        namespace = {"metadata": {"name": "shop", "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}
+        assert plane.request("POST", "/api/v1/namespaces", namespace)[0] == 201
+        wait_for(lambda: names(plane, "serviceaccounts"), "the controllers run")
+        yield plane
+
+
+def names(api, resource, labels=None):
+    selector = ",".join(f"{key}={value}" for key, value in (labels or {}).items())
+    return sorted(each["metadata"]["name"] for each in api.get(f"{CORE}/{resource}?labelSelector={selector}")["items"])
+
+
+def test_all_pods_are_created_and_upgrades_keep_the_members(api, tmp_path):
+    replicas, claims = ([f"{prefix}orders-{index}" for index in range(3)] for prefix in ("", "data-"))
+    assert "orders-0 -- stretto begin" in helm(tmp_path, "install", ALL_PARTS)
+    wait_for(lambda: len(names(api, "pods")) == 7, "all replicas and gateways are created, though none is ready")
+    assert names(api, "persistentvolumeclaims") == claims
+    selected = {name: names(api, "pods", api.get(f"{CORE}/services/{name}")["spec"]["selector"]) for name in names(api, "services")}
+    assert selected["orders"] == replicas
+    assert len(selected["orders-http"]) == len(selected["orders-redis"]) == 2
+    spec = api.get(f"{CORE}/pods/orders-0")["spec"]
+    [apart] = spec["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    assert names(api, "pods", apart["labelSelector"]["matchLabels"]) == replicas
+    assert spec["containers"][0]["resources"]["limits"] == {"memory": "1Gi"}
+    wait_for(lambda: api.get(f"{POLICY}/poddisruptionbudgets/orders")["status"]["desiredHealthy"] == 2, "the budget keeps a majority")
+
+    assert "begin" not in helm(tmp_path, "upgrade", ALL_PARTS, "--set=image.tag=v2,antiAffinity=preferred")
+    wait_for(lambda: "orders:v2" in api.request("GET", f"{CORE}/pods/orders-2")[1], "the last pod is replaced")
+
+    for change in ("replicas=1", "replicas=5", "protocol=speculative"):
+        with pytest.raises(HelmError, match=f"cannot change the cluster to .*{change}.* has replicas=3"):
+            helm(tmp_path, "upgrade", ALL_PARTS, f"--set={change}")
+    # Tools that apply the output of `helm template` skip that check.
+    for count, status in ((5, 422), (3, 200)):
+        objects = render(tmp_path, ALL_PARTS, f"--set=replicas={count}")
+        for kind, name in (("StatefulSet", "orders"), ("Deployment", "orders-http")):
+            path = f"{APPS}/{kind.lower()}s/{name}?fieldValidation=Strict&dryRun=All"
+            assert api.request("PUT", path, objects[kind, name])[0] == status
+    assert "orders:v1" in api.request("GET", f"{CORE}/pods/orders-1")[1], "the upgrade waits for the replaced pod"
+
+    helm(tmp_path, "uninstall")
+    assert names(api, "persistentvolumeclaims") == claims
+    with pytest.raises(HelmError, match="data-orders-0 has replicas=3"):
+        helm(tmp_path, "install", ALL_PARTS, "--set=replicas=5")
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ("replicas=4", "replicas.*1, 3, 5"),
+        ("replicaCount=5", "replicaCount"),
+        ("image.tag=", "set image.repository and image.tag"),
+        ("resources.limits.memory=null", "memory"),
+        ("extraArgs={--bootstrap}", "would begin an empty cluster"),
+        ("gateways.http.insecure=false", "set gateways.http.tlsSecretName"),
+        ("gateways.redis.enabled=true,gateways.redis.insecure=true", "set service=stretto.redis"),
+    ],
+)
+def test_bad_values_are_refused(tmp_path, values, message):
+    with pytest.raises(HelmError, match=message):
+        render(tmp_path, f"--set={values}")
