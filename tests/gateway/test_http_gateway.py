@@ -5,6 +5,7 @@ import json
 import shutil
 import subprocess
 from base64 import b64encode
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -16,6 +17,7 @@ from hosting import Processes, local_config, patient
 from http_gateways import running_gateway
 from stretto.batteries import Counters
 from stretto.client.http import wire
+from stretto.runtime.net.ports import free_ports
 from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("http gateway")
@@ -261,3 +263,14 @@ print(cluster.call(Counters.add_to_counter, name))
 def test_locks_and_queues_in_a_preforking_program(gateway, start_python, name):
     program = start_python("-Wignore::DeprecationWarning", "-c", PRELUDES[name] + PREFORK_PROGRAM, gateway.url, name)
     assert program.communicate(timeout=120) == ("14\n", "")
+
+
+@pytest.mark.thorough
+def test_stale_read_reaches_an_observer(config, gateway, start_stretto, tmp_path):
+    (tmp_path / "cluster.toml").write_text(config.to_toml())
+    [port] = free_ports("127.0.0.1", 1)
+    start_stretto(
+        "replica", f"--config={tmp_path}/cluster.toml", f"--at=127.0.0.1:{port}", f"--data={tmp_path}/data", cwd=Path(__file__).parent
+    )
+    with stretto.connect(gateway.url, request_timeout_ms=60_000) as cluster:
+        assert cluster.late(60).call(Desk.echo, 7).value == 7
