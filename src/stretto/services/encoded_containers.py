@@ -61,7 +61,7 @@ class WorkingCopies:
             self._write_back()
         finally:
             self.is_open = False
-            self.copies = {}
+            self.copies.clear()
         if method.is_query and self._journal:
             where = self._journal[0][1]._where
             raise TypeError(f"{method.name} is a query and changed a value of {where}; change a copy, or make it an @operation")
@@ -76,7 +76,7 @@ class WorkingCopies:
             self._write_back()
         finally:
             self.is_open = False
-            self.copies = {}
+            self.copies.clear()
 
     def run_hook(self, hook: Callable[[Any], None], service: Any) -> None:
         """Call `hook(service)` within `tracking`."""
@@ -87,7 +87,7 @@ class WorkingCopies:
         """Write back the changes of `__init__`."""
         self._write_back()
         self.is_open = False
-        self.copies = {}
+        self.copies.clear()
 
     def get(self, container: Any, key: Any, location: Any, stored: Raw, decode: Callable[[Raw], Any]) -> Any:
         """Return the working copy of a stored value. Outside an operation, each call returns a new copy."""
@@ -121,7 +121,7 @@ class Map(containers.Map[Any, Any]):
 
     def __getitem__(self, key: Any) -> Any:
         stored, working, slot = self._items[key], self._working, (id(self), key)  # `WorkingCopies.get`, inlined for speed
-        if slot in working.copies:
+        if working.copies and slot in working.copies:
             return working.copies[slot][2]
         value = self._value_type.decode(stored)
         if working.is_open:

@@ -148,18 +148,19 @@ def _struct_of(model: Any) -> type[msgspec.Struct]:
 def enc_hook(value: Any) -> Any:
     """The `enc_hook` of msgspec for the types of this module."""
     kind: Any = type(value)
-    if is_model(kind):
-        attributes, fields_set = vars(value), value.__pydantic_fields_set__
-        try:
-            data = {name: attributes[name] for name in _field_names(kind)}
-        except KeyError as missing:
-            raise TypeError(f"{kind.__name__} lacks its field {missing}") from None
-        if unset := data.keys() - fields_set:
-            data[UNSET_KEY] = sorted(unset)
-        if value.__pydantic_extra__:
-            data[EXTRA_KEY] = value.__pydantic_extra__
-        return data
-    return value.get_secret_value() if _pydantic_name(kind) == "SecretStr" else dump_hook(value)
+    names = _field_names(kind)
+    if names is None:
+        return value.get_secret_value() if _pydantic_name(kind) == "SecretStr" else dump_hook(value)
+    data = value.__dict__.copy()
+    if data.keys() != names:
+        if missing := names.difference(data):
+            raise TypeError(f"{kind.__name__} lacks its field {min(missing)}")
+        data = {name: item for name, item in data.items() if name in names}
+    if unset := names - value.__pydantic_fields_set__:
+        data[UNSET_KEY] = sorted(unset)
+    if value.__pydantic_extra__:
+        data[EXTRA_KEY] = value.__pydantic_extra__
+    return data
 
 
 def dump_hook(value: Any) -> Any:
@@ -172,14 +173,15 @@ def dump_hook(value: Any) -> Any:
 
 
 @cache
-def _field_names(model: Any) -> tuple[str, ...]:
-    return tuple(model.model_fields)
+def _field_names(kind: Any) -> frozenset[str] | None:
+    """The fields of a model; None for any other class."""
+    return frozenset(kind.model_fields) if is_model(kind) else None
 
 
 def dec_hook(kind: Any, data: Any) -> Any:
     """The `dec_hook` of msgspec for the types of this module."""
     if is_model(kind):
-        return _build_model(kind, data)
+        return _builder(kind)(data)
     if isinstance(kind, ModelUnion):
         return _build_member(kind, data)
     if is_text_class(kind) and isinstance(data, str):
@@ -188,32 +190,38 @@ def dec_hook(kind: Any, data: Any) -> Any:
 
 
 @cache
-def _struct_decoder(model: Any) -> Callable[[bytes], Any]:
-    return msgspec.msgpack.Decoder(_struct_of(model), dec_hook=dec_hook).decode
+def _builder(kind: Any) -> Callable[[Any], Any]:
+    """The function that builds a model from plain data, and checks only the types of its fields."""
+    decode = msgspec.msgpack.Decoder(_struct_of(kind), dec_hook=dec_hook).decode
+    names, allows_extra = set(kind.model_fields), kind.model_config.get("extra") == "allow"
 
+    def build(data: Any) -> Any:
+        fields = msgspec.structs.asdict(decode(_encode_plain(data)))
+        unset, extra = fields.pop(UNSET_KEY), fields.pop(EXTRA_KEY)
+        fields_set = names.intersection(data)
+        if unset or extra:
+            fields_set = fields_set.difference(unset).union(extra)
+        model = object.__new__(kind)
+        model.__setstate__(
+            {
+                "__dict__": fields,
+                "__pydantic_fields_set__": fields_set,
+                "__pydantic_extra__": extra if allows_extra else None,
+                "__pydantic_private__": None,
+            }
+        )
+        return model
 
-def _build_model(kind: Any, data: Any) -> Any:
-    fields = msgspec.structs.asdict(_struct_decoder(kind)(_encode_plain(data)))
-    unset, extra = fields.pop(UNSET_KEY), fields.pop(EXTRA_KEY)
-    model = kind.__new__(kind)
-    model.__setstate__(
-        {
-            "__dict__": fields,
-            "__pydantic_fields_set__": (fields.keys() & data).difference(unset).union(extra),
-            "__pydantic_extra__": extra if kind.model_config.get("extra") == "allow" else None,
-            "__pydantic_private__": None,
-        }
-    )
-    return model
+    return build
 
 
 def _build_member(union: ModelUnion, data: Any) -> Any:
     """Build the member that fits the data, trying those with the most similar field names first."""
     names = set(data) if isinstance(data, dict) else set()
     reasons = []
-    for member in sorted(union.members, key=lambda member: len(names.symmetric_difference(_field_names(member)))):
+    for member in sorted(union.members, key=lambda member: len(names.symmetric_difference(member.model_fields))):
         try:
-            return _build_model(member, data)
+            return _builder(member)(data)
         except msgspec.ValidationError as error:
             reasons.append(f"{member.__name__}: {error}")
     raise TypeError("; ".join(reasons))

@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -26,7 +27,7 @@ class MutableType(ValueType):
     def __init__(self, declared: Any, where: str, role: str) -> None:
         super().__init__(declared, where, role)
         self._encode = encode_value if has_dynamic_parts(self.declared) or has_other_keys(self.declared) else encode
-        self._has_strays = _StrayFinder(inspect.type_info(self.declared)).find
+        self._has_strays = _stray_finder(inspect.type_info(self.declared))
 
     def _check_immutable(self) -> None:
         """Allow any type that can be replicated."""
@@ -60,28 +61,29 @@ class MutableType(ValueType):
             return Raw(on_own_stack(encode_value, value))
 
 
-class _StrayFinder:
-    """Searches the values of one type for records with attributes besides their fields. Neither encoding nor `==` sees those."""
+def _stray_finder(info: inspect.Type) -> Callable[[Any], bool]:
+    """A function that tells whether a value holds a record with attributes besides its fields. Neither encoding nor `==` sees those."""
+    field_counts: dict[type, int] = {}  # of the fields in an instance's `__dict__`
+    nested: dict[type, list[str]] = {}  # the fields that may hold further records
+    for part in parts_of(info):
+        if isinstance(part, inspect.DataclassType | inspect.StructType):
+            kind = getattr(part.cls, "__origin__", part.cls)
+            if kind.__dictoffset__:
+                field_counts[kind] = len(part.fields) if isinstance(part, inspect.DataclassType) else 0
+            for field in part.fields:
+                if _has_records(field.type) and field.name not in nested.setdefault(kind, []):
+                    nested[kind].append(field.name)
 
-    def __init__(self, info: inspect.Type) -> None:
-        self._records: dict[type, tuple[int, list[str]]] = {}
-        """By class: the number of fields in an instance's `__dict__`, and the fields that may hold further records."""
-        for part in parts_of(info):
-            if isinstance(part, inspect.DataclassType | inspect.StructType):
-                kind = getattr(part.cls, "__origin__", part.cls)
-                nested = {field.name for field in part.fields if _has_records(field.type)}.union(self._records.get(kind, (0, ()))[1])
-                self._records[kind] = len(part.fields) if isinstance(part, inspect.DataclassType) else 0, sorted(nested)
-
-    def find(self, value: Any) -> bool:
-        record = self._records.get(type(value))
-        if record is not None:
-            field_count, nested = record
-            if len(getattr(value, "__dict__", ())) > field_count:
+    def has_strays(value: Any) -> bool:
+        kind = type(value)
+        if kind in field_counts:
+            if len(value.__dict__) > field_counts[kind]:
                 return True
-            return self.find([getattr(value, name, None) for name in nested]) if nested else False
-        if self._records and isinstance(value, dict | list | tuple):
-            return any(map(self.find, value.values() if isinstance(value, dict) else value))
-        return False
+        elif field_counts and isinstance(value, dict | list | tuple):
+            return any(map(has_strays, value.values() if isinstance(value, dict) else value))
+        return kind in nested and any(map(has_strays, map(partial(getattr, value), nested[kind], repeat(None))))
+
+    return has_strays
 
 
 def _has_records(info: inspect.Type) -> bool:
