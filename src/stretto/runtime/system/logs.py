@@ -12,7 +12,7 @@ import os
 import select
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from queue import SimpleQueue
@@ -71,7 +71,7 @@ class LogThread(logging.Handler):
             details = {"source": f"{record.pathname}:{record.lineno}", "error": repr(error)}
             self._lines.put(self._warning("a log record could not be formatted", details))
 
-    def _warning(self, event: str, details: dict[str, object]) -> str:
+    def _warning(self, event: str, details: Mapping[str, object]) -> str:
         return self.format(logging.makeLogRecord({"levelname": "WARNING", "msg": event, "details": details}))
 
     def reopen(self) -> None:
