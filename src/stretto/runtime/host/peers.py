@@ -36,7 +36,7 @@ class Peers:
         self.endpoints: dict[Address, int] = {}
         """The members that are known, and where each client was last heard. Messages for any other address are dropped."""
         self.max_clients = max(config.limits.max_sessions, _MIN_CLIENT_CAPACITY)
-        """Beyond this number, the oldest client is forgotten until it is heard again."""
+        """Beyond this number, the oldest client without keys is forgotten until it is heard again."""
         self._clients: deque[Address] = deque()  # those without keys, the oldest first
         self.others: list[int] = []
         """The endpoints of `other_replicas`."""
