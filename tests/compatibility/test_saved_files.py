@@ -15,8 +15,8 @@ from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
 from stretto.lab.verify import files
 from stretto.multicast import groups, rules, topologies, topology
-from stretto.redis.gateway.users import read_users
 from stretto.runtime.net.tls import tls_context
+from stretto.runtime.net.users import read_users
 from stretto.security.keys import new_ring, read_keys
 
 SAVED = {

@@ -14,7 +14,7 @@ from test_gateway_started_anew import Transport
 from stretto.core.config import ClusterConfig
 from stretto.redis.gateway.backlog import INITIAL_WINDOW, Backlog
 from stretto.redis.gateway.server import Gateway
-from stretto.redis.gateway.users import with_password
+from stretto.runtime.net.users import with_password
 
 STEPS_PER_S = 200
 

@@ -11,7 +11,7 @@ from test_gateway_started_anew import Transport
 
 from stretto.core.config import ClusterConfig
 from stretto.redis.gateway.server import Gateway
-from stretto.redis.gateway.users import with_password
+from stretto.runtime.net.users import with_password
 from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("redis fences")

@@ -27,7 +27,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.redis.gateway.blocked import RETRY_SECONDS
 from stretto.redis.gateway.connection import UNPARSED_BYTES
 from stretto.redis.gateway.registry import MOST_CLIENTS
-from stretto.redis.gateway.users import read_users
+from stretto.runtime.net.users import read_users
 
 pytestmark = pytest.mark.xdist_group("redis gateway")
 

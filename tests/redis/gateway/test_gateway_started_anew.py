@@ -11,8 +11,8 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterReset
 from stretto.core.state_machine import encode
 from stretto.redis.gateway.server import Gateway
-from stretto.redis.gateway.users import with_password
 from stretto.redis.store import Answer, News
+from stretto.runtime.net.users import with_password
 
 
 class Transport:

@@ -10,7 +10,8 @@ from gateways import config_of, serving
 from oracle import Connection, running_server
 
 import stretto.redis.gateway.handlers  # noqa: F401 (it fills the tables of commands)
-from stretto.redis.gateway.users import READER, User
+from stretto.redis.gateway.users import may_run
+from stretto.runtime.net.users import READER, User
 
 COMMANDS = (
     "PING | PING a | PING a b | ECHO | ECHO a b | SELECT 99 | SELECT x | SELECT 3 | SELECT 0 | AUTH x | AUTH a b | AUTH a b c | "
@@ -56,5 +57,5 @@ def test_its_answers_are_those_of_a_real_redis(tmp_path: Path) -> None:
 
 def test_a_reader_cannot_clear_the_log_of_refusals() -> None:
     reader = User(b"name", READER, None)
-    assert reader.may_run([b"ACL", b"LOG"])
-    assert not reader.may_run([b"acl", b"log", b"reset"])
+    assert may_run(reader, [b"ACL", b"LOG"])
+    assert not may_run(reader, [b"acl", b"log", b"reset"])

@@ -13,8 +13,8 @@ from test_gateway_started_anew import Transport
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import StrettoError
 from stretto.redis.gateway.server import Gateway
-from stretto.redis.gateway.users import with_password
 from stretto.redis.store import RedisStore
+from stretto.runtime.net.users import with_password
 from stretto.services.service import newest
 
 pytestmark = pytest.mark.xdist_group("redis subscribers")

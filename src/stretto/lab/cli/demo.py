@@ -107,8 +107,9 @@ def _serve_redis(replicas: int, protocol: str, multicast: bool) -> None:
     """Run a replicated Redis with a gateway, until a signal ends it."""
     from tempfile import TemporaryDirectory
 
-    from stretto.cli.redis import gateway, run
+    from stretto.cli.redis import gateway
     from stretto.cli.redis_clusters import LISTEN, redis_config
+    from stretto.cli.serving import run
     from stretto.lab.demo.crash import uninterrupted
     from stretto.lab.demo.redis import instructions, keep_up
     from stretto.runtime.local.cluster import LocalCluster

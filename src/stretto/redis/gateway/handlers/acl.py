@@ -14,8 +14,9 @@ from stretto.redis.commands.descriptions import categories_of
 from stretto.redis.commands.table import COMMANDS, MANY, Subcommands, call_subcommand
 from stretto.redis.gateway.command_table import OWN, own
 from stretto.redis.gateway.connection import Client
-from stretto.redis.gateway.users import User
+from stretto.redis.gateway.users import may_run
 from stretto.redis.resp.replies import OK, CommandError, Reply, shown
+from stretto.runtime.net.users import User
 
 _RULES = {"writer": "~* &* +@all", "reader": "~* &* -@all +@read +@connection +@pubsub -publish -spublish"}
 """The roles in the language of ACL."""
@@ -80,7 +81,7 @@ def _try(client: Client, name: bytes, *command: bytes) -> Reply:
         fail(f"ERR Command '{shown(command[0])}' not found")
     return (
         OK
-        if user.may_run(list(command))
+        if may_run(user, list(command))
         else f"User {shown(name)} has no permissions to run the '{shown(command[0].lower())}' command".encode()
     )
 
