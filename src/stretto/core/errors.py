@@ -38,6 +38,7 @@ rest belong to the packages that raise them.
     │   │   ├── ValueTooLong             the same, in the key-value store
     │   │   ├── NotANumber               the same, in the key-value store
     │   │   └── BadLimit                 the same, in the key-value store
+    │   ├── InvalidRequest               the HTTP gateway has refused a request: nothing was sent to the cluster
     │   ├── GroupUnavailable             a group did not answer: the transaction has not happened
     │   ├── BadTransaction               the same, since it writes what cannot be stored, or is used after its end
     │   ├── LockLost                     the lease of a lock has ended: somebody else may hold it
