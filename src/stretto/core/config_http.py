@@ -15,7 +15,8 @@ class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Where each member listens for HTTP.
 
     - `listen`: `host:port`, the same for each member on its own machine; or `host:+number`, a port that is so far above the member's own;
-    - `token`: the secret that each request must show, as `Authorization: Bearer TOKEN`;
+    - `token`: the secret that each request must show, as `Authorization: Bearer TOKEN`. Without it, `/livez` and `/readyz` give their
+      status and no details. The environment variable `STRETTO_HTTP_TOKEN` overrides it;
     - `certificate`, `key`: files for TLS, in PEM. In a file, they are relative to that file;
     - `insecure`: whether an address that other machines reach may do without token and TLS.
     """

@@ -227,17 +227,18 @@ def test_an_address_for_others_needs_a_token_and_is_encrypted(
     start_stretto("replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0", "--bootstrap")
     trusting = ssl.create_default_context(cafile=keys[0])
 
-    def status(**headers: str) -> int:
+    def reply(path: str, **headers: str) -> tuple[int, bytes]:
         try:
-            with urlopen(Request(f"https://127.0.0.1:{port}/readyz", headers=headers), timeout=10, context=trusting) as answer:
-                return int(answer.status)
+            with urlopen(Request(f"https://127.0.0.1:{port}{path}", headers=headers), timeout=10, context=trusting) as answer:
+                return answer.status, answer.read()
         except HTTPError as error:
-            return error.code
+            return error.code, error.read()
         except URLError:
-            return 0
+            return 0, b""
 
-    wait_for(lambda: status(Authorization="Bearer secret") == 200, "it has started")
-    assert status() == 401
+    wait_for(lambda: reply("/readyz", Authorization="Bearer secret")[1].startswith(b"ready\n"), "it has started")
+    assert reply("/livez") == reply("/readyz?verbose") == (200, b"OK\n")
+    assert reply("/metrics")[0] == reply("/status")[0] == reply("/readyz", Authorization="Bearer wrong")[0] == 401
 
 
 def test_a_half_renewed_certificate_is_a_warning_and_ends_no_epoch(keys, renew):
@@ -347,7 +348,7 @@ def test_a_replica_tells_its_supervisor_that_it_is_ready(start_stretto: Callable
     """As the unit of systemd in deploy/ starts it."""
     unit = (DEPLOY / "stretto@.service").read_text(encoding="utf-8")
     assert "\nType=notify\n" in unit
-    [line] = re.findall(r"^ExecStart=stretto (.+)$", unit, re.MULTILINE)
+    [line] = re.findall(r"^ExecStart=/opt/stretto/bin/stretto (.+)$", unit, re.MULTILINE)
     config = patient(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"))
     (tmp_path / "cluster.toml").write_text(config.to_toml())
     line = (
