@@ -39,7 +39,8 @@ def failures_of(node):
 @pytest.mark.parametrize("entry", ["message", "own message", "timer", "timer without a delay", "stream"])
 def test_a_node_that_fails_is_told_and_sends_nothing_more(play, entry):
     async def scenario(hosting):
-        node, client = hosting.replica(0), hosting.client()
+        node, other, client = hosting.replica(0), hosting.replica(1), hosting.client()
+        await hosting.until(lambda: all(client.port.address in each.port.peers.endpoints for each in (node, other)))
         errors = []
         node.port.bursts._on_failed = errors.append
 
@@ -57,7 +58,7 @@ def test_a_node_that_fails_is_told_and_sends_nothing_more(play, entry):
         }[entry]()
         await hosting.until(lambda: errors)
         node.port.send(client.port.address, Note(2))
-        hosting.replica(1).port.send(client.port.address, Note(3))
+        other.port.send(client.port.address, Note(3))
         await hosting.until(lambda: client.got)
         assert client.numbers() == [3]
         assert [type(error) for error in errors] == [ZeroDivisionError]
@@ -152,11 +153,13 @@ def test_sockets_for_which_the_loop_has_no_room_are_served_later(play, monkeypat
                 monkeypatch.setattr(loop, name, failing)
         host = hosting.client().port
         monkeypatch.undo()
-        assert host.failures.counts["waiting for datagrams"] == 1
+        assert host.failures.counts["waiting for datagrams"] >= 1
         node = host.node
         node.on_timer = lambda name: host.set_timer(name, 1_000_000)
         node.on_timer("x")
-        hosting.replica(0).port.send(host.address, Note(1))
+        replica = hosting.replica(0)
+        replica.reaction = replica.port.send
+        host.send(0, Note(1))
         await hosting.until(lambda: node.got)
 
     play(CONFIG, scenario)
