@@ -23,8 +23,8 @@ from stretto.core.state_machine import StateMachine
 
 Address: TypeAlias = int
 """Identifies a node. The address of a replica is its index in the configuration; the addresses of the sequencers follow. All other numbers
-are addresses of clients. The runtime computes a client's address from its IPv4 address and port (`ip << 16 | port`), so it needs no
-directory of clients; with keys, from its role and name (`stretto.core.roles`)."""
+are addresses of clients. A client's address is only a name (`stretto.core.roles`): a member's host replies to the endpoint where it last
+heard that name."""
 
 TRIM_LOG = "trim log"
 """The timer that a host sets for its replica when memory is scarce: the node should drop old entries early."""
