@@ -66,9 +66,9 @@ def _sampled_size(items: Collection[Any]) -> int:
 
 
 def _deep_size(value: Any, depth: int = 0) -> int:
+    if type(value) is msgspec.Raw:  # its `getsizeof` is arbitrary in msgspec 0.22
+        return msgspec.Raw.__basicsize__ + getsizeof(b"") + len(value)
     size = getsizeof(value)
-    if type(value) is msgspec.Raw:
-        return size + getsizeof(b"") + len(value)
     if depth == _MAX_DEPTH or isinstance(value, bytes | str | int | float):
         return size
     if type(value) in (tuple, frozenset) and value:
