@@ -49,7 +49,7 @@ class Map(Container, Generic[K, V]):
     __slots__ = ("_exact_key", "_exact_value", "_items", "_key_type", "_value_type")
 
     _example = "bytes, int"
-    _type_class = ValueType
+    _type_class: type[ValueType] = ValueType
 
     def __init__(self, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
@@ -414,7 +414,7 @@ class List(Container, Generic[V]):
 
     __slots__ = ("_items", "_type")
 
-    _type_class = ValueType
+    _type_class: type[ValueType] = ValueType
 
     def __init__(self, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
@@ -515,7 +515,7 @@ class Cell(Container, Generic[V]):
     __slots__ = ("_type", "_value")
 
     _example = "int"
-    _type_class = ValueType
+    _type_class: type[ValueType] = ValueType
 
     def __init__(self, value: V, *, since: int = 1, until: int | None = None) -> None:
         super().__init__(since=since, until=until)
