@@ -104,6 +104,7 @@ def test_data_from_before_a_change_votes_only_for_its_own_member(deployment, is_
         (deployment.folder / "C" / LAST_CONFIG).unlink()
     deployment.change("add", "DE")
     deployment.kill("DE")
+    assert outcome(["backup", "rescue", "C", "rescued"], deployment.folder)[0] == 0
     deployment.start("D", "--data", "C")
     assert deployment.processes["D"].wait(60) == 2
     deployment.start("C")

@@ -149,7 +149,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     from stretto.replication.records import Known
     from stretto.replication.recovery.stale_disk import MERELY_OLD
     from stretto.runtime.datadir.disk import check_trust
-    from stretto.runtime.datadir.epoch_file import check_same_cluster, read_epoch
+    from stretto.runtime.datadir.epoch_file import check_same_cluster, first_config, read_epoch
     from stretto.runtime.datadir.files import is_in_use
     from stretto.storage.backup import write
     from stretto.storage.files import Corrupt
@@ -157,7 +157,9 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     epoch = read_epoch(directory)
     if epoch is not None:
         check_same_cluster(config.with_members(epoch.membership))
-    owner = None if epoch is None or epoch.owner is None else epoch.owner[0]
+        owner = None if epoch.owner is None else epoch.owner[0]
+    else:  # it may have missed all changes of members
+        owner = (first_config(config) or config).data_digest()
     try:
         files, contents = read_directory(directory)
     except Corrupt as damage:  # its own advice, --repair, needs a majority
@@ -168,8 +170,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
         raise ConfigurationError(f"is in use by a running replica; {advice}", file=directory)
     if contents[0].header.identity.cluster not in {config.data_digest(), config.former_data_digest(), owner, *former_digests(config)}:
         raise ConfigurationError(
-            "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's. If it has"
-            " missed a change of the members, use the former file",
+            "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's",
             file=directory,
         )
     is_trusted = True
