@@ -181,3 +181,15 @@ def test_a_client_of_a_later_epoch_asks_the_members_without_waiting_for_silence(
         await hosting.until(lambda: member_endpoint(config, 0) in asked)
 
     play(config, scenario)
+
+
+def test_probe_of_a_later_epoch_with_the_same_index_is_no_echo(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
+    config, asked = local_config(1), []
+    monkeypatch.setattr("stretto.runtime.host.network_monitor.Upkeep.inquire", lambda _, endpoints: asked.extend(endpoints))
+
+    async def scenario(hosting: Hosting) -> None:
+        probing, source = hosting.replica(0).port.upkeep.probing, endpoint_to_int(("127.0.0.9", 1))
+        probing.on_frame(source, frame_of(Probe(False, 0, 1_472, config.common() | {"epoch": 1}, message_version=VERSION), 0))
+        assert (asked, probing.group.echoes) == ([source], 0)
+
+    play(config, scenario)

@@ -218,7 +218,7 @@ class Probing:
             if probe.group != _SENT_THERE:  # other clusters may share the multicast group
                 self._version_guard.on_mismatch(text_of(source), probe.message_version, is_replica=source in self._peers.others)
             return True
-        if probe.address == self._transport.address:
+        if probe.address == self._transport.address and probe.settings.get("epoch") == self._settings.get("epoch"):
             self.group.echoes += 1
             return True
         if probe.group != _UNUSED:
