@@ -146,3 +146,8 @@ def test_commands_do_not_import_the_module_in_a_reply(seed, capsys, command, mod
     url = ClusterUrl((seed(reply(replace(ORDERS, service=f"{module}:LargeMap"))),), "orders")
     assert run([*command, "--config", str(url)]) == 2
     assert "is not imported; pass it with --service" in capsys.readouterr().err
+
+
+def test_seed_that_waits_for_a_restore_sends_the_epoch_of_its_file(seed):
+    grown = replace(ORDERS, epoch=Epoch(2, ORDERS.cluster_digest().hex()))
+    assert fetch(seed(reply(grown.for_bootstrap(), ""))) == grown

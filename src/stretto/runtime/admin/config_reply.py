@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from stretto.core.config import ClusterConfig, Limits, Member, Timeouts, parse
+from stretto.core.config import BootstrapEpoch, ClusterConfig, Epoch, Limits, Member, Timeouts, parse
 from stretto.core.framing import VERSION
 
 _PUBLIC_KEYS = ("name", "protocol", "service", "durability", "security", "order", "replicas", "sequencers", "epoch")
@@ -34,6 +34,8 @@ class ConfigReply(msgspec.Struct, frozen=True):
 def encode_config_reply(config: ClusterConfig, members: Sequence[Member], cluster_id: str) -> bytes:
     """Encode a reply. `members` has the current addresses, which may have been edited since `config` was read."""
     current = msgspec.structs.replace(config, replicas=tuple(members[: config.n]), sequencers=tuple(members[config.n :]))
+    if isinstance(config.epoch, BootstrapEpoch):  # clients are served only in the epoch that follows
+        current = msgspec.structs.replace(current, epoch=Epoch(config.epoch.next_number, config.epoch.cluster))
     return msgspec.json.encode(ConfigReply(VERSION, cluster_id, _public(msgspec.to_builtins(current))))
 
 
