@@ -11,7 +11,9 @@ import stretto
 from forks import forked, outcome
 from stretto.batteries import Counters
 from stretto.cli.main import run
+from stretto.core.cluster_url import ClusterUrl
 from stretto.runtime.admin.metrics import status_or_silent
+from stretto.runtime.admin.seeds import load_source
 from stretto.runtime.datadir.config_file import LAST_CONFIG
 from stretto.runtime.host import bootstrap
 from stretto.runtime.local.cluster import LocalCluster
@@ -218,3 +220,15 @@ def test_empty_replicas_begin_nothing_while_a_member_may_have_state(deployment):
         assert deployment.add(0) == 7
     finally:
         local.stop()
+
+
+@pytest.mark.thorough
+def test_client_asks_its_seeds_when_all_members_that_it_knows_are_gone(deployment):
+    deployment.create("A")
+    seeds = tuple(("localhost", deployment.ports[name]) for name in "AB")
+    fetched = load_source(ClusterUrl(seeds, str(deployment.folder)), 60)
+    deployment.change("add", "BC")
+    deployment.change("remove", "AC")
+    deployment.kill("AC")
+    with stretto.connect(fetched) as cluster:
+        assert cluster.call(Counters.add_to_counter, "calls", 1) == 8

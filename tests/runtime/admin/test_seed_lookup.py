@@ -56,7 +56,9 @@ def all_seeds_count(monkeypatch):
 
 
 def fetch(*addresses):
-    return seeds.load_source(ClusterUrl(addresses, "orders"), 60)
+    settings = msgspec.structs.asdict(seeds.load_source(ClusterUrl(addresses, "orders"), 60))
+    assert settings.pop("seeds") == addresses
+    return ClusterConfig(**settings)
 
 
 def await_problem(address, text, key_file=""):

@@ -18,6 +18,12 @@ _PUBLIC_TABLES = {
 }
 
 
+class SeededConfig(ClusterConfig, frozen=True):
+    """A configuration that came from the seeds of a URL. A client asks them again if none of its members replies."""
+
+    seeds: tuple[tuple[str, int], ...] = ()
+
+
 class ConfigReply(msgspec.Struct, frozen=True):
     """The reply, which is sent as JSON."""
 

@@ -22,7 +22,7 @@ from stretto.core.cluster_url import ClusterUrl, ConfigSource
 from stretto.core.config import KEYS_VARIABLE, OBSERVER, ClusterConfig, Timeouts, load_config
 from stretto.core.errors import ClusterUnavailable, ConfigurationError
 from stretto.core.framing import VERSION, Refused
-from stretto.runtime.admin.config_reply import ConfigReply
+from stretto.runtime.admin.config_reply import ConfigReply, SeededConfig
 from stretto.runtime.net.addresses import addresses_of
 from stretto.runtime.net.admin_frames import ANY_CLUSTER, questions_of
 from stretto.runtime.net.message_versions import version_mismatch
@@ -107,7 +107,7 @@ class SeedLookup:
             named = f"the cluster {url.name!r}" if url.name else "no cluster"
             remedy = f"correct the seeds, or use {replace(url, name=config.name)}"
             raise ConfigurationError(f"the URL names {named}, but {seed} belongs to {config.name!r}; {remedy}")
-        return msgspec.structs.replace(config, keys=self._key_file)
+        return SeededConfig(**msgspec.structs.asdict(config) | {"keys": self._key_file, "seeds": url.seeds})
 
     def _ask_seed(self, host: str, port: int) -> None:
         try:
