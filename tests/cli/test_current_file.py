@@ -223,6 +223,29 @@ def test_empty_replicas_begin_nothing_while_a_member_may_have_state(deployment):
 
 
 @pytest.mark.thorough
+def test_client_from_before_a_restore_with_more_members_is_not_served(deployment, request):
+    deployment.create("ABC")
+    deployment.change("remove", "BC")
+    deployment.retry("backup", "make", "kept")
+    stale = stretto.connect(deployment.file)  # it would take one reply for a quorum
+    request.addfinalizer(stale.close)
+    assert stale.call(Counters.add_to_counter, "calls", 0) == 7
+    deployment.kill("ABC", erase=True)
+    with deployment.file.open("a") as file:
+        file.writelines(f'[[replicas]]\nhost = "127.0.0.1"\nport = {deployment.ports[name]}\n' for name in "BC")
+    deployment.start("ABC", "--restore", "kept")
+    deployment.await_status("lost state")
+    advice = outcome(["status"], deployment.folder)[1]
+    assert deployment.begin() == 0
+    for _ in range(2):  # the first call may only notice the restore
+        with pytest.raises(stretto.StrettoError):
+            stale.within(500).call(Counters.add_to_counter, "calls", 1)
+    assert deployment.add(1) == 8
+    assert "stretto begin" in advice
+    assert "[epoch]" not in advice
+
+
+@pytest.mark.thorough
 def test_client_asks_its_seeds_when_all_members_that_it_knows_are_gone(deployment):
     deployment.create("A")
     seeds = tuple(("localhost", deployment.ports[name]) for name in "AB")
