@@ -6,21 +6,23 @@ import inspect
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from types import CodeType, NoneType
 from typing import Any, TypeAlias, get_type_hints
 
 import msgspec
+from msgspec.inspect import AnyType, type_info
 
 from stretto.core.state_machine import encode
 from stretto.services.interruption import RUN
-from stretto.services.values.declared import check_replicable, has_dataclasses, has_dynamic_parts, has_fields, has_other_keys
+from stretto.services.values.declared import check_replicable, has_dataclasses, has_dynamic_parts, has_fields, has_other_keys, parts_of
 from stretto.services.values.encoding import (
     check_models,
     decoder,
     encode_any,
     encode_any_result,
     encode_value,
+    encode_with_any,
     fill_dataclasses,
     lost_fields,
 )
@@ -89,7 +91,7 @@ class Method:
                 fill_dataclasses(call)
             encoded = self.encode_call(call)
             arrived = self.decode_call(encoded)
-            if self.has_fields and self.encode_call is encode_value:
+            if self.has_fields and self._has_dynamic_parts:
                 check_models(call, arrived)
         except (TypeError, ValueError, OverflowError, RecursionError):
             self._refuse(call)
@@ -111,6 +113,10 @@ class Method:
                 break
             parts.pop()
         return encode(parts)
+
+    @cached_property
+    def _has_dynamic_parts(self) -> bool:
+        return has_dynamic_parts(self.call_type)
 
     @cached_property
     def _has_dataclasses(self) -> bool:
@@ -205,6 +211,8 @@ def _method(where: str, name: str, mark: Mark, function: Callable[..., Any]) -> 
 
 def _encoder(declared: Any, for_other_keys: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     """The encoder for a type. The choice is fixed for the types that stored logs may hold."""
+    if any(isinstance(part, AnyType) for part in parts_of(type_info(declared))):
+        return partial(encode_with_any, decoder(declared))
     if has_dynamic_parts(declared):
         return encode_value
     return for_other_keys if has_other_keys(declared) else encode

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
@@ -46,8 +47,55 @@ def _encode_with_any_keys(value: Any, hook: Callable[[Any], Any]) -> bytes:
     try:
         plain = msgspec.to_builtins(value, builtin_types=_NATIVE, enc_hook=hook, order="deterministic")  # this sorts sets too
     except TypeError:  # keys that cannot be compared, such as None and 1
+        if _has_sets(value):
+            raise TypeError("a set has no order that is the same on all replicas; use a sorted list") from None
         plain = msgspec.to_builtins(value, builtin_types=_NATIVE, enc_hook=hook)
     return _encode_as_is(_sorted(plain))
+
+
+def _has_sets(value: Any) -> bool:
+    return isinstance(value, set | frozenset) or any(map(_has_sets, _parts(value).values()))
+
+
+def _parts(value: Any) -> dict[Any, Any]:
+    """The items of a collection by key or index, or the fields of a record by name. Any other value has none."""
+    if isinstance(value, dict):
+        return value
+    if isinstance(value, list | tuple):
+        return dict(enumerate(value))
+    if is_model(type(value)):
+        return {**vars(value), **(value.model_extra or {})}
+    if isinstance(value, msgspec.Struct):
+        return dict(zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True))
+    fields = dataclasses.fields(value) if dataclasses.is_dataclass(value) else ()
+    return {field.name: getattr(value, field.name, None) for field in fields}
+
+
+def encode_with_any(decode: Callable[[bytes], Any], value: Any) -> bytes:
+    """Encode a call or a result whose type holds `Any`. A model in that place arrives as its `model_dump()`, not in its stored form."""
+    with suppress(TypeError):
+        return encode(value)  # it holds no model
+    encoded = encode_value(value)
+    try:
+        arrived = decode(encoded)
+    except msgspec.DecodeError:  # the caller checks the type, and reports this
+        return encoded
+    untyped = list(_untyped_models(value, arrived))
+    for model, data in untyped:
+        dumped = model.model_dump()
+        data.clear()
+        data.update(dumped if isinstance(dumped, dict) else {"root": dumped})
+    return encode_value(arrived) if untyped else encoded
+
+
+def _untyped_models(given: Any, arrived: Any) -> Iterator[tuple[Any, dict[Any, Any]]]:
+    """Yield each model, at any depth, that decoding has made a dict of, with that dict."""
+    if is_model(type(given)) and isinstance(arrived, dict):
+        yield given, arrived
+    elif nested := [(key, part) for key, part in _parts(given).items() if type(part) not in _SCALARS]:
+        by_key = {encode_value(key): part for key, part in _parts(arrived).items()}  # a key such as a UUID may have become text
+        for key, part in nested:
+            yield from _untyped_models(part, by_key.get(encode_value(key)))
 
 
 def lost_fields(sent: Any, arrived: Any) -> Iterator[Any]:

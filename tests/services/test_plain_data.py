@@ -1,0 +1,59 @@
+"""Arguments and results of type `Any`, whose contents no annotation describes."""
+
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+import pytest
+from pydantic import BaseModel, Field
+
+import stretto
+
+
+class Role(Enum):
+    READER = "reader"
+    WRITER = "writer"
+
+
+class User(BaseModel, extra="allow"):
+    name: str = "Ada"
+    password: str = Field("secret", exclude=True)
+
+
+class Envelope(BaseModel):
+    sender: User
+    body: Any
+
+
+class Directory(stretto.Service):
+    @stretto.query
+    def users(self) -> dict:
+        return {UUID(int=1): [User(age=36)]}
+
+    @stretto.query
+    def echo(self, envelope: Envelope) -> Envelope:
+        return envelope
+
+    @stretto.query
+    def roles(self) -> dict:
+        return {"roles": set(Role)}
+
+
+@pytest.fixture
+def directory():
+    with stretto.connect(Directory) as cluster:
+        yield cluster.service(Directory)
+
+
+def test_model_in_a_plain_result_arrives_as_its_dump(directory):
+    assert directory.users() == {str(UUID(int=1)): [{"name": "Ada", "age": 36}]}
+
+
+def test_only_the_untyped_model_of_an_argument_is_dumped(directory):
+    user = User(password="other")
+    assert directory.echo(Envelope(sender=user, body=user)) == Envelope(sender=user, body={"name": "Ada"})
+
+
+def test_set_that_cannot_be_sorted_is_refused(directory):
+    with pytest.raises(stretto.OperationFailed, match="a set has no order"):
+        directory.roles()
