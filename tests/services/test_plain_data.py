@@ -1,5 +1,6 @@
-"""Arguments and results of type `Any`, whose contents no annotation describes."""
+"""Values of type `Any`, whose contents no annotation describes."""
 
+from collections import deque
 from enum import Enum
 from typing import Any
 from uuid import UUID
@@ -38,6 +39,10 @@ class Directory(stretto.Service):
     def roles(self) -> dict:
         return {"roles": set(Role)}
 
+    @stretto.operation
+    def publish_deque(self) -> None:
+        self.publish("queue", deque())
+
 
 @pytest.fixture
 def directory():
@@ -57,3 +62,8 @@ def test_only_the_untyped_model_of_an_argument_is_dumped(directory):
 def test_set_that_cannot_be_sorted_is_refused(directory):
     with pytest.raises(stretto.OperationFailed, match="a set has no order"):
         directory.roles()
+
+
+def test_unsupported_event_keeps_the_released_error_text(directory):
+    with pytest.raises(stretto.OperationFailed, match=r"Encoding objects of type collections\.deque is unsupported"):
+        directory.publish_deque()

@@ -169,7 +169,7 @@ def dump_hook(value: Any) -> Any:
         return value.model_dump()
     if is_text_class(type(value)):
         return str(value)
-    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+    return _encode_plain(value)  # raises msgspec's own TypeError, whose text a replayed operation may use
 
 
 @cache
