@@ -27,6 +27,13 @@ class Envelope(BaseModel):
 
 
 class Directory(stretto.Service):
+    def __init__(self) -> None:
+        self.settings = stretto.Cell[dict]({})
+
+    @stretto.operation
+    def set_role(self, role: Role) -> None:
+        self.settings.value["role"] = role
+
     @stretto.query
     def users(self) -> dict:
         return {UUID(int=1): [User(age=36)]}
@@ -67,3 +74,8 @@ def test_set_that_cannot_be_sorted_is_refused(directory):
 def test_unsupported_event_keeps_the_released_error_text(directory):
     with pytest.raises(stretto.OperationFailed, match=r"Encoding objects of type collections\.deque is unsupported"):
         directory.publish_deque()
+
+
+def test_enum_member_that_would_be_read_back_as_its_value_is_refused(directory):
+    with pytest.raises(stretto.OperationFailed, match="is of type Role, and would be read back as str"):
+        directory.set_role(Role.READER)

@@ -98,7 +98,7 @@ def _check_same(value: Any, decoded: Any, path: str) -> None:
         _check_parts(value, decoded, lambda key: f"{path}[{key!r}]")
     elif type(value) is type(decoded) and (attributes := _attributes(value)) is not None:
         _check_parts(attributes, _attributes(decoded) or {}, lambda name: f"{path}.{name}")
-    elif _plain(value) != _plain(decoded) and (value == value or decoded == decoded):
+    elif value != decoded and (value == value or decoded == decoded):
         if type(value) is not type(decoded):
             raise ValueError(f"`{path}` is of type {type(value).__name__}, and would be read back as {type(decoded).__name__}; convert it")
         raise ValueError(f"`{path}` would be read back with another value; store times in UTC, and change no field in __post_init__")
@@ -114,7 +114,12 @@ def _check_parts(parts: dict[Any, Any], decoded: dict[Any, Any], path_of: Callab
             raise ValueError(f"`{path_of(key)}` is missing, and decoding would add it; assign it")
 
 
-def _plain(value: Any) -> Any:
+def _enum_values(value: Any) -> Any:
+    """Apply `use_enum_values`, which pydantic omits for defaults and assignments."""
+    if isinstance(value, dict):
+        return {key: _enum_values(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [*map(_enum_values, value)]
     return value.value if isinstance(value, Enum) else value
 
 
@@ -133,4 +138,6 @@ def _attributes(value: Any) -> dict[str, Any] | None:
         return None
     attributes = {name: getattr(value, name) for name in names if hasattr(value, name)} | getattr(value, "__dict__", {})
     attributes.pop("__orig_class__", None)  # set by `Box[int](...)`
+    if is_model(kind) and kind.model_config.get("use_enum_values"):
+        attributes = _enum_values(attributes)
     return {name: held for name, held in attributes.items() if not isinstance(getattr(kind, name, None), cached_property)}
