@@ -3,6 +3,7 @@
 import dataclasses
 import datetime
 import enum
+import typing
 import uuid
 
 import msgspec
@@ -440,3 +441,95 @@ def test_combine_refuses_a_version_that_was_active():
             combine(Second, other, **options)
     with pytest.raises(TypeError, match="pass a higher version="):
         combine(First, Counters, previous=First)
+
+
+def row(*names):
+    return typing.NamedTuple("Row", [(name, int) for name in names])
+
+
+def array(*names):
+    return msgspec.defstruct("Row", [(name, int) for name in names], array_like=True, frozen=True)
+
+
+def numbered(*names):
+    return enum.Enum("Row", names)
+
+
+@pytest.mark.parametrize("define", [row, array, numbered])
+@pytest.mark.parametrize("names", ["ba", "acb", "b"])
+def test_shifted_fields_and_members_are_refused(define, names):
+    def uses(kind):
+        def put(self, item: kind) -> None: ...
+        def get(self) -> list[kind]: ...
+
+        return {"container": List[kind]}, {"container": List[int], "put": operation(put)}, {"container": List[int], "get": query(get)}
+
+    for old, new in zip(uses(define(*"ab")), uses(define(*names)), strict=True):
+        with pytest.raises(TypeError, match=r"Holder\.\w+: .*Row.* would be read as"):
+            ServiceMachine(holder(previous=holder(**old), **new))
+
+
+@pytest.mark.parametrize("define", [row, array, numbered])
+def test_renaming_in_place_keeps_values(define):
+    old, new = define("a", "b"), define("a", "c")
+    values = [2] if define is numbered else [1, 2]
+    assert activate(filled(Map[int, old], Map[int, new], {1: old(*values)}), 2).data[1] == new(*values)
+
+
+def test_parameters_may_be_renamed_but_not_shifted():
+    def pay(self, payer: str, note: str = "") -> None: ...
+    def renamed(self, sender: str, note: str = "") -> None: ...
+    def inserted(self, payer: str, coupon: str = "", note: str = "") -> None: ...
+
+    old = holder(List[int], pay=operation(pay))
+    ServiceMachine(holder(List[int], old, pay=operation(renamed)))
+    with pytest.raises(TypeError, match=r"Holder\.pay: .*note would be read as coupon"):
+        ServiceMachine(holder(List[int], old, pay=operation(inserted)))
+
+
+@pytest.mark.parametrize("record", [struct, dataclass, model])
+def test_renamed_field_needs_upgrade(record):
+    def upgrade(self, old):
+        for key, item in old.data.items():
+            self.data[key].comment = item.note
+
+    old, new = record(size=(int, int), note=(str, str)), record(comment=(str, str), size=(int, int))
+    change = Map[int, old], Map[int, new], {1: old(size=3, note="kept")}
+    with pytest.raises(TypeError, match=r"Item\.note in Holder\.data is missing in version 2"):
+        filled(*change)
+    assert activate(filled(*change, upgrade=upgrade), 2).data[1] == new(size=3, comment="kept")
+
+
+def test_changed_default_that_is_not_stored_is_refused():
+    old, new = (msgspec.defstruct("Item", [("size", int, default)], omit_defaults=True) for default in (1, 2))
+    with pytest.raises(TypeError, match=r"Item\.size .* 1 would be read as 2"):
+        ServiceMachine(holder(List[new], holder(List[old])))
+
+
+def test_combine_loses_a_part():
+    class Smaller(combine(First, holder(List[int]))):
+        version = 2
+        previous = combine(First, holder(List[int]), Counters)
+
+        def upgrade(self, old):
+            super().upgrade(old)
+
+    assert len(activate(with_order(Smaller), 2).orders) == 1
+
+
+def test_upgrade_with_wrong_parameters_is_located():
+    machine = ServiceMachine(holder(List[int], version=2, upgrade=lambda self: None))
+    assert b"(test_previous.py, line" in failed_activation(machine, 2)
+
+
+def test_converted_models_equal_those_of_the_general_decoder():
+    inner = model(size=(int, int))
+    old = model(size=(int, int), gone=(int, int), parts=(dict[int, inner], dict))
+    new = model(added=(list[int], list), size=(float, float), parts=(dict[int, model(size=(int, int), note=(str, str))], dict))
+    contents = {1: old(), 2: old(size=1, gone=2, parts={2: inner(), 1: inner(size=1)})}
+    machine = filled(Map[int, old], Map[int, new], contents, upgrade=lambda self, old: None)
+    expected = ServiceMachine(holder(Map[int, new], version=2))
+    expected.restore(machine.snapshot())
+    activate(expected, 2)
+    assert activate(machine, 2).data[2].model_fields_set == {"size", "parts"}
+    assert machine.snapshot() == expected.snapshot()

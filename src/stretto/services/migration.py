@@ -23,9 +23,10 @@ from stretto.services.failures import release_locals
 from stretto.services.instance import ServiceInstance
 from stretto.services.interruption import keep_whole
 from stretto.services.sharded_dict import map_values
+from stretto.services.signatures import Method
 from stretto.services.undo_log import Container, Journal, roll_back
 from stretto.services.values import decoder
-from stretto.services.values.evolution import check_new_fields, is_stored_alike
+from stretto.services.values.evolution import check_new_fields, check_same_meaning, dropped_fields, find_shift, is_stored_alike
 from stretto.services.values.mutable import MutableType
 from stretto.services.versions import has, run_upgrades, upgrades_of
 
@@ -39,25 +40,46 @@ def check_successor(old: ServiceInstance, new: ServiceInstance) -> None:
     """Raise TypeError if replacing the old class by the new one would lose data, break old clients or make replicas diverge."""
     old_version, version = old.versions[-1], new.versions[0]
     targets = new.containers_of(version)
+    has_upgrade = any(upgrades_of(type(new.service), old_version, version).values())
     for name, source in old.containers_of(old_version).items():
+        where = f"{old.name}.{name}"
         if name in targets:
-            if _kind(source) is not _kind(targets[name]):
-                raise TypeError(
-                    f"{new.name}.{name} was a {type(source).__name__} in version {old_version}, and cannot become a"
-                    f" {type(targets[name]).__name__}; give it another name, and fill it in upgrade(self, old)"
-                )
-            check_new_fields(source.state_type(), targets[name].state_type(), f"{new.name}.{name}")
-        elif not any(upgrades_of(type(new.service), old_version, version).values()):
+            _check_container(source, targets[name], f"{new.name}.{name}", old_version)
+            dropped = [f"{field} in {where}" for field in dropped_fields(source.state_type(), targets[name].state_type())]
+        else:
+            dropped = [where]
+        if dropped and not has_upgrade:
             raise TypeError(
-                f"{old.name}.{name} is missing in version {version}, so its data would be lost; keep it, or define upgrade(self, old)"
+                f"{dropped[0]} is missing in version {version}, so its data would be lost; keep it, or define upgrade(self, old)"
                 f" beside `previous`, and copy what you need from old.{name} there"
             )
     for name, before in old.methods.items():
-        if has(old_version, before) and (method := new.methods.get(name)):
-            if method.since != before.since:
-                raise TypeError(f"{method.where} must keep since={before.since}, which is part of the name that clients call")
-            for old_type, new_type in zip(before.parameters.values(), method.parameters.values(), strict=False):
-                check_new_fields(old_type, new_type, method.where)
+        if has(old_version, before) and name in new.methods:
+            _check_method(before, new.methods[name])
+
+
+def _check_container(old: Container, new: Container, where: str, old_version: int) -> None:
+    if _kind(old) is not _kind(new):
+        raise TypeError(
+            f"{where} was a {type(old).__name__} in version {old_version}, and cannot become a {type(new).__name__}; give it another"
+            " name, and fill it in upgrade(self, old)"
+        )
+    check_new_fields(old.state_type(), new.state_type(), where)
+    check_same_meaning(old.state_type(), new.state_type(), where)
+
+
+def _check_method(old: Method, new: Method) -> None:
+    if new.since != old.since:
+        raise TypeError(f"{new.where} must keep since={old.since}, which is part of the name that clients call")
+    if shift := find_shift(dict(enumerate(old.parameters)), dict(enumerate(new.parameters))):
+        raise TypeError(
+            f"{new.where}: arguments are sent by position, so an old client's {shift}; keep the order of the parameters and add new ones"
+            " last, or give the method another name"
+        )
+    for old_type, new_type in zip(old.parameters.values(), new.parameters.values(), strict=False):
+        check_new_fields(old_type, new_type, new.where)
+        check_same_meaning(old_type, new_type, new.where)
+    check_same_meaning(old.result_type, new.result_type, new.where)
 
 
 def migrate(instances: Sequence[ServiceInstance], old_version: int, version: int, time_ns: int, entropy: int) -> None:

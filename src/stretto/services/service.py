@@ -601,7 +601,8 @@ class ServiceMachine:
             if len(instances) > 1 and isinstance(error, ApplicationError):
                 # Replicas compare the text of an ApplicationError, which later code that skips this version could not reproduce.
                 error = RuntimeError(error).with_traceback(error.__traceback__)
-            return self._variables.run(self._failed, error, None) or TOO_DEEP
+            code = getattr(type(self.service).upgrade, "__code__", None) if len(instances) == 1 else None
+            return self._variables.run(self._failed, error, code) or TOO_DEEP
         self._show(version)
         return encode(version)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from copy import deepcopy
 from datetime import timedelta
 from decimal import Decimal
@@ -54,6 +54,65 @@ def _is_constant(factory: Any) -> bool:
     return False
 
 
+def check_same_meaning(old: Any, new: Any, where: str) -> None:
+    """Raise TypeError if an old value may decode as the new type without an error, but as another value."""
+    for before, after in _counterparts(old, new):
+        name = after.cls.__name__
+        if shift := find_shift(_names_by_key(before), _names_by_key(after)):
+            if isinstance(after, inspect.EnumType):
+                raise TypeError(f"{where}: members of {name} are encoded by value, so {shift}; keep their values")
+            if _is_positional(after):
+                raise TypeError(f"{where}: fields of {name} are encoded by position, so {shift}; keep their order, and add new ones last")
+        if isinstance(before, inspect.StructType) and (get_origin(before.cls) or before.cls).__struct_config__.omit_defaults:
+            defaults = {field.encode_name: field.default for field in before.fields if field.default is not msgspec.NODEFAULT}
+            for field in after.fields:
+                if repr(default := defaults.get(field.encode_name, field.default)) != repr(field.default):  # its class may be a copy
+                    raise TypeError(
+                        f"{where}: the default of {name}.{field.name} is not encoded, so {default!r} would be read as {field.default!r};"
+                        " keep the default"
+                    )
+
+
+def find_shift(old: Mapping[Any, str], new: Mapping[Any, str]) -> str | None:
+    """Describe a key, such as a position, that has another name because names have moved. Renaming in place is no shift."""
+    for key, name in old.items():
+        if new.get(key, name) != name and (name in new.values() or new[key] in old.values()):
+            return f"{name} would be read as {new[key]}"
+    return None
+
+
+def dropped_fields(old: Any, new: Any) -> Iterator[str]:
+    """Yield the fields, as `Class.field`, that decoding an old value as the new type ignores."""
+    for before, after in _counterparts(old, new):
+        if hasattr(before, "fields"):
+            kept = _names_by_key(after)
+            yield from (f"{before.cls.__name__}.{name}" for key, name in _names_by_key(before).items() if key not in kept)
+
+
+def _is_positional(info: Any) -> bool:
+    return isinstance(info, inspect.NamedTupleType) or getattr(info, "array_like", False)
+
+
+def _names_by_key(info: Any) -> dict[Any, str]:
+    """The names of a record's fields or an enum's members, by what identifies them in the encoding."""
+    if isinstance(info, inspect.EnumType):
+        return {member.value: member.name for member in info.cls}
+    return {index if _is_positional(info) else field.encode_name: field.name for index, field in enumerate(info.fields)}
+
+
+def _counterparts(old: Any, new: Any) -> Iterator[tuple[Any, Any]]:
+    """Pair each record and enum within the old type with the one at its place in the new type: its namesake, or the most similar."""
+    for find in (_records, _enums):
+        successors = list(find(new))
+        for path, before in find(old):
+            if candidates := [after for place, after in successors if place == path]:
+                yield before, min(candidates, key=partial(_distance, before))
+
+
+def _distance(old: Any, new: Any) -> tuple[bool, int]:
+    return old.cls.__name__ != new.cls.__name__, len(_names_by_key(old).items() ^ _names_by_key(new).items())
+
+
 def is_stored_alike(old: Any, new: Any) -> bool:
     """Whether both types are stored encoded, and converting a value would give the same bytes, as for two copies of one dataclass."""
     layouts = [[(path, _layout(part)) for path, part in _walk(inspect.type_info(adapt(each)))] for each in (old, new)]
@@ -79,6 +138,10 @@ def _layout(part: Any) -> Any:
 
 def _records(declared: Any) -> Iterator[tuple[tuple[Any, ...], Any]]:
     return ((path, expand(part)) for path, part in _walk(inspect.type_info(declared)) if hasattr(expand(part), "fields"))
+
+
+def _enums(declared: Any) -> Iterator[tuple[tuple[Any, ...], Any]]:
+    return ((path, part) for path, part in _walk(inspect.type_info(declared)) if isinstance(part, inspect.EnumType))
 
 
 def _walk(part: Any, path: tuple[Any, ...] = (), within: tuple[Any, ...] = ()) -> Iterator[tuple[tuple[Any, ...], Any]]:
