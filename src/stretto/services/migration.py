@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import pairwise
-from types import GenericAlias
 from typing import Any, get_args, get_origin
 
 import msgspec
@@ -26,7 +25,14 @@ from stretto.services.sharded_dict import map_values
 from stretto.services.signatures import Method
 from stretto.services.undo_log import Container, Journal, roll_back
 from stretto.services.values import decoder
-from stretto.services.values.evolution import check_new_fields, check_same_meaning, dropped_fields, find_shift, is_stored_alike
+from stretto.services.values.evolution import (
+    check_new_fields,
+    check_same_meaning,
+    dropped_fields,
+    find_shift,
+    is_stored_alike,
+    list_converter,
+)
 from stretto.services.values.mutable import MutableType
 from stretto.services.versions import has, run_upgrades, upgrades_of
 
@@ -193,7 +199,7 @@ def _convert(source: Container, target: Container, where: str) -> None:
 def _convert_values(source: Map[Any, Any], target: Map[Any, Any]) -> None:
     """Convert a map whose keys stay. That takes half the time, and only a few thousand values are decoded at once."""
     value_type = target._value_type
-    decode = decoder(GenericAlias(list, value_type.declared))
+    decode = list_converter(source._value_type.declared, value_type.declared)
 
     def convert(values: list[Any]) -> Any:
         decoded = decode(encode(values))

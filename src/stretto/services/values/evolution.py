@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from copy import deepcopy
 from datetime import timedelta
 from decimal import Decimal
 from enum import Enum, EnumType
-from functools import partial
+from functools import cache, partial
 from inspect import getclosurevars, iscode, isfunction
+from types import GenericAlias
 from typing import Any, get_origin
 
 import msgspec
 from msgspec import inspect
 
 from stretto.services.values.declared import _arguments, is_mutable_type
-from stretto.services.values.models import adapt, expand, is_model
+from stretto.services.values.encoding import decoder
+from stretto.services.values.models import EXTRA_KEY, UNSET_KEY, _struct_of, adapt, expand, is_model
 
 _PLAIN_CLASSES = (list, dict, tuple, str, bytes, bytearray, int, float, bool, Decimal, timedelta)
 
@@ -111,6 +113,30 @@ def _counterparts(old: Any, new: Any) -> Iterator[tuple[Any, Any]]:
 
 def _distance(old: Any, new: Any) -> tuple[bool, int]:
     return old.cls.__name__ != new.cls.__name__, len(_names_by_key(old).items() ^ _names_by_key(new).items())
+
+
+def list_converter(old: Any, new: Any) -> Callable[[bytes], list[Any]]:
+    """A function that decodes a list of old values, to values with the encoding of the new type.
+
+    Models stay dicts, since building them would take most of the time.
+    """
+    if not (is_model(old) and is_model(new)) or old.model_config.get("extra") == "allow":
+        return decoder(GenericAlias(list, new))
+    decode = decoder(GenericAlias(list, _struct_of(new)))
+
+    @cache
+    def unset_after(unset: tuple[str, ...]) -> list[str]:
+        return sorted(name for name in new.model_fields if name in unset or name not in old.model_fields)
+
+    def convert(data: bytes) -> list[Any]:
+        records = [*map(msgspec.structs.asdict, decode(data))]
+        for record in records:
+            del record[EXTRA_KEY]
+            if unset := unset_after(record.pop(UNSET_KEY)):
+                record[UNSET_KEY] = unset
+        return records
+
+    return convert
 
 
 def is_stored_alike(old: Any, new: Any) -> bool:
