@@ -1,5 +1,6 @@
 """A new version of a service that names the old class as `previous`."""
 
+import contextvars
 import dataclasses
 import datetime
 import enum
@@ -515,6 +516,16 @@ def test_combine_loses_a_part():
             super().upgrade(old)
 
     assert len(activate(with_order(Smaller), 2).orders) == 1
+
+
+@pytest.mark.parametrize("previous", [None, holder(List[int])])
+def test_upgrade_leaves_context_variables_unchanged(previous):
+    variable = contextvars.ContextVar("variable", default=0)
+    members = {"upgrade": lambda self, old: variable.set(1), "filler": lambda data: data.append(variable.get())}
+    service = holder(List[int], previous, version=2, **members)
+    machine = newest(service)
+    call(machine, service, "fill")
+    assert list(machine.service.data) == [0]
 
 
 def test_upgrade_with_wrong_parameters_is_located():

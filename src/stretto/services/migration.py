@@ -129,7 +129,8 @@ def _upgrade_in_place(instance: ServiceInstance, old_version: int, wanted: int) 
 def _run_upgrade(instance: ServiceInstance, old: Any, version: int) -> None:
     try:
         with instance.context.copies.tracking():
-            instance.variables.run(run_upgrades, type(instance.service), instance.service, old, version)
+            # A replica that starts from a later checkpoint never runs `upgrade`, so changes of context variables must not last.
+            instance.variables.copy().run(run_upgrades, type(instance.service), instance.service, old, version)
     except BaseException as error:
         release_locals(error)
         raise
@@ -149,7 +150,7 @@ def _replace(old: ServiceInstance, new: ServiceInstance, undo: ExitStack) -> Non
             copies[name] = partial(_copy_moved, old, name, ServicePast(version, {name: target}), new.context.journal)
             continue
         if target is not None:
-            new.variables.run(_convert, source, target, f"{new.name}.{name}")
+            new.variables.copy().run(_convert, source, target, f"{new.name}.{name}")
         if _is_plain_map(source):
             copies[name] = partial(_copy_unmoved, old, name)
     undo.callback(_undo_journal, new.context.journal)
