@@ -120,7 +120,7 @@ def keys_of(table):
 
 
 def test_every_setting_has_a_meaning_and_its_default():
-    page = generated("settings.md")
+    page = generated("reference/settings.md")
     assert set(re.findall(r"^`(\w+)` \(.+\)\n: \S", page, re.MULTILINE)) == set(keys_of(msgspec.inspect.type_info(ClusterConfig)))
     assert '`durability` (default `"memory"`)' in page
     assert "`listen` (required)" in page
@@ -128,18 +128,15 @@ def test_every_setting_has_a_meaning_and_its_default():
 
 
 def test_commands_and_metrics_are_listed():
-    assert "### stretto member add\n\n```text\nUsage: stretto member add" in generated("commands.md")
-    assert "\n## stretto fuzz\n" in generated("commands.md")
-    assert "`stretto_view` (gauge)\n: " in generated("metrics.md")
+    assert "### stretto member add\n\n```text\nUsage: stretto member add" in generated("reference/commands.md")
+    assert "\n## stretto fuzz\n" in generated("reference/commands.md")
+    assert "`stretto_view` (gauge)\n: " in generated("reference/metrics.md")
 
 
-@pytest.mark.parametrize(
-    "page", ["guide", "operations", "services", "batteries", "security", "storage", "reliability", "performance", "redis", "network"]
-)
+@pytest.mark.parametrize("page", sorted((ROOT / "docs").rglob("*.md")), ids=lambda path: path.name)
 def test_commands_and_options_that_are_named_exist(page):
-    text = (ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8")
-    lines = re.findall(r"^stretto ([^#\n]+)", text, re.MULTILINE) + re.findall(r"`stretto ([^`]+)`", text)
-    assert lines
+    text = page.read_text(encoding="utf-8")
+    lines = re.findall(r"^stretto ([^#\n]+)", text, re.MULTILINE) + re.findall(r"`stretto (?!COMMAND)([^`]+)`", text)
     for line in lines:
         command, words = main.stretto, line.split()
         while isinstance(command, click.Group) and words and not words[0].startswith("-"):

@@ -14,7 +14,7 @@ from stretto.replication.gate import PEER_RULES, Action, Rule, Rules, Sender
 from stretto.replication.group import ANY_STATUS, HAS_STATE, IN_SERVICE, IN_VIEW
 from stretto.replication.replica import Replica
 
-DOCS = Path(__file__).parent.parent / "docs"
+DOCS = Path(__file__).parent.parent / "docs" / "explanation"
 PAGES = {"speculative": "speculative", "adaptive": "adaptive", "nopaxos": "baselines", "multipaxos": "baselines", "fastpaxos": "baselines"}
 EVERY = "every protocol"
 STATUSES = {ANY_STATUS: "any", IN_SERVICE: "in service", IN_VIEW: "in its view", HAS_STATE: "in service, BOOTSTRAPPING"}

@@ -1,4 +1,4 @@
-"""What real machines do to a cluster under load: service goes on. `pytest -s --thorough` shows the figures that docs/reliability.md has."""
+"""A loaded cluster keeps serving on slow machines. `pytest -s --thorough` shows the figures that docs/explanation/reliability.md has."""
 
 from __future__ import annotations
 

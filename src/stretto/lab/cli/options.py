@@ -58,7 +58,7 @@ order_option = click.option(
     type=click.Choice(get_args(Order)),
     default="auto",
     show_default=True,
-    help="How replicas order requests; see docs/deadlines.md.",
+    help="How replicas order requests; see docs/explanation/deadlines.md.",
 )
 """`order`."""
 

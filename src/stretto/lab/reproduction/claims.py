@@ -142,7 +142,7 @@ VLDB23 = Paper(
 )
 
 STRETTO = Paper(
-    "Stretto", "Adaptive Speculative Paxos, which comes with Stretto: docs/adaptive.md. There is no paper; the claims are its design goals."
+    "Stretto", "Stretto's adaptive Speculative Paxos: docs/explanation/adaptive.md. There is no paper; the claims are its design goals."
 )
 
 

@@ -13,7 +13,7 @@ ones. `Synchronisation` commits. When the leader or the sequencer is silent, the
 Why f+1 answers are enough: within a view, the leader's log only grows, and a follower changes its log only to the leader's. So an accepted
 request stays in the logs of f+1 replicas as long as they are in the view, and at least one of them votes for the next view.
 
-Source: Li et al., OSDI 2016. docs/baselines.md lists the differences from the paper.
+Source: Li et al., OSDI 2016. docs/explanation/baselines.md lists the differences from the paper.
 """
 
 from __future__ import annotations

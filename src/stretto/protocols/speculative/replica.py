@@ -11,7 +11,7 @@ Normal case: two message delays; every replica executes at once, in the order in
 repairs it within the view. When no superquorum can agree, or the leader is silent, the logs are reconciled (`merge_supported`), and the
 next view starts with the result.
 
-Source: Ports et al., NSDI 2015, section 4. docs/speculative.md lists what differs from the paper's prototype.
+Source: Ports et al., NSDI 2015, section 4. docs/explanation/speculative.md lists what differs from the paper's prototype.
 """
 
 from __future__ import annotations
