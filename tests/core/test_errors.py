@@ -34,7 +34,7 @@ def defined() -> set[type[Exception]]:
     """All exceptions that modules of the package define for others."""
     found: set[type[Exception]] = set()
     for module in pkgutil.walk_packages(stretto.__path__, "stretto."):
-        if not module.name.endswith("__main__"):
+        if not module.name.endswith(("__main__", "models.orders_v1")):  # the latter stands for a user's service
             for name, value in vars(import_module(module.name)).items():
                 if isinstance(value, type) and issubclass(value, Exception) and value.__module__ == module.name and name[0] != "_":
                     found.add(value)
