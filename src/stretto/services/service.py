@@ -1,295 +1,46 @@
-"""Replicated services as users write them: a class with ordinary typed methods, and its state in containers that undo their changes.
-
-    class Counter(Service):
-        def __init__(self) -> None:
-            self.total = Cell[int](0)
-
-        @operation
-        def add(self, amount: int) -> int:
-            self.total.value += amount
-            return self.total.value
-
-        @query
-        def read(self) -> int:
-            return self.total.value
-
-The annotations define how calls are encoded. A call is the MessagePack array [method name, argument, ...]. Methods have names and not
-numbers there, so that logs stay readable and methods can be added; the name of one that came with a later version N is followed by `@N`.
-A result is its MessagePack value. A failure is the byte 0xc1, with which no MessagePack value begins, and then the array [error name,
-text].
-"""
+"""Runs a service as a state machine. Programs also import the names of `definition` and `codec` from here."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, MutableMapping, MutableSequence, MutableSet, Sequence
-from functools import partial, reduce
+from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import pairwise
-from operator import or_
-from random import Random
 from sys import getsizeof
 from types import CodeType, FrameType
-from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, get_origin, overload
+from typing import Any
 
 import msgspec
 from msgspec import Raw
 
-from stretto.core.errors import ApplicationError, NotActive, NotPermitted, OperationFailed, OperationSkipped, OutOfMemory, ResultTooLarge
+from stretto.core.errors import ApplicationError, NotActive, OutOfMemory
 from stretto.core.results import LARGE
 from stretto.core.state_machine import ENTROPY_MASK, ENTROPY_STEP, FAILURE, OUT_OF_MEMORY, Past, Refill, Shorten, Undo, encode, name_in
 from stretto.services.chunks import ServicePast
+from stretto.services.codec import ServiceCodec, call_decoder, refusal_of
 from stretto.services.deep_stack import on_own_stack, with_reserve
-from stretto.services.encoded_containers import WorkingCopies
-from stretto.services.failures import TOO_DEEP, MistakeLog, error_with, failure_of, may_hide_overflow, place_of, release_locals
+from stretto.services.definition import Service, ServiceContext, checked_methods, operation, query
+from stretto.services.failures import TOO_DEEP, MistakeLog, failure_of, may_hide_overflow, place_of, release_locals
 from stretto.services.growth import growth_of
 from stretto.services.instance import ServiceInstance, VersionedRefill, split_version
 from stretto.services.interruption import is_interrupt, keep_whole, raise_interrupted
-from stretto.services.lint import warn_of_definition
 from stretto.services.migration import check_successor, migrate
-from stretto.services.signatures import Mark, Method, Runner, methods_of, restored_of
+from stretto.services.signatures import Method, Runner, restored_of
 from stretto.services.sizes import SizeEstimate
-from stretto.services.undo_log import Container, Journal, roll_back
-from stretto.services.values import decoder, type_name
-from stretto.services.values.encoding import encode_event
+from stretto.services.undo_log import roll_back
 from stretto.services.versions import (
     SINCE_MARK,
-    check_inherited_version,
-    check_versions,
     code_version,
-    first_version,
     has,
-    has_version_constant,
     lineage,
     since_of,
 )
 
+__all__ = ["Service", "ServiceCodec", "ServiceMachine", "newest", "operation", "query"]
+
 keep_whole(__name__)
-
-F = TypeVar("F", bound=Callable[..., Any])
-
-MOST_EVENT_BYTES = 65_536
-"""The largest encoded event, in bytes, with its topic."""
 
 _WEIGHED = 8
 """The most changes of an undo record whose size `weight` measures."""
-
-_decode_failure = msgspec.msgpack.Decoder(tuple[str, str]).decode
-
-
-@overload
-def operation(method: F, /) -> F: ...
-@overload
-def operation(*, since: int = 1, until: int | None = None) -> Callable[[F], F]: ...
-def operation(method: Any = None, /, *, since: int = 1, until: int | None = None) -> Any:
-    """Mark a method of a Service as an operation. It is replicated and may change the state.
-
-    `since`, `until`: the versions of the service that have it, from `since` on and before `until`; None: all later ones.
-    """
-    return _marker("operation", method, Mark(False, since, until))
-
-
-@overload
-def query(method: F, /) -> F: ...
-@overload
-def query(*, since: int = 1, until: int | None = None) -> Callable[[F], F]: ...
-def query(method: Any = None, /, *, since: int = 1, until: int | None = None) -> Any:
-    """Mark a method of a Service as a query: it must not change the state, and sees all operations that had returned before.
-
-    `since`, `until`: as for `operation`.
-    """
-    return _marker("query", method, Mark(True, since, until))
-
-
-def _marker(name: str, method: Any, mark: Mark) -> Any:
-    def marked(method: Any) -> Any:
-        if not hasattr(method, "__code__"):
-            raise TypeError(f"@{name} marks a method of a Service, not {method!r}; write it directly above the def")
-        method.__stretto_mark__ = mark
-        return method
-
-    return marked if method is None else marked(method)
-
-
-class _Context:
-    """The journal of a service, and the time and randomness of the running operation."""
-
-    __slots__ = (
-        "asked_for_more",
-        "containers",
-        "copies",
-        "entropy",
-        "events",
-        "journal",
-        "lazy_attributes",
-        "may_grow",
-        "memory_alarm",
-        "random",
-        "sealed",
-        "time_ns",
-    )
-
-    def __init__(self) -> None:
-        self.journal: Journal = []
-        self.containers: dict[str, Container] = {}
-        self.copies = WorkingCopies(self.journal)
-        self.lazy_attributes: dict[str, Callable[[], Container]] = {}  # of the old service, during its successor's `upgrade`
-        self.sealed = False
-        self.time_ns: int | None = None  # None for a query outside the log, which has no randomness either
-        self.asked_for_more = False  # whether such a query has asked for time or randomness, or published
-        self.entropy = 0
-        self.events: list[tuple[str, bytes]] = []
-        self.random: Random | None = None
-        self.memory_alarm = False
-        self.may_grow = False  # whether the running operation has called `allow_growth`; reset only during an alarm
-
-
-class Service:
-    """The base of replicated services.
-
-    The `__init__` of a subclass takes no arguments and assigns the containers. Its methods are marked with `@operation` or `@query`.
-    `errors` lists the subclasses of ApplicationError that clients get as themselves; of their attributes, only the text reaches the
-    client.
-
-    `version` is the version of this code, counted from 1. Every change of what an operation does needs a new version, which names the
-    unchanged old class as `previous`. Replicas run that class until all of them have the new one. A `previous` that is no service class of
-    a lower version is an ordinary member. The class then implements the earlier versions too, with `since`, `until` and `self.version`,
-    which is the active version inside an operation.
-
-    A service without later versions may have a method or a container called `version` or `upgrade`. A `version` that is no `int`, such as
-    "1.0", is an ordinary constant, and the service has version 1.
-
-    A service may have a plain method `restored(self)`. It is called once when a cluster begins with a backup, on all replicas alike and
-    before any operation, with the backup's version active. If it raises anything, the cluster does not begin.
-    """
-
-    errors: ClassVar[tuple[type[ApplicationError], ...]] = ()
-    version: ClassVar[int] = 1
-
-    __stretto_methods__: ClassVar[dict[str, Method]] = {}
-    __stretto_context__: _Context
-
-    def __init_subclass__(cls, **kwargs: Any) -> None:
-        super().__init_subclass__(**kwargs)
-        cls.__stretto_methods__ = methods_of(cls)
-        warn_of_definition(cls)
-        names = [error.__name__ for error in cls.errors if issubclass(error, ApplicationError)]
-        if len(set(names)) < len(cls.errors):
-            raise TypeError(f"{cls.__name__}.errors: each must be a subclass of ApplicationError, and no two may have the same name")
-        if shared := [name for name, value in vars(cls).items() if isinstance(value, Container)]:
-            raise TypeError(f"{cls.__name__}.{shared[0]} is made in the class; make it in __init__: self.{shared[0]} = ...")
-        check_inherited_version(cls)
-        newest = code_version(cls)
-        if newest > 1 and "upgrade" in cls.__stretto_methods__:
-            raise TypeError(f"{cls.__name__}.upgrade: this name belongs to the versions of a service; give the method another one")
-        for method in cls.__stretto_methods__.values():
-            check_versions(method.where, newest, method.since, method.until)
-
-    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
-        service = super().__new__(cls)
-        object.__setattr__(service, "__stretto_context__", _Context())
-        return service
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        context = self.__stretto_context__
-        where = f"{type(self).__name__}.{name}"
-        if context.sealed:
-            raise TypeError(f"{where} is assigned outside __init__, which cannot be undone; make it a Cell")
-        if name == "version" and type(value) is int and not has_version_constant(type(self)):
-            raise TypeError(f"{where} is assigned; it is the version of the code, written in the class")
-        context.containers.pop(name, None)
-        if isinstance(value, Container):
-            context.copies.attach(value, where)
-            check_versions(where, code_version(type(self)), value.since, value.until)
-            context.containers[name] = value
-        elif isinstance(kind := get_origin(value) or value, type) and issubclass(kind, Container):
-            raise TypeError(f"{where} is a type, and no container yet; write it with parentheses: {type_name(value)}()")
-        elif isinstance(value, (MutableMapping, MutableSequence, MutableSet, bytearray)):
-            raise TypeError(f"{where} is a {type(value).__name__}, which cannot be undone; use Map, SortedMap, SortedSet, List or Cell")
-        elif isinstance(value, Service) and value.__stretto_context__.containers:
-            raise TypeError(f"{where} is a service, whose containers would be neither undone nor stored; join the classes with combine")
-        object.__setattr__(self, name, value)
-
-    def __delattr__(self, name: str) -> None:
-        raise TypeError(f"{type(self).__name__}.{name} is deleted, which cannot be undone")
-
-    def upgrade(self, old: Any) -> None:
-        """Migrate the state to `self.version`. It is called once, on all replicas alike, when that version becomes active.
-
-        In a class with `previous`, `old` is the old service with its state; `self` already has the contents of the containers that kept
-        their names. Otherwise `old` is the old version's number, and `self` has the containers of both versions.
-
-        If this raises anything, its changes are undone, and the old version stays active. A new cluster is upgraded from version 1.
-        """
-
-    if not TYPE_CHECKING:  # or every misspelt name of a service would pass the type checker
-
-        def __getattr__(self, name: str) -> Any:
-            if make := self.__stretto_context__.lazy_attributes.get(name):
-                return vars(self).setdefault(name, make())
-            container = self.__stretto_context__.containers.get(name)
-            if container is None:
-                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
-            versions = (
-                f"from {container.since} on" if container.until is None else f"from {container.since} on and before {container.until}"
-            )
-            raise AttributeError(f"{type(self).__name__}.{name} exists in versions {versions}; version {self.version} is active")
-
-    @property
-    def now_ns(self) -> int:
-        """The time of the running operation, in nanoseconds since 1970. A service must use no other time.
-
-        It is the same on every replica: the time at which the client sent the operation, or the time of the operation before, if that is
-        later. So it never goes back. Raises RuntimeError outside an operation.
-        """
-        time_ns = self.__stretto_context__.time_ns
-        if time_ns is None:
-            self.__stretto_context__.asked_for_more = True
-            raise RuntimeError("now_ns is the time of the running operation, and none is running")
-        return time_ns
-
-    @property
-    def random(self) -> Random:
-        """Randomness for the running operation, the same on every replica. A service must use no other. Raises RuntimeError outside one."""
-        context = self.__stretto_context__
-        if context.time_ns is None:
-            context.asked_for_more = True
-            raise RuntimeError("random belongs to the running operation, and none is running")
-        if context.random is None:
-            context.random = Random(context.entropy)
-        return context.random
-
-    def allow_growth(self) -> None:
-        """Let the running operation grow the state even during a memory alarm, instead of failing with OutOfMemory.
-
-        This is for a small step towards freeing memory, such as leasing a job that is deleted when it is done.
-        """
-        self.__stretto_context__.may_grow = True
-
-    def publish(self, topic: str, value: Any = None) -> None:
-        """Send an event to the subscribers of `topic` once the running operation is committed; see `Cluster.subscribe`.
-
-        `value` is a dataclass, a model, a struct, or plain data with text as keys. It is copied at once. Raises RuntimeError
-        outside an operation, TypeError for other data, and ValueError if topic and value together exceed 64 KiB or hold invalid Unicode. If
-        the operation fails, nothing is published.
-        """
-        context = self.__stretto_context__
-        if context.time_ns is None:
-            context.asked_for_more = True
-            raise RuntimeError("publish belongs to a running operation, and none is running")
-        if not isinstance(topic, str):
-            raise TypeError(f"a topic is a str, not {topic!r}")
-        encoded = encode_event(value)
-        name = topic.encode()  # fail here: invalid text, or a subclass of str, would crash each replica that sends the event
-        size = len(name) + len(encoded)
-        if size > MOST_EVENT_BYTES:
-            raise ValueError(f"an event of {size} bytes; at most {MOST_EVENT_BYTES} are allowed")
-        context.events += [(name.decode(), encoded)]  # no call, at which the stack could end, comes between these two
-        context.journal += [(_withdraw, context)]
-
-
-def _withdraw(context: _Context) -> None:
-    """Undo a `publish`, unless the replica has taken the event already; it then discards the event itself."""
-    if context.events:
-        context.events.pop()
 
 
 def _run_without_growth(run: Runner, service: Service, call: Any) -> bytes:
@@ -318,7 +69,7 @@ class ServiceMachine:
     """
 
     def __init__(self, service_class: type[Service]) -> None:
-        _methods(service_class)
+        checked_methods(service_class)
         self._instances = [*map(ServiceInstance, lineage(service_class))]  # all but the active one are in their initial state
         self.events: list[tuple[str, bytes]] = self._instances[0].context.events
         for old, new in pairwise(self._instances):
@@ -337,13 +88,13 @@ class ServiceMachine:
         """Send calls to this instance. Its fields are copied, since every call reads them."""
         self._instance = instance
         self.service: Service = instance.service
-        self._methods = methods = _methods(type(self.service))
+        self._methods = methods = checked_methods(type(self.service))
         self._variables = instance.variables
-        self._context: _Context = instance.context
+        self._context: ServiceContext = instance.context
         self._journal = self._context.journal
         self._codes = {method.call_type: method.code for method in methods.values()}
-        self._decode = _call_decoder(methods)
-        self._refusal = _refusal_of(instance.name)
+        self._decode = call_decoder(methods)
+        self._refusal = refusal_of(instance.name)
         self._size = SizeEstimate()
 
     def _index_of(self, version: int) -> int:
@@ -424,19 +175,19 @@ class ServiceMachine:
         context, journal, decode, runners, service = self._context, self._journal, self._decode, self._run, self.service
         context.time_ns = time_ns
         free_steps = 0  # operations share an undo record only as long as `weight` measures all of it
-        for operation in operations:
+        for encoded in operations:
             context.entropy = entropy
             context.random = None
             try:
-                call = decode(operation)
+                call = decode(encoded)
             except Exception:
-                result = self._journaled(*self._execute(operation, time_ns, entropy))
+                result = self._journaled(*self._execute(encoded, time_ns, entropy))
             else:
                 try:
                     result = runners[type(call)](service, call)
                 except BaseException as error:
                     failure = self._failed(error, self._codes.get(type(call))) if self._abort(error) else None
-                    result = failure or self._journaled(*self._execute_deep(operation, time_ns, entropy))
+                    result = failure or self._journaled(*self._execute_deep(encoded, time_ns, entropy))
             if len(result) > LARGE:
                 result = self._journaled(*shorten(result, journal[::-1] or None))
             results.append(result)
@@ -620,90 +371,3 @@ def newest(service_class: type[Service]) -> ServiceMachine:
     if result.startswith(FAILURE):
         raise ServiceCodec(service_class).failure(result)
     return machine
-
-
-class ServiceCodec:
-    """Encodes the calls of a service and decodes their results, for its clients."""
-
-    def __init__(self, service_class: type[Service]) -> None:
-        self.methods = _methods(service_class)
-        self.name = service_class.__name__
-        self._lineage = lineage(service_class)
-        self._decode_call = _call_decoder(self.methods)
-        self._names = {method.call_type: method.name for method in self.methods.values()}
-        own = (ApplicationError, OperationFailed, OperationSkipped, NotActive, NotPermitted, OutOfMemory, ResultTooLarge)
-        errors: tuple[type[ApplicationError], ...] = (*own, *service_class.errors)
-        self._errors = {error.__name__: error for error in errors}
-
-    def encode(self, method: str, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None) -> bytes:
-        """Encode a call of `method` with these arguments as an operation.
-
-        Raises TypeError that names method and parameter if an argument does not fit, AttributeError if there is no such method.
-        """
-        return self.method(method).encode(args, kwargs or {})
-
-    def reads(self, method: str) -> bool:
-        """Whether a call of `method` is probably answered without a place in the log; see `Client.call` in `stretto.core.node`."""
-        return self.method(method).reads
-
-    def call(self, operation: bytes) -> tuple[str, tuple[Any, ...]]:
-        """Return the method and the arguments of an encoded call. Raises msgspec.DecodeError if it is no operation of this service."""
-        try:
-            call = self._decode_call(operation)
-        except (UnicodeDecodeError, RecursionError) as error:
-            raise msgspec.DecodeError(str(error)) from None
-        return self._names[type(call)], msgspec.structs.astuple(call)
-
-    def decode(self, method: str, result: bytes) -> Any:
-        """Decode the result of a call of `method`: return what it returned, or raise the ApplicationError with which it failed."""
-        if result.startswith(FAILURE):
-            raise self._not_active(method, result) or self.failure(result)
-        decode = self.method(method).decode_result
-        try:
-            try:
-                return decode(result)
-            except RecursionError:
-                return on_own_stack(decode, result)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise OperationFailed(f"{self.name}.{method} gave a result that is not of its annotated type: {error}") from None
-
-    def _not_active(self, method: str, result: bytes) -> NotActive | None:
-        """Explain a refusal by a `previous` class. That class cannot do so itself, since it knows nothing of later versions."""
-        if len(self._lineage) == 1 or all(result != _refusal_of(old.__name__) for old in self._lineage[:-1]):
-            return None
-        for new, old in pairwise(reversed(self._lineage)):
-            before = old.__stretto_methods__.get(method)
-            if before is None or before.signature() != self.method(method).signature():
-                return NotActive(f"this call of {method} needs version {first_version(new)} of {self.name}, which is not the active one")
-        return None
-
-    def method(self, name: str) -> Method:
-        """The operation or query of this name. Raises AttributeError if there is none."""
-        try:
-            return self.methods[name]
-        except KeyError:
-            raise AttributeError(f"{self.name} has no operation {name!r}; it has {', '.join(sorted(self.methods))}") from None
-
-    def failure(self, result: bytes) -> ApplicationError:
-        """The error that a failure stands for."""
-        try:
-            name, text = _decode_failure(memoryview(result)[1:])
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            return OperationFailed(f"{self.name} gave a result that cannot be decoded")
-        return error_with(self._errors.get(name, ApplicationError), text)
-
-
-def _methods(service_class: type[Service]) -> dict[str, Method]:
-    if not (isinstance(service_class, type) and issubclass(service_class, Service)):
-        raise TypeError(f"{service_class!r} is not a subclass of stretto.Service; a service is a class: class Name(stretto.Service)")
-    if not service_class.__stretto_methods__:
-        raise TypeError(f"{service_class.__name__} has no method that is marked @operation or @query")
-    return service_class.__stretto_methods__
-
-
-def _call_decoder(methods: Mapping[str, Method]) -> Callable[[bytes], Any]:
-    return decoder(reduce(or_, (method.call_type for method in methods.values())))
-
-
-def _refusal_of(service: str) -> bytes:
-    return failure_of(ApplicationError(f"no call of the replicas' {service}: the caller has other code"), ())

@@ -1,0 +1,269 @@
+"""Replicated services as users write them: a class with ordinary typed methods, and its state in containers that undo their changes.
+
+class Counter(Service):
+    def __init__(self) -> None:
+        self.total = Cell[int](0)
+
+    @operation
+    def add(self, amount: int) -> int:
+        self.total.value += amount
+        return self.total.value
+
+    @query
+    def read(self) -> int:
+        return self.total.value
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
+from random import Random
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, get_origin, overload
+
+from stretto.core.errors import ApplicationError
+from stretto.services.encoded_containers import WorkingCopies
+from stretto.services.interruption import keep_whole
+from stretto.services.lint import warn_of_definition
+from stretto.services.signatures import Mark, Method, methods_of
+from stretto.services.undo_log import Container, Journal
+from stretto.services.values import type_name
+from stretto.services.values.encoding import encode_event
+from stretto.services.versions import (
+    check_inherited_version,
+    check_versions,
+    code_version,
+    has_version_constant,
+)
+
+keep_whole(__name__)
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+MOST_EVENT_BYTES = 65_536
+"""The largest encoded event, in bytes, with its topic."""
+
+
+@overload
+def operation(method: F, /) -> F: ...
+@overload
+def operation(*, since: int = 1, until: int | None = None) -> Callable[[F], F]: ...
+def operation(method: Any = None, /, *, since: int = 1, until: int | None = None) -> Any:
+    """Mark a method of a Service as an operation. It is replicated and may change the state.
+
+    `since`, `until`: the versions of the service that have it, from `since` on and before `until`; None: all later ones.
+    """
+    return _marker("operation", method, Mark(False, since, until))
+
+
+@overload
+def query(method: F, /) -> F: ...
+@overload
+def query(*, since: int = 1, until: int | None = None) -> Callable[[F], F]: ...
+def query(method: Any = None, /, *, since: int = 1, until: int | None = None) -> Any:
+    """Mark a method of a Service as a query: it must not change the state, and sees all operations that had returned before.
+
+    `since`, `until`: as for `operation`.
+    """
+    return _marker("query", method, Mark(True, since, until))
+
+
+def _marker(name: str, method: Any, mark: Mark) -> Any:
+    def marked(method: Any) -> Any:
+        if not hasattr(method, "__code__"):
+            raise TypeError(f"@{name} marks a method of a Service, not {method!r}; write it directly above the def")
+        method.__stretto_mark__ = mark
+        return method
+
+    return marked if method is None else marked(method)
+
+
+class ServiceContext:
+    """The journal of a service, and the time and randomness of the running operation."""
+
+    __slots__ = (
+        "asked_for_more",
+        "containers",
+        "copies",
+        "entropy",
+        "events",
+        "journal",
+        "lazy_attributes",
+        "may_grow",
+        "memory_alarm",
+        "random",
+        "sealed",
+        "time_ns",
+    )
+
+    def __init__(self) -> None:
+        self.journal: Journal = []
+        self.containers: dict[str, Container] = {}
+        self.copies = WorkingCopies(self.journal)
+        self.lazy_attributes: dict[str, Callable[[], Container]] = {}  # of the old service, during its successor's `upgrade`
+        self.sealed = False
+        self.time_ns: int | None = None  # None for a query outside the log, which has no randomness either
+        self.asked_for_more = False  # whether such a query has asked for time or randomness, or published
+        self.entropy = 0
+        self.events: list[tuple[str, bytes]] = []
+        self.random: Random | None = None
+        self.memory_alarm = False
+        self.may_grow = False  # whether the running operation has called `allow_growth`; reset only during an alarm
+
+
+class Service:
+    """The base of replicated services.
+
+    The `__init__` of a subclass takes no arguments and assigns the containers. Its methods are marked with `@operation` or `@query`.
+    `errors` lists the subclasses of ApplicationError that clients get as themselves; of their attributes, only the text reaches the
+    client.
+
+    `version` is the version of this code, counted from 1. Every change of what an operation does needs a new version, which names the
+    unchanged old class as `previous`. Replicas run that class until all of them have the new one. A `previous` that is no service class of
+    a lower version is an ordinary member. The class then implements the earlier versions too, with `since`, `until` and `self.version`,
+    which is the active version inside an operation.
+
+    A service without later versions may have a method or a container called `version` or `upgrade`. A `version` that is no `int`, such as
+    "1.0", is an ordinary constant, and the service has version 1.
+
+    A service may have a plain method `restored(self)`. It is called once when a cluster begins with a backup, on all replicas alike and
+    before any operation, with the backup's version active. If it raises anything, the cluster does not begin.
+    """
+
+    errors: ClassVar[tuple[type[ApplicationError], ...]] = ()
+    version: ClassVar[int] = 1
+
+    __stretto_methods__: ClassVar[dict[str, Method]] = {}
+    __stretto_context__: ServiceContext
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        cls.__stretto_methods__ = methods_of(cls)
+        warn_of_definition(cls)
+        names = [error.__name__ for error in cls.errors if issubclass(error, ApplicationError)]
+        if len(set(names)) < len(cls.errors):
+            raise TypeError(f"{cls.__name__}.errors: each must be a subclass of ApplicationError, and no two may have the same name")
+        if shared := [name for name, value in vars(cls).items() if isinstance(value, Container)]:
+            raise TypeError(f"{cls.__name__}.{shared[0]} is made in the class; make it in __init__: self.{shared[0]} = ...")
+        check_inherited_version(cls)
+        newest = code_version(cls)
+        if newest > 1 and "upgrade" in cls.__stretto_methods__:
+            raise TypeError(f"{cls.__name__}.upgrade: this name belongs to the versions of a service; give the method another one")
+        for method in cls.__stretto_methods__.values():
+            check_versions(method.where, newest, method.since, method.until)
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+        service = super().__new__(cls)
+        object.__setattr__(service, "__stretto_context__", ServiceContext())
+        return service
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        context = self.__stretto_context__
+        where = f"{type(self).__name__}.{name}"
+        if context.sealed:
+            raise TypeError(f"{where} is assigned outside __init__, which cannot be undone; make it a Cell")
+        if name == "version" and type(value) is int and not has_version_constant(type(self)):
+            raise TypeError(f"{where} is assigned; it is the version of the code, written in the class")
+        context.containers.pop(name, None)
+        if isinstance(value, Container):
+            context.copies.attach(value, where)
+            check_versions(where, code_version(type(self)), value.since, value.until)
+            context.containers[name] = value
+        elif isinstance(kind := get_origin(value) or value, type) and issubclass(kind, Container):
+            raise TypeError(f"{where} is a type, and no container yet; write it with parentheses: {type_name(value)}()")
+        elif isinstance(value, (MutableMapping, MutableSequence, MutableSet, bytearray)):
+            raise TypeError(f"{where} is a {type(value).__name__}, which cannot be undone; use Map, SortedMap, SortedSet, List or Cell")
+        elif isinstance(value, Service) and value.__stretto_context__.containers:
+            raise TypeError(f"{where} is a service, whose containers would be neither undone nor stored; join the classes with combine")
+        object.__setattr__(self, name, value)
+
+    def __delattr__(self, name: str) -> None:
+        raise TypeError(f"{type(self).__name__}.{name} is deleted, which cannot be undone")
+
+    def upgrade(self, old: Any) -> None:
+        """Migrate the state to `self.version`. It is called once, on all replicas alike, when that version becomes active.
+
+        In a class with `previous`, `old` is the old service with its state; `self` already has the contents of the containers that kept
+        their names. Otherwise `old` is the old version's number, and `self` has the containers of both versions.
+
+        If this raises anything, its changes are undone, and the old version stays active. A new cluster is upgraded from version 1.
+        """
+
+    if not TYPE_CHECKING:  # or every misspelt name of a service would pass the type checker
+
+        def __getattr__(self, name: str) -> Any:
+            if make := self.__stretto_context__.lazy_attributes.get(name):
+                return vars(self).setdefault(name, make())
+            container = self.__stretto_context__.containers.get(name)
+            if container is None:
+                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+            versions = (
+                f"from {container.since} on" if container.until is None else f"from {container.since} on and before {container.until}"
+            )
+            raise AttributeError(f"{type(self).__name__}.{name} exists in versions {versions}; version {self.version} is active")
+
+    @property
+    def now_ns(self) -> int:
+        """The time of the running operation, in nanoseconds since 1970. A service must use no other time.
+
+        It is the same on every replica: the time at which the client sent the operation, or the time of the operation before, if that is
+        later. So it never goes back. Raises RuntimeError outside an operation.
+        """
+        time_ns = self.__stretto_context__.time_ns
+        if time_ns is None:
+            self.__stretto_context__.asked_for_more = True
+            raise RuntimeError("now_ns is the time of the running operation, and none is running")
+        return time_ns
+
+    @property
+    def random(self) -> Random:
+        """Randomness for the running operation, the same on every replica. A service must use no other. Raises RuntimeError outside one."""
+        context = self.__stretto_context__
+        if context.time_ns is None:
+            context.asked_for_more = True
+            raise RuntimeError("random belongs to the running operation, and none is running")
+        if context.random is None:
+            context.random = Random(context.entropy)
+        return context.random
+
+    def allow_growth(self) -> None:
+        """Let the running operation grow the state even during a memory alarm, instead of failing with OutOfMemory.
+
+        This is for a small step towards freeing memory, such as leasing a job that is deleted when it is done.
+        """
+        self.__stretto_context__.may_grow = True
+
+    def publish(self, topic: str, value: Any = None) -> None:
+        """Send an event to the subscribers of `topic` once the running operation is committed; see `Cluster.subscribe`.
+
+        `value` is a dataclass, a model, a struct, or plain data with text as keys. It is copied at once. Raises RuntimeError
+        outside an operation, TypeError for other data, and ValueError if topic and value together exceed 64 KiB or hold invalid Unicode. If
+        the operation fails, nothing is published.
+        """
+        context = self.__stretto_context__
+        if context.time_ns is None:
+            context.asked_for_more = True
+            raise RuntimeError("publish belongs to a running operation, and none is running")
+        if not isinstance(topic, str):
+            raise TypeError(f"a topic is a str, not {topic!r}")
+        encoded = encode_event(value)
+        name = topic.encode()  # fail here: invalid text, or a subclass of str, would crash each replica that sends the event
+        size = len(name) + len(encoded)
+        if size > MOST_EVENT_BYTES:
+            raise ValueError(f"an event of {size} bytes; at most {MOST_EVENT_BYTES} are allowed")
+        context.events += [(name.decode(), encoded)]  # no call, at which the stack could end, comes between these two
+        context.journal += [(_withdraw, context)]
+
+
+def _withdraw(context: ServiceContext) -> None:
+    """Undo a `publish`, unless the replica has taken the event already; it then discards the event itself."""
+    if context.events:
+        context.events.pop()
+
+
+def checked_methods(service_class: type[Service]) -> dict[str, Method]:
+    """The operations and queries of a service, by name. Raises TypeError if it is no service class, or has none."""
+    if not (isinstance(service_class, type) and issubclass(service_class, Service)):
+        raise TypeError(f"{service_class!r} is not a subclass of stretto.Service; a service is a class: class Name(stretto.Service)")
+    if not service_class.__stretto_methods__:
+        raise TypeError(f"{service_class.__name__} has no method that is marked @operation or @query")
+    return service_class.__stretto_methods__
