@@ -507,6 +507,21 @@ def test_changed_default_that_is_not_stored_is_refused():
         ServiceMachine(holder(List[new], holder(List[old])))
 
 
+def test_model_in_union_keeps_its_class():
+    def pet(name, tagged, *fields):
+        tag = {"kind": (typing.Literal[name], name)} if tagged else {}
+        return pydantic.create_model(name, **tag, **dict.fromkeys(fields, (int, 0)))
+
+    def pets(tagged, *dog_fields):
+        return Map[int, pet("Cat", tagged, "lives") | pet("Dog", tagged, *dog_fields)]
+
+    with pytest.raises(TypeError, match="Dog would be read as Cat"):
+        filled(pets(False), pets(False, "age", "size"), {})
+    machine = ServiceMachine(holder(pets(True, "age", "size"), holder(pets(True), holder(pets(False)))))
+    machine.restore(encode((1, {"data": [(1, {})]})))
+    assert activate(machine, 3).data[1].kind == "Dog"
+
+
 def test_combine_loses_a_part():
     class Smaller(combine(First, holder(List[int]))):
         version = 2

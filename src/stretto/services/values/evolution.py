@@ -18,7 +18,7 @@ from msgspec import inspect
 
 from stretto.services.values.declared import _arguments, is_mutable_type
 from stretto.services.values.encoding import decoder
-from stretto.services.values.models import EXTRA_KEY, UNSET_KEY, _struct_of, adapt, expand, is_model
+from stretto.services.values.models import EXTRA_KEY, UNSET_KEY, ModelUnion, _struct_of, adapt, expand, is_model
 
 _PLAIN_CLASSES = (list, dict, tuple, str, bytes, bytearray, int, float, bool, Decimal, timedelta)
 
@@ -58,6 +58,10 @@ def _is_constant(factory: Any) -> bool:
 
 def check_same_meaning(old: Any, new: Any, where: str) -> None:
     """Raise TypeError if an old value may decode as the new type without an error, but as another value."""
+    for path, part in _walk(inspect.type_info(new)):
+        if isinstance(part, inspect.CustomType) and isinstance(part.cls, ModelUnion):
+            for record in (record for place, record in _records(old) if place == path):
+                _check_union_member(record, part.cls, where)
     for before, after in _counterparts(old, new):
         name = after.cls.__name__
         if shift := find_shift(_names_by_key(before), _names_by_key(after)):
@@ -73,6 +77,26 @@ def check_same_meaning(old: Any, new: Any, where: str) -> None:
                         f"{where}: the default of {name}.{field.name} is not encoded, so {default!r} would be read as {field.default!r};"
                         " keep the default"
                     )
+
+
+def _check_union_member(old: Any, union: ModelUnion, where: str) -> None:
+    """Raise TypeError if the decoder, which tries models with similar fields first, would prefer another one to the old one's namesake."""
+    name, stored = old.cls.__name__, {field.encode_name: field.type for field in old.fields}
+    members = sorted(union.members, key=lambda member: len(stored.keys() ^ member.model_fields.keys()))
+    namesake = next((index for index, member in enumerate(members) if member.__name__ == name), 0)
+    for member in members[:namesake]:
+        _, record = next(_records(member))
+        if all(_may_accept(field, stored.get(field.name)) for field in record.fields):
+            raise TypeError(
+                f"{where}: {name} would be read as {member.__name__}, which has more similar fields; first deploy a version that only"
+                f' gives each model a tag, such as kind: Literal["{name}"] = "{name}"'
+            )
+
+
+def _may_accept(field: inspect.Field, stored: inspect.Type | None) -> bool:
+    if isinstance(stored, inspect.LiteralType) and isinstance(field.type, inspect.LiteralType):
+        return not set(stored.values).isdisjoint(field.type.values)
+    return stored is not None or not field.required
 
 
 def find_shift(old: Mapping[Any, str], new: Mapping[Any, str]) -> str | None:
