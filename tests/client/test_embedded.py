@@ -125,8 +125,8 @@ def test_stale_reads_are_fresh_and_cannot_write():
     cluster = stretto.connect(Bank)
     cluster.call(Accounts.add, "Ada", 5)
     with pytest.raises(stretto.NotPermitted):
-        cluster.late().call(Accounts.add, "Ada")
-    assert cluster.late().call(Accounts.balance, "Ada") == stretto.Late(5, position=1, age_s=0)
+        cluster.stale().call(Accounts.add, "Ada")
+    assert cluster.stale().call(Accounts.balance, "Ada") == stretto.Stale(5, position=1, age_s=0)
 
 
 def test_chain_of_callbacks_does_not_overflow_the_stack():

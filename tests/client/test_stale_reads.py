@@ -98,15 +98,15 @@ def test_an_observer_answers_through_all_that_happens_to_its_cluster(machines: M
 
         def count_to(number: int) -> None:
             assert cluster.call(Counters.add_to_counter, "calls", 1) == number
-            late = cluster.late(max_age_s=0).call(Counters.read_counter, "calls")
+            late = cluster.stale(max_age_s=0).call(Counters.read_counter, "calls")
             assert late.value == number
             assert 0 <= late.age_s < 5
 
         for number in range(1, 10):
             count_to(number)
         with pytest.raises(stretto.NotPermitted):
-            cluster.late().call(Counters.add_to_counter, "calls", 1)
-        assert cluster.late(max_age_s=60).call(Counters.read_counter, "calls").value == 9
+            cluster.stale().call(Counters.add_to_counter, "calls", 1)
+        assert cluster.stale(max_age_s=60).call(Counters.read_counter, "calls").value == 9
         with cluster.subscribe(observer=machines.place(3)) as events:
             for key in "abc":
                 cluster.call(Records.write_record, key, b"")
@@ -132,7 +132,7 @@ def test_an_observer_answers_through_all_that_happens_to_its_cluster(machines: M
 def test_a_late_read_is_of_the_life_that_the_client_knows(machines):
     with stretto.connect(machines.file) as cluster:
         cluster.call(Counters.add_to_counter, "calls", 1)
-        assert cluster.late(max_age_s=0).call(Counters.read_counter, "calls").value == 1
+        assert cluster.stale(max_age_s=0).call(Counters.read_counter, "calls").value == 1
         life = cluster.life
         for number in range(4):
             machines.end(number)
@@ -142,9 +142,9 @@ def test_a_late_read_is_of_the_life_that_the_client_knows(machines):
         machines.start(3)
         wait_for(lambda: machines.observes(3), "the observer has no state")
         with pytest.raises(stretto.ClusterReset):
-            cluster.late().call(Counters.read_counter, "calls")
+            cluster.stale().call(Counters.read_counter, "calls")
         assert cluster.life != life
-        assert cluster.late().call(Counters.read_counter, "calls").value == 0
+        assert cluster.stale().call(Counters.read_counter, "calls").value == 0
 
 
 class TwoLives:
@@ -192,7 +192,7 @@ def test_late_reads_for_asyncio(machines: Machines) -> None:
         async with stretto.connect_async(machines.file) as cluster:
             for number in range(1, 10):
                 await cluster.call(Counters.add_to_counter, "calls", 1)
-                late = cluster.late(max_age_s=0)
+                late = cluster.stale(max_age_s=0)
                 answers = await asyncio.gather(*(late.call(Counters.read_counter, "calls") for _ in range(100)))
                 assert {answer.value for answer in answers} == {number}
 
@@ -253,9 +253,9 @@ def test_a_cluster_without_observers_says_so(machines: Machines) -> None:
     with stretto.connect(machines.file, request_timeout_ms=2_000) as cluster:
         wait_for(lambda: not present_members(machines.config)[1], "the members do not forget the observer")
         with pytest.raises(stretto.ClusterUnavailable, match="no observer"):
-            cluster.late().call(Counters.read_counter, "calls")
+            cluster.stale().call(Counters.read_counter, "calls")
         with pytest.raises(ValueError, match="no age"):
-            cluster.late(max_age_s=-1)
+            cluster.stale(max_age_s=-1)
 
 
 def test_late_reads_keep_to_the_timeout_of_their_client(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -271,7 +271,7 @@ def test_late_reads_keep_to_the_timeout_of_their_client(monkeypatch: pytest.Monk
     monkeypatch.setattr(Observers, "_look_up", look_up)
     config = local_config(3, timeouts=Timeouts(request_timeout_ms=3_600_000))
     with stretto.connect(config, request_timeout_ms=50) as cluster, pytest.raises(ClusterUnavailable):
-        cluster.late().call(KeyValueStore.get, b"key")
+        cluster.stale().call(KeyValueStore.get, b"key")
 
 
 def test_a_late_read_ends_in_a_thread_that_outlives_the_main_one() -> None:
@@ -284,7 +284,7 @@ def test_a_late_read_ends_in_a_thread_that_outlives_the_main_one() -> None:
         def work():
             threading.main_thread().join()
             try:
-                cluster.late().call(KeyValueStore.get, b"key")
+                cluster.stale().call(KeyValueStore.get, b"key")
             except stretto.ClusterUnavailable:
                 print("ended")
 
@@ -302,4 +302,4 @@ def test_a_read_ends_if_the_system_refuses_its_sockets(monkeypatch):
     monkeypatch.setattr("stretto.client.observers.present_members", lambda *_: (None, [("127.0.0.1", 1)]))
     monkeypatch.setattr("stretto.client.observers.open_client_sockets", refuse)
     with stretto.connect(local_config(1)) as cluster, pytest.raises(OSError, match="open files"):
-        cluster.late().call(KeyValueStore.get, b"key")
+        cluster.stale().call(KeyValueStore.get, b"key")

@@ -273,4 +273,4 @@ def test_stale_read_reaches_an_observer(config, gateway, start_stretto, tmp_path
         "replica", f"--config={tmp_path}/cluster.toml", f"--at=127.0.0.1:{port}", f"--data={tmp_path}/data", cwd=Path(__file__).parent
     )
     with stretto.connect(gateway.url, request_timeout_ms=60_000) as cluster:
-        assert cluster.late(60).call(Desk.echo, 7).value == 7
+        assert cluster.stale(60).call(Desk.echo, 7).value == 7

@@ -1,4 +1,4 @@
-"""Reads that may be late, answered by observers, so that they cost the members of the cluster nothing."""
+"""Reads that may be stale, answered by observers, so that they cost the members of the cluster nothing."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 
 
-class Late(NamedTuple, Generic[R]):
+class Stale(NamedTuple, Generic[R]):
     """The answer of an observer: the `value` after the committed log up to `position`. It reflects at least every operation that had
     completed `age_s` seconds ago.
     """
@@ -25,6 +25,9 @@ class Late(NamedTuple, Generic[R]):
     age_s: float
 
 
+Late = Stale  # the previous name
+
+
 def check_age(max_age_s: float) -> float:
     """Raise ValueError if this cannot be the age of a state, in seconds; else return it."""
     if not 0 <= max_age_s <= LONGEST_MS / 1e3:
@@ -32,8 +35,8 @@ def check_age(max_age_s: float) -> float:
     return max_age_s
 
 
-def decoded(cluster: Calls, method: Method, answer: LateReply) -> Late[Any]:
+def decoded(cluster: Calls, method: Method, answer: LateReply) -> Stale[Any]:
     """Decode an observer's answer to a call of `method`. Raises NotPermitted if the call would change the state."""
     if answer.result is None:
         raise NotPermitted(f"an observer cannot answer {method.name}: it changes something, or asks for the time or for randomness")
-    return Late(cluster._decode_any(method, answer.result), answer.position, answer.age_ns / 1e9)
+    return Stale(cluster._decode_any(method, answer.result), answer.position, answer.age_ns / 1e9)

@@ -1,0 +1,16 @@
+"""Public names that were replaced keep working, without a warning."""
+
+import pytest
+
+import stretto
+from stretto.apps.kv import KeyValueStore
+
+pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning")
+
+
+def test_late_is_an_alias_of_stale():
+    with stretto.connect(KeyValueStore) as cluster:
+        reply = cluster.late().call(KeyValueStore.get, b"key")
+        assert reply == cluster.stale().call(KeyValueStore.get, b"key")
+    assert type(reply) is stretto.Stale is stretto.Late
+    assert stretto.AsyncCluster.late is stretto.AsyncCluster.stale
