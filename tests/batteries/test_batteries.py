@@ -72,7 +72,7 @@ def test_readers_share_a_lock_and_writers_do_not_while_the_leader_dies(processes
 
         def work(places: int) -> None:
             for _ in range(10):
-                with hold(cluster, "table", places=places):
+                with hold(cluster, "table", permits=places):
                     with changing:
                         inside[places] += 1
                         most[places] = max(most[places], inside[places])
@@ -308,7 +308,7 @@ def test_in_asyncio(processes: Start) -> None:
             await asyncio.gather(*(work(number) for number in range(10)))
             assert sorted(held) == list(range(10))
             watching = watch_async(cluster, Locks.lock_holders, "mail servers")
-            async with hold_async(cluster, "mail servers", places=2, value="here"), aclosing(watching) as seen:
+            async with hold_async(cluster, "mail servers", permits=2, value="here"), aclosing(watching) as seen:
                 [here] = await anext(seen)
                 there, _ = await cluster.call(Locks.acquire_lock, "mail servers", 10_000, 2, "there")
                 assert await anext(seen) == [here, Holder(there, "there")]

@@ -46,7 +46,7 @@ def test_one_release_admits_a_waiter_for_each_permit(run):
     async def test(*clusters):
         barrier = asyncio.Barrier(4)
         async with hold_async(clusters[0], "table", 3_600):
-            readers = asyncio.gather(*(meet(hold_async(cluster, "table", 3_600, places=4), barrier) for cluster in clusters * 2))
+            readers = asyncio.gather(*(meet(hold_async(cluster, "table", 3_600, permits=4), barrier) for cluster in clusters * 2))
             await asyncio.sleep(0.2)
             assert not barrier.n_waiting
         await readers

@@ -4,6 +4,7 @@ import pytest
 
 import stretto
 from stretto.apps.kv import KeyValueStore
+from stretto.batteries.locks import Locks, hold
 
 pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning")
 
@@ -14,3 +15,12 @@ def test_late_is_an_alias_of_stale():
         assert reply == cluster.stale().call(KeyValueStore.get, b"key")
     assert type(reply) is stretto.Stale is stretto.Late
     assert stretto.AsyncCluster.late is stretto.AsyncCluster.stale
+
+
+def test_places_is_an_alias_of_permits():
+    with (
+        stretto.connect(Locks) as cluster,
+        hold(cluster, "printer", timeout=0, permits=2),
+        hold(cluster, "printer", timeout=0, places=2),
+    ):
+        assert len(cluster.call(Locks.lock_holders, "printer")) == 2

@@ -42,6 +42,9 @@ REMOVED_INTERNALS = {
 }
 """Undocumented methods that only the client library called, to borrow a session from its node."""
 
+RENAMED_PARAMETERS = {"places": "permits"}
+"""The new name has the position and the default. The previous one is still accepted as a keyword."""
+
 
 def is_kept(promised, default):
     """Whether a default is still the same. A structure may have more fields now."""
@@ -57,6 +60,7 @@ def missing_parameters(where, promised, offered):
     if promised is None or offered is None:
         return
     now = {name: (place, kind, default) for place, (name, kind, default) in enumerate(offered)}
+    now |= {previous: now[new] for previous, new in RENAMED_PARAMETERS.items() if previous in now and new in now}
     takes_any = {kind for _, kind, _ in offered}
     for place, (name, kind, default) in enumerate(promised):
         if name not in now:

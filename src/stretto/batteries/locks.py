@@ -5,12 +5,12 @@
 
 A lock that many may hold at once is a semaphore, and one that many readers or a single writer hold is a read-write lock:
 
-    with hold(cluster, "printer", places=3): ...       # one of three
-    with hold(cluster, "table", places=1_000): ...     # reads, beside others who say so
-    with hold(cluster, "table"): ...                   # writes, alone
+    with hold(cluster, "printer", permits=3): ...       # one of three
+    with hold(cluster, "table", permits=1_000): ...     # reads, beside others who say so
+    with hold(cluster, "table"): ...                    # writes, alone
 
 The holder of a lock can attach a value, which other clients can watch. So the holder is an elected leader whose term is the token, and a
-lock with many places is a registry of services that are alive:
+lock with many permits is a registry of services that are alive:
 
     with hold(cluster, "leader", value="host-7") as term: ...
     for leaders in watch(cluster, Locks.lock_holders, "leader"): ...
@@ -227,18 +227,26 @@ _Granted = tuple[HeldLock, Origin]
 
 @block
 def hold(
-    cluster: Cluster, name: str, ttl: float = 10.0, timeout: float | None = None, places: int = 1, value: str = ""
+    cluster: Cluster,
+    name: str,
+    ttl: float = 10.0,
+    timeout: float | None = None,
+    permits: int = 1,
+    value: str = "",
+    *,
+    places: int | None = None,
 ) -> Iterator[HeldLock]:
     """Hold a lock inside the block. `ttl`: after how many seconds others get it if this process dies; it is renewed meanwhile.
 
-    `places`: how many may hold it meanwhile, this one included. All holders must agree: a caller that asks for one place is alone.
+    `permits`: how many may hold it meanwhile, this one included. All holders must agree: a caller that asks for one permit is alone.
+    `places`: the previous name of `permits`, which it overrides.
     `value`: what others learn of this holder from `Locks.lock_holders`, for example its address.
 
     Raises NotLocked if others hold it for `timeout` seconds, and LockLost at the end of the block if it was lost. The wait outlasts an
     outage; if that lasts until the timeout, the last call's OutcomeUnknown is raised. Such a call may take the lock until `ttl` has passed.
     """
     _check_ttl(milliseconds(ttl))
-    lock, origin = _acquire(cluster, name, ttl, timeout, places, value)
+    lock, origin = _acquire(cluster, name, ttl, timeout, permits if places is None else places, value)
 
     def renew() -> bool:
         began = _now()
@@ -271,14 +279,14 @@ def _check_end(name: str, has_begun_again: bool, ended_early: bool) -> None:
 
 
 @contextmanager
-def _wait_for(kind: type[W], name: str, timeout: float | None, places: int) -> Iterator[W]:
-    """Callers with different `places` have different queues, since one may get the lock while the other cannot."""
+def _wait_for(kind: type[W], name: str, timeout: float | None, permits: int) -> Iterator[W]:
+    """Callers with different `permits` have different queues, since one may get the lock while the other cannot."""
     topic, (released, released_at) = changes_of(Locks.lock_holders, name), _last_release.get()
     is_loop = released == name and _now() - released_at < _YIELD_S
     yields = is_loop and _now() - _last_yield.get() > _YIELD_INTERVAL_S
-    with closing(kind(topic, f"{topic} {places}", timeout, ignored=(TAKEN,), yields=yields)) as wait:
+    with closing(kind(topic, f"{topic} {permits}", timeout, ignored=(TAKEN,), yields=yields)) as wait:
         yield wait
-    if yields and (places > 1 or not wait.was_behind):
+    if yields and (permits > 1 or not wait.was_behind):
         _last_yield.set(_now())
 
 
@@ -286,28 +294,28 @@ def _not_locked(name: str, timeout: float | None) -> NotLocked:
     return NotLocked(f"the lock {name!r} could not be taken within {timeout:g} seconds")
 
 
-def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> _Granted:
-    with _wait_for(Wait, name, timeout, places) as wait:
-        while (granted := wait.attempt(cluster, partial(_try, cluster, name, ttl, places, value))) is None:
+def _acquire(cluster: Cluster, name: str, ttl: float, timeout: float | None, permits: int, value: str) -> _Granted:
+    with _wait_for(Wait, name, timeout, permits) as wait:
+        while (granted := wait.attempt(cluster, partial(_try, cluster, name, ttl, permits, value))) is None:
             if wait.is_over:
                 raise _not_locked(name, timeout)
         return granted
 
 
-def _try(cluster: Cluster, name: str, ttl: float, places: int, value: str) -> tuple[_Granted | None, float]:
+def _try(cluster: Cluster, name: str, ttl: float, permits: int, value: str) -> tuple[_Granted | None, float]:
     """Ask for the lock once. Returns it, or None and the seconds after which to ask again at the latest."""
     origin, until = origin_of(cluster), _now() + reliable_s(ttl)
-    token, taken_ms = cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), places, value)
+    token, taken_ms = cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), permits, value)
     if token and _now() >= until:  # the answer took longer than the lease, so another client may have the lock by now
         grantor(cluster, origin).call(Locks.release_lock, name, token)
         return None, _AGAIN_S
     return ((HeldLock(name, token, until), origin) if token else None), taken_ms / 1_000
 
 
-async def _try_async(cluster: AsyncCluster, name: str, ttl: float, places: int, value: str) -> tuple[_Granted | None, float]:
+async def _try_async(cluster: AsyncCluster, name: str, ttl: float, permits: int, value: str) -> tuple[_Granted | None, float]:
     origin, until = await origin_of_async(cluster), _now() + reliable_s(ttl)
     token, taken_ms = await unless_cancelled(
-        cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), places, value),
+        cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), permits, value),
         lambda taken: grantor(cluster, origin).call(Locks.release_lock, name, taken[0]),
     )
     if token and _now() >= until:
@@ -318,11 +326,18 @@ async def _try_async(cluster: AsyncCluster, name: str, ttl: float, places: int, 
 
 @asynccontextmanager
 async def hold_async(
-    cluster: AsyncCluster, name: str, ttl: float = 10.0, timeout: float | None = None, places: int = 1, value: str = ""
+    cluster: AsyncCluster,
+    name: str,
+    ttl: float = 10.0,
+    timeout: float | None = None,
+    permits: int = 1,
+    value: str = "",
+    *,
+    places: int | None = None,
 ) -> AsyncIterator[HeldLock]:
     """`hold` for asyncio: `async with hold_async(cluster, "report") as lock`."""
     _check_ttl(milliseconds(ttl))
-    lock, origin = await _acquire_async(cluster, name, ttl, timeout, places, value)
+    lock, origin = await _acquire_async(cluster, name, ttl, timeout, permits if places is None else places, value)
 
     async def renew() -> bool:
         began = _now()
@@ -346,9 +361,9 @@ async def hold_async(
     _check_end(name, has_begun_again=cluster.life != origin.life, ended_early=is_gone and _now() < until)
 
 
-async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, places: int, value: str) -> _Granted:
-    with _wait_for(AsyncWait, name, timeout, places) as wait:
-        while (granted := await wait.attempt(cluster, partial(_try_async, cluster, name, ttl, places, value))) is None:
+async def _acquire_async(cluster: AsyncCluster, name: str, ttl: float, timeout: float | None, permits: int, value: str) -> _Granted:
+    with _wait_for(AsyncWait, name, timeout, permits) as wait:
+        while (granted := await wait.attempt(cluster, partial(_try_async, cluster, name, ttl, permits, value))) is None:
             if wait.is_over:
                 raise _not_locked(name, timeout)
         return granted
