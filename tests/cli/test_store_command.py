@@ -1,4 +1,4 @@
-"""`stretto store mend`, on real groups."""
+"""`stretto store repair`, on real groups."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from stretto.transactions import GroupReset, Store
 
 @pytest.mark.parametrize("arguments", [["north"], ["=file"], ["north=a", "north=b"], ["north=a", "south=a"]])
 def test_the_command_wants_each_group_once_with_its_file(arguments, tmp_path):
-    status, _, errors = outcome(("store", "mend", *arguments), tmp_path)
+    status, _, errors = outcome(("store", "repair", *arguments), tmp_path)
     assert (status, "NAME=FILE" in errors or "only once" in errors) == (2, True)
 
 
@@ -52,7 +52,7 @@ def test_the_command_mends_a_store_whose_first_group_began_with_its_backup(tmp_p
         run("cluster", "up", "north", "--restore", "night")
         with pytest.raises(GroupReset):
             read("beans")
-        line = ("store", "mend", "north=north/cluster.toml", "south=south/cluster.toml")
+        line = ("store", "repair", "north=north/cluster.toml", "south=south/cluster.toml")
         assert "keys before 'b': in north, as of its backup\nkeys from 'b' on and before 'c': in south, unchanged\n" in run(*line)
         assert read("apples", "beans") == [1, 2]
         assert {part["as_of"] for part in json.loads(run(*line, "--json"))["ranges"]} == {"now"}

@@ -5,6 +5,8 @@ import pytest
 import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries.locks import Locks, hold
+from stretto.cli.main import run
+from stretto.transactions import AsyncStore, Store
 
 pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning")
 
@@ -24,3 +26,9 @@ def test_places_is_an_alias_of_permits():
         hold(cluster, "printer", timeout=0, places=2),
     ):
         assert len(cluster.call(Locks.lock_holders, "printer")) == 2
+
+
+def test_mend_is_an_alias_of_repair(capsys):
+    assert (Store.mend, AsyncStore.mend) == (Store.repair, AsyncStore.repair)
+    assert run(["store", "mend", "north"]) == 2
+    assert "NAME=FILE" in capsys.readouterr().err

@@ -22,12 +22,12 @@ def command() -> None:
 @click.option("--lost", is_flag=True, help="Go on though some keys become empty, or as old as their last move.")
 @click.option("--by-hash/--by-range", default=None, help="How the store was spread, if its map and its keys do not show it.")
 @json_option
-def mend(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: bool) -> None:
+def repair(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: bool) -> None:
     """Give each key one owner again, after a group has begun with a backup, or empty.
 
     Name all groups as programs do, each with its configuration file or URL, and the one with the map first:
 
-    stretto store mend north=north/cluster.toml south=south/cluster.toml
+    stretto store repair north=north/cluster.toml south=south/cluster.toml
 
     Groups that were not restored keep what they have. Transactions fail with GroupReset while this runs. If it is interrupted, run it
     again.
@@ -38,13 +38,16 @@ def mend(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: boo
     with ExitStack() as opened:
         clusters = {name: opened.enter_context(stretto.connect(file)) for name, file in _files(groups).items()}
         store = opened.enter_context(Store(clusters))
-        mended = store.mend(lost=lost, by_hash=by_hash)
+        mended = store.repair(lost=lost, by_hash=by_hash)
     if as_json:
         print_json(mended)
         return
     for part in mended.ranges:
         echo(str(part))
     echo(f"the store is mended; prepared transactions that were given up: {mended.given_up}")
+
+
+command.add_command(click.Command("mend", callback=repair.callback, params=repair.params, help="Alias of `repair`.", hidden=True))
 
 
 def _files(groups: tuple[str, ...]) -> dict[str, str]:

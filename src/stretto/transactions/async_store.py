@@ -95,9 +95,11 @@ class AsyncStore:
         """Which group has which keys."""
         return await self._run(self._coordinator.read_places())
 
-    async def mend(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:
-        """See `Store.mend`."""
+    async def repair(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:
+        """See `Store.repair`."""
         return await self._run(self._coordinator.mend(lost=lost, dry_run=dry_run, by_hash=by_hash))
+
+    mend = repair  # the previous name
 
     def metrics(self) -> dict[str, int]:
         """Counters of this client: `attempts` to end a transaction, and `aborts`, those that failed, mostly because of others."""

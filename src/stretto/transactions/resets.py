@@ -9,7 +9,7 @@ _NUMBER_BITS = 40
 
 
 class GroupReset(ApplicationError):
-    """A group has begun again, from a backup or empty, so the groups may disagree on who has a key. Nothing happened; see `Store.mend`."""
+    """A group was re-created, from a backup or empty, so the groups may disagree on who has a key. Nothing happened; see `Store.repair`."""
 
 
 def reset(what: str) -> GroupReset:

@@ -127,17 +127,19 @@ class Store:
         """Which group has which keys."""
         return self._run(self._coordinator.read_places())
 
-    def mend(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:
+    def repair(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:
         """Give each key one owner again, after groups have begun with a backup, or empty. Returns what has become of each range.
 
         Groups that were not restored keep what they have. A transaction over several groups may be half there afterwards. All groups must
         answer, and raise GroupReset to others meanwhile. If this ends early, it has to be repeated.
 
-        A mending is final: name all groups, and restore the newest backups before. `dry_run` only returns what would become of each range.
+        A repair is final: name all groups, and restore the newest backups before. `dry_run` only returns what would become of each range.
         If keys would become empty, or as old as their last move, this raises StrettoError and changes nothing, unless `lost` accepts that.
         `by_hash` says how the store was spread; by default, the map and the keys show that, or else this store's `splits`.
         """
         return self._run(self._coordinator.mend(lost=lost, dry_run=dry_run, by_hash=by_hash))
+
+    mend = repair  # the previous name
 
     def metrics(self) -> dict[str, int]:
         """Counters of this client: `attempts` to end a transaction, and `aborts`, those that failed, mostly because of others."""
