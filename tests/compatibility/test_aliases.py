@@ -32,3 +32,9 @@ def test_mend_is_an_alias_of_repair(capsys):
     assert (Store.mend, AsyncStore.mend) == (Store.repair, AsyncStore.repair)
     assert run(["store", "mend", "north"]) == 2
     assert "NAME=FILE" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("option", ["--degrade", "--weather"])
+def test_weather_is_an_alias_of_degrade(option, capsys):
+    assert run(["simulate", option, "hail"]) == 2
+    assert "'hail'" in capsys.readouterr().err

@@ -216,9 +216,9 @@ def test_a_run_that_is_killed_is_cleaned_up_by_the_next(
         (["--replicas", "4"], "4 replicas are listed; an odd number"),
         (["--faults", "kill,flood"], "--faults: 'flood' is not a kind of fault; there are kill, terminate"),
         (["--faults", "wipe"], "--faults: wipe: the replicas have no disk; --durability disk gives them one"),
-        (["--weather", "cpu_quota,hail"], "weather: 'hail' is no weather; there are slow_operations, large_results"),
-        (["--weather", "wrong_clocks"], "weather: torture does not have 'wrong_clocks': the processes of a machine have one clock"),
-        (["--weather", "hung_disk"], "--weather: hung_disk: the replicas have no disk; --durability disk gives them one"),
+        (["--degrade", "cpu_quota,hail"], "weather: 'hail' is no weather; there are slow_operations, large_results"),
+        (["--degrade", "wrong_clocks"], "weather: torture does not have 'wrong_clocks': the processes of a machine have one clock"),
+        (["--degrade", "hung_disk"], "--degrade: hung_disk: the replicas have no disk; --durability disk gives them one"),
         (["--protocol", "raft"], "'raft' is not a protocol"),
         (["--protocol", "unreplicated"], "3 replicas are listed; the protocol unreplicated has at most 1"),
         (["--seconds", "0"], "--seconds"),
@@ -237,7 +237,7 @@ def test_the_service_is_watched_in_each_weather(capsys: pytest.CaptureFixture[st
     """Whether it goes on in time depends on this machine; that it is said does not."""
     names = ("slow_operations", "cpu_quota", "slow_disks")
     for seconds in (8, 24, 80):  # on a busy machine, one spell may take the whole of a short run
-        status = run([*TORTURE, "--seconds", str(seconds), "--seed", "1", "--weather", ",".join(names), "--json"])
+        status = run([*TORTURE, "--seconds", str(seconds), "--seed", "1", "--degrade", ",".join(names), "--json"])
         report = json.loads(capsys.readouterr().out)
         assert (report["verdict"], report["lost"], report["died"]) == ("ok", 0, {})
         if len(report["weather"]) > 1:
@@ -247,7 +247,7 @@ def test_the_service_is_watched_in_each_weather(capsys: pytest.CaptureFixture[st
     assert "no disk" in report["skipped"]["slow_disks"]
     assert all(spells["spells"] and spells["gone_ms"] > 0 and spells["gone_after_ms"] > 0 for spells in report["weather"].values())
     assert status == int(any(spells["is_bad"] for spells in report["weather"].values()) or report["back_in_service_ms"] is None)
-    assert report["command"].endswith(f"--seconds {seconds} --seed 1 --durability memory --rate 2000 --weather {','.join(names)}")
+    assert report["command"].endswith(f"--seconds {seconds} --seed 1 --durability memory --rate 2000 --degrade {','.join(names)}")
     check_nothing_is_left(place)
 
 
@@ -266,7 +266,7 @@ def test_transactions_over_groups_survive_torture(capsys: pytest.CaptureFixture[
 
 def test_groups_have_their_own_faults(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["torture", "--groups", "2", "--faults", "kill"]) == 2
-    assert "leave --faults and --weather out" in capsys.readouterr().err
+    assert "leave --faults and --degrade out" in capsys.readouterr().err
 
 
 @pytest.mark.thorough
@@ -285,7 +285,7 @@ def test_batteries_survive_torture(capsys: pytest.CaptureFixture[str], place: Pa
 
 
 def test_batteries_are_tortured_alone(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["torture", "--batteries", "--weather", "all"]) == 2
+    assert run(["torture", "--batteries", "--degrade", "all"]) == 2
     assert "--batteries: this run has its own faults" in capsys.readouterr().err
     assert run(["torture", "--batteries", "--groups", "2"]) == 2
     assert "--batteries: a run has one load, and --groups is another" in capsys.readouterr().err

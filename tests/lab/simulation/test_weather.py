@@ -86,7 +86,7 @@ def test_it_is_not_healed_before_progress_is_demanded() -> None:
 
 def test_weather_is_part_of_the_command_and_checked() -> None:
     spec = msgspec.structs.replace(SPEC, weather=("cpu_quota", "slow_links"))
-    assert "--weather cpu_quota,slow_links" in spec.validate().command()
+    assert "--degrade cpu_quota,slow_links" in spec.validate().command()
     for names, reason in (
         (("hail",), "'hail' is no weather"),
         (("new_address",), "a simulation does not have 'new_address': nodes have no addresses"),

@@ -98,7 +98,7 @@ def faults_option(what: str) -> Option[Any]:
 
 def weather_option(what: str) -> Option[Any]:
     """`weather`, a tuple of names."""
-    return click.option("--weather", type=CommaSeparated(str), default="", metavar="NAME,...", help=what)
+    return click.option("--degrade", "--weather", "weather", type=CommaSeparated(str), default="", metavar="NAME,...", help=what)
 
 
 def plot_option(what: str) -> Option[Any]:

@@ -176,7 +176,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.faults:
             words += ["--faults", ",".join(self.faults)]
         if self.weather:
-            words += ["--weather", ",".join(self.weather)]
+            words += ["--degrade", ",".join(self.weather)]
         if self.durability != "memory":
             words += ["--durability", self.durability]
         words += ["--seed", str(self.seed)]
