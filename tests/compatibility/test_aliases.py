@@ -6,6 +6,7 @@ import stretto
 from stretto.apps.kv import KeyValueStore
 from stretto.batteries.locks import Locks, hold
 from stretto.cli.main import run
+from stretto.core import node
 from stretto.transactions import AsyncStore, Store
 
 pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning")
@@ -38,3 +39,7 @@ def test_mend_is_an_alias_of_repair(capsys):
 def test_weather_is_an_alias_of_degrade(option, capsys):
     assert run(["simulate", option, "hail"]) == 2
     assert "'hail'" in capsys.readouterr().err
+
+
+def test_follower_is_an_alias_of_membership_listener():
+    assert node.Follower is node.MembershipListener

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from stretto.core.config import Limits
 from stretto.core.incarnations import RANDOM_BITS, carried_over
 from stretto.core.membership import Membership, Place
-from stretto.core.node import Address, Client, Follower
+from stretto.core.node import Address, Client, MembershipListener
 from stretto.core.protocol import ProtocolDefinition, Start
 from stretto.replication.clients.admin import OperatorRequest
 from stretto.replication.messages import Join, NewEpoch, Reconfigure, ReconfigureReply
@@ -181,7 +181,7 @@ class Epochs:
         port.successor, port._replicas = None, stage.config.n
         stage.nodes[address], stage.ports[address] = node, port
         self.clients[address] = membership.epoch
-        assert isinstance(node, Follower)
+        assert isinstance(node, MembershipListener)
         node.follow(membership)
         stage._end_burst(address)
 

@@ -338,11 +338,14 @@ class SkippingReplica(Replica, Protocol):
 
 
 @runtime_checkable
-class Follower(Node, Protocol):
+class MembershipListener(Node, Protocol):
     """A node of a client that goes on when the members have changed."""
 
     def follow(self, membership: Membership) -> None:
         """Adopt these members, which the host can reach already, and retransmit all unanswered requests."""
+
+
+Follower = MembershipListener  # the previous name
 
 
 @runtime_checkable

@@ -79,7 +79,7 @@ class OperatorRequest(Generic[Reply]):
             done(replace(message, reason=message.reason + IN_DOUBT) if message.reason and self._unanswered else message)
 
     def follow(self, membership: Membership) -> None:
-        """See `stretto.core.node.Follower`. The present leader may not have been a member when the question was asked first."""
+        """See `MembershipListener`. The present leader may not have been a member when the question was asked first."""
         self._replicas = list(range(len(membership.replicas)))
 
     def snapshot(self) -> Any:

@@ -366,7 +366,7 @@ class SessionClient(ABC):
     # Other members
 
     def follow(self, membership: Membership) -> None:
-        """See `stretto.core.node.Follower`. A request has the same session and number as before, so it still takes effect at most once."""
+        """See `MembershipListener`. A request has the same session and number as before, so it still takes effect at most once."""
         self.n = n = len(membership.replicas)
         self._quorums = Quorums.of(n)
         self.forget_views()

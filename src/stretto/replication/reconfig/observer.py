@@ -268,7 +268,7 @@ class Observer:
         return max(0, self.pauses.now_ns() - self._fetched_ns - 2 * _MARK_INTERVAL_NS)
 
     def follow(self, membership: Membership) -> None:
-        """See `stretto.core.node.Follower`. This process is a member now, or others have become members."""
+        """See `MembershipListener`. This process is a member now, or others have become members."""
         self._n = len(membership.replicas)
         self._source %= self._n
         if self._place in membership.replicas and self._on_joined is not None:
