@@ -6,7 +6,7 @@ import os
 import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection, parse_headers
 
 import pytest
@@ -145,6 +145,28 @@ def test_restart_finishes_calls_and_ends_streams(config, processes, tmp_path):
         assert gateway.process.wait(60) == 0
         with running_gateway(config, tmp_path, port=gateway.port):
             assert cluster.call(ADD, "a") == 3  # not on the connection that the first gateway has closed
+
+
+@pytest.mark.thorough
+def test_stopping_gateway_serves_requests_that_are_on_their_way(config, processes, tmp_path):
+    processes(config)
+    body, headers = b'{"name": "a"}', {"Content-Type": "application/json"}
+    with running_gateway(config, tmp_path) as gateway, ExitStack() as stack:
+        begun, idle, subscriber = (stack.enter_context(closing(HTTPConnection("127.0.0.1", gateway.port, timeout=60))) for _ in range(3))
+        begun.request("POST", "/call/add_to_counter", headers={**headers, "Content-Length": len(body)})
+        idle.connect()
+        subscriber.connect()
+        with gateway.open("GET", "/events") as events:
+            gateway.process.terminate()
+            assert b"stopping" in events.read()
+        subscriber.request("GET", "/events")
+        assert b"stopping" in subscriber.getresponse().read()
+        idle.request("POST", "/call/add_to_counter", body, headers)
+        response = idle.getresponse()
+        assert (json.load(response), response.getheader("Connection")) == ({"result": 1}, "close")
+        begun.send(body)
+        assert json.load(begun.getresponse()) == {"result": 2}
+        assert gateway.process.wait(60) == 0
 
 
 @pytest.mark.thorough

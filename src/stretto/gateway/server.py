@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 from http import HTTPStatus
 from ssl import SSLContext
+from time import monotonic
 from typing import NoReturn, TypeAlias
 
 from aiohttp import web
@@ -32,8 +34,13 @@ _parser_logger.disabled = True  # aiohttp logs a traceback for each malformed re
 
 _MAX_CONNECTIONS = 10_000
 _BACKLOG = 1_024
-_DRAIN_S = 10.0
+_DRAIN_S = 20.0
 """How long a stopping gateway waits for outstanding calls, in seconds."""
+_IDLE_DRAIN_S = 0.5
+"""How long a stopping gateway keeps idle connections, in seconds. A request may be on its way, and its outcome would be unknown."""
+_DRAIN_POLL_S = 0.01
+_FLUSH_S = 2.0
+"""How long the last responses may take to be written, in seconds."""
 _PROBE_TIMEOUT_NS = 800_000_000
 """Less than the default timeout of a Kubernetes probe."""
 
@@ -49,6 +56,8 @@ class Gateway:
         self._backend = Backend(state)
         self._streams = EventStreams(self._backend)
         self._listener: Server | None = None
+        self._outstanding = 0
+        self._is_stopping = False
         # Cancellation takes a caller that has disconnected out of its wait queue.
         self._http = web.Server(self._handle, handler_cancellation=True, auto_decompress=False, access_log=None, logger=_parser_logger)
         methods, max_request_bytes = service.__stretto_methods__, state.config.limits.max_request_bytes
@@ -80,24 +89,38 @@ class Gateway:
         raise StrettoError("the gateway stopped because its client failed; the log has the traceback")
 
     async def close(self) -> None:
-        """Accept no more requests, and let outstanding calls finish."""
+        """Accept no more connections, and let outstanding calls finish."""
+        self._is_stopping = True
         try:
             if self._listener is not None:
                 self._listener.close()
             self._streams.close()
+            await self._drain()
             self._http.pre_shutdown()
-            await self._http.shutdown(_DRAIN_S)
+            await self._http.shutdown(_FLUSH_S)
         finally:
             self._backend.close()
 
+    async def _drain(self) -> None:
+        """Serve the open connections until each has had a last response. aiohttp's shutdown stops reading, even within a body."""
+        began_s = monotonic()
+        while self._http.connections and monotonic() - began_s < (_DRAIN_S if self._outstanding else _IDLE_DRAIN_S):
+            await asyncio.sleep(_DRAIN_POLL_S)
+
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        self._outstanding += 1
         try:
-            return await self._route(request)
+            response = await self._route(request)
         except StrettoError as error:
-            return error_response(error)
+            response = error_response(error)
         except Exception as error:
             self._failures.bear("a request", error)
-            return error_response(OutcomeUnknown("the gateway failed, and its log has the traceback; the operation may have happened"))
+            response = error_response(OutcomeUnknown("the gateway failed, and its log has the traceback; the operation may have happened"))
+        finally:
+            self._outstanding -= 1
+        if self._is_stopping:
+            response.force_close()
+        return response
 
     async def _route(self, request: web.BaseRequest) -> web.StreamResponse:
         path = request.path

@@ -31,6 +31,7 @@ class EventStreams:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._open: set[AsyncSubscription] = set()
+        self._is_closed = False
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None) -> AsyncSubscription:
         """Raises InvalidRequest."""
@@ -45,6 +46,8 @@ class EventStreams:
         headers = {"Content-Type": format.content_type, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
         response = web.StreamResponse(headers=headers)
         self._open.add(subscription)
+        if self._is_closed:
+            subscription.fail(_stopping_error())
         try:
             async with subscription:
                 event = await anext(subscription) if subscription.has_ended else None
@@ -66,9 +69,14 @@ class EventStreams:
         return response
 
     def close(self) -> None:
-        """End each stream after its queued events."""
+        """End each stream after its queued events, and refuse new ones."""
+        self._is_closed = True
         for subscription in self._open:
-            subscription.fail(ClusterUnavailable("the gateway is stopping; subscribe again after the last event"))
+            subscription.fail(_stopping_error())
+
+
+def _stopping_error() -> ClusterUnavailable:
+    return ClusterUnavailable("the gateway is stopping; subscribe again after the last event")
 
 
 async def _next_or_heartbeat(subscription: AsyncSubscription) -> Event | None:
