@@ -39,3 +39,12 @@ class Desk(stretto.Service):
 
 
 Office = stretto.combine(Desk, Counters, Locks, Queues)
+
+
+class NextDesk(Desk):
+    version = 2
+    previous = Desk
+
+    @stretto.operation
+    def cancel(self) -> None:
+        """Only in the second version."""

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, parse_headers
 
+import gateway_services
 import pytest
 
 import stretto
@@ -199,3 +200,14 @@ def test_waiting_worker_outlives_a_killed_gateway(config, processes, tmp_path):
         with running_gateway(config, tmp_path, port=gateway.port):
             cluster.call(Queues.put_job, "jobs", b"job")
             assert worker.result(60) == b"job"
+
+
+@pytest.mark.thorough
+def test_method_of_an_inactive_version_is_refused_as_not_active(processes, tmp_path, monkeypatch):
+    config = patient(local_config(1, protocol="adaptive", service="gateway_services:NextDesk"))
+    with monkeypatch.context() as patch:
+        patch.setattr(gateway_services, "NextDesk", gateway_services.Desk)  # the replica still has the old code
+        processes(config)
+    with running_gateway(config, tmp_path) as gateway:
+        status, reply = gateway.call("cancel", {})
+    assert (status, reply["error"]["type"], reply["error"]["outcome"]) == (409, "NotActive", "not_applied")

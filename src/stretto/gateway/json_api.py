@@ -47,12 +47,10 @@ class JsonApi:
         timeout_ns = _timeout_ns(request) if request.query_string else None
         operation = encode_call(method, await read_body(request, JSON, self._max_bytes))
         result = await self._backend.execute(operation, timeout_ns, method.reads)
-        if result.startswith(FAILURE):
-            raise self._codec.failure(result)
         try:
             return json_response(to_json({"result": self._codec.decode(method.name, result)}).encode())
         except OperationFailed as error:
-            if method.is_query:
+            if result.startswith(FAILURE) or method.is_query:
                 raise
             raise OutcomeUnknown(f"the operation has happened, but the gateway has other code than the replicas: {error}") from None
 
