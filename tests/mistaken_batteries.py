@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 
 import stretto
 from stretto.batteries import Counters, Job, Locks, Queues, RateLimits, Records
-from stretto.batteries.locks import MOST_PLACES, Lease
+from stretto.batteries.locks import MAX_PERMITS, Lease
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -27,7 +27,7 @@ class HastyLocks(Locks):
     def acquire_lock(self, name: str, ttl_ms: int, places: int = 1, value: str = "") -> tuple[int, int]:
         leases = self.lock_leases.range((name, 0), (name, 1 << 62))
         if all(lease.ends_ns <= self.now_ns + 100_000_000 for _, lease in leases):
-            places = MOST_PLACES
+            places = MAX_PERMITS
             for key, lease in leases:
                 self.lock_leases[key] = Lease(lease.ends_ns, places, lease.value)
         return super().acquire_lock(name, ttl_ms, places, value)

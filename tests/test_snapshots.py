@@ -196,7 +196,7 @@ NOT_IN_SNAPSHOT = {
     "Checkpoints._extra": "only decides `droppable`",
     "Checkpoints._last_regular": "only decides `droppable`",
     "Checkpoints.has_work": "follows from the other fields",
-    "Checkpoints.most_replaced": "follows from its `size`",
+    "Checkpoints.max_replaced": "follows from its `size`",
     "SessionTable._by_nonce": "the inverse of `records`",
     "SessionTable._max_sessions": "that of `ReplicatedState.configuration`",
     "Tally._votes": "counts `answers`",

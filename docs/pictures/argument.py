@@ -24,7 +24,7 @@ DESIGNS = {
     "topology_aware": ("Topology-aware", "paths of equal length"),
     "serialised": ("Serialised", "all through one switch"),
 }
-MOST_SHARE, MOST_OPS_S = 0.125, 100_000
+MAX_SHARE, MAX_OPS_S = 0.125, 100_000
 
 
 def draw(rows: Rows, file: Path) -> None:
@@ -46,10 +46,10 @@ def draw(rows: Rows, file: Path) -> None:
         speed = worth.where(protocol="speculative", design=design).median("throughput_ops_s")
         words = f"{share:.0%}" if share > 0.01 else f"{share:.2%}" if share else "none"
         for axes, value, colour, text in (
-            (left, share / MOST_SHARE, RED, words),
-            (right, speed / MOST_OPS_S, BLUE, f"{round(speed, -3):,.0f}"),
+            (left, share / MAX_SHARE, RED, words),
+            (right, speed / MAX_OPS_S, BLUE, f"{round(speed, -3):,.0f}"),
         ):
-            gap = paxos / MOST_OPS_S if axes is right else value
+            gap = paxos / MAX_OPS_S if axes is right else value
             axes.barh(place, min(value, gap - 0.012 * (value > gap)), 0.56, color=colour)
             axes.barh(place, max(0, value - gap - 0.012), 0.56, left=gap + 0.012, color=colour)
             axes.annotate(text, (0, place), (-9, 0), textcoords="offset points", size=15, weight="bold", ha="right", va="center")
@@ -58,8 +58,8 @@ def draw(rows: Rows, file: Path) -> None:
         figure.text(0.012, height - 0.04, how, size=11, va="center")
     for axes in (left, right):
         axes.axvline(0, color=FAINT, linewidth=2)
-    right.axvline(paxos / MOST_OPS_S, color=INK, linewidth=2)
-    right.annotate(f"Paxos {round(paxos, -3):,.0f}", (paxos / MOST_OPS_S, 0), (8, 0), textcoords="offset points", size=12.5, va="center")
+    right.axvline(paxos / MAX_OPS_S, color=INK, linewidth=2)
+    right.annotate(f"Paxos {round(paxos, -3):,.0f}", (paxos / MAX_OPS_S, 0), (8, 0), textcoords="offset points", size=12.5, va="center")
     figure.savefig(file, dpi=200, transparent=True)
 
 

@@ -156,7 +156,7 @@ async def first(count: int, events: Any) -> Any:
 
 
 def test_a_full_subscription_gives_all_its_events_after_its_cluster_was_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("stretto.client.subscription._MOST_WAITING", 0)
+    monkeypatch.setattr("stretto.client.subscription._MAX_WAITING", 0)
     loop, event = SharedLoop(), Event("orders", None, 1, 0, b"")
     events = Subscription(loop, lambda begun, take, fail: Mock(wants_more=take([event])), lambda: None)
     loop.run_until_complete(asyncio.sleep(0))
@@ -269,7 +269,7 @@ def test_threads_share_the_events_of_a_subscription_and_all_end_with_it():
 
 
 def test_a_full_subscription_fetches_again_when_it_is_empty(processes, monkeypatch):
-    monkeypatch.setattr("stretto.client.subscription._MOST_WAITING", 0)
+    monkeypatch.setattr("stretto.client.subscription._MAX_WAITING", 0)
     config = config_of("unreplicated", 1)
     processes(config)
     with stretto.connect(config) as cluster, cluster.subscribe("orders") as orders:

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from stretto.dashboard.history import MOST_EVENTS, MOST_ROWS, History
+from stretto.dashboard.history import MAX_EVENTS, MAX_ROWS, History
 from stretto.dashboard.server import data
 from stretto.runtime.local.cluster import loopback_config
 
@@ -89,9 +89,9 @@ def test_a_change_of_members() -> None:
 @pytest.mark.thorough
 def test_it_is_bounded() -> None:
     history = History(CONFIG)
-    for time_s in range(MOST_ROWS + 100):
+    for time_s in range(MAX_ROWS + 100):
         history.add(float(time_s), CONFIG, answers({}, {}, {}, view=time_s), 0, (None, None))
-    assert (len(history.rows), len(history.events)) == (MOST_ROWS, MOST_EVENTS)
+    assert (len(history.rows), len(history.events)) == (MAX_ROWS, MAX_EVENTS)
 
 
 @pytest.mark.parametrize(("after", "expected"), [(0, [1, 2, 3]), (2, [3]), (2.5, [3]), (3, []), (99, [])])

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from browser import browsing
-from stretto.dashboard.history import MOST_ROWS, History, Row
+from stretto.dashboard.history import MAX_ROWS, History, Row
 from stretto.dashboard.server import serving_dashboard
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
@@ -38,7 +38,7 @@ def seconds(history: History) -> Iterator[None]:
 def test_a_page_whose_history_is_full_does_not_grow() -> None:
     history = History(CONFIG)
     second = seconds(history)
-    for _ in range(MOST_ROWS):  # until it has forgotten rows and events
+    for _ in range(MAX_ROWS):  # until it has forgotten rows and events
         next(second)
     with serving_dashboard(("127.0.0.1", 0), history) as server, browsing() as page:
         page.open(f"http://127.0.0.1:{server.port}")
@@ -52,7 +52,7 @@ def test_a_page_whose_history_is_full_does_not_grow() -> None:
                     next(second)
                 page.value("ask()")
             used.append(page.memory())
-        assert page.value("table.map((column) => column.length)") == [MOST_ROWS] * len(Row._fields)
+        assert page.value("table.map((column) => column.length)") == [MAX_ROWS] * len(Row._fields)
     _, warm, _, last = used
     assert (last["nodes"], last["listeners"]) == (warm["nodes"], warm["listeners"])
     assert last["heap"] < warm["heap"] + 50_000, used  # it has got rows of 224,000 bytes meanwhile

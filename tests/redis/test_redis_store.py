@@ -11,10 +11,10 @@ from oracle import Drawing
 
 from stretto.redis.commands.table import COMMANDS
 from stretto.redis.commands.usage import parse
-from stretto.redis.data.keyspace import MOST_EXPIRED
+from stretto.redis.data.keyspace import MAX_EXPIRED
 from stretto.redis.data.streams import Stream
 from stretto.redis.resp.replies import encode
-from stretto.redis.store import BLOCKING, ENOUGH_REPLY_BYTES, MARKED_MS, MOST_MARKED, READING, RedisStore
+from stretto.redis.store import BLOCKING, ENOUGH_REPLY_BYTES, MARKED_MS, MAX_MARKED, READING, RedisStore
 from stretto.services.service import newest
 from stretto.testing import check_service, local
 
@@ -128,7 +128,7 @@ def test_keys_expire_by_the_time_of_the_operations() -> None:
 
 def test_expired_keys_are_gone_at_once_and_their_memory_a_few_at_a_time() -> None:
     redis = Local()
-    count = 2 * MOST_EXPIRED + 10
+    count = 2 * MAX_EXPIRED + 10
     for number in range(count):
         redis("SET", number, "x", "EX", 5)
     redis.seconds(6)
@@ -139,7 +139,7 @@ def test_expired_keys_are_gone_at_once_and_their_memory_a_few_at_a_time() -> Non
     for number in range(count):
         redis("SET", number, "x", "EX", 5)
     redis.seconds(6)
-    assert [redis.store.tick() for _ in range(4)] == [MOST_EXPIRED, MOST_EXPIRED, 10, 0]
+    assert [redis.store.tick() for _ in range(4)] == [MAX_EXPIRED, MAX_EXPIRED, 10, 0]
 
 
 def test_a_scan_gives_each_key_once_that_is_there_all_the_time() -> None:
@@ -220,7 +220,7 @@ def test_transactions_and_watched_keys() -> None:
 def test_marks_are_bounded_in_number_and_time() -> None:
     redis = Local()
     [first] = redis.store.mark(0, [b"first"])
-    for start in range(0, MOST_MARKED, 1_000):
+    for start in range(0, MAX_MARKED, 1_000):
         redis.store.mark(0, [b"%d" % number for number in range(start, start + 1_000)])
     redis.store.mark(0, [])
     assert redis.store.transact(0, 2, [(0, b"first", first)], [words("PING")]).reply == b"*-1\r\n"

@@ -10,7 +10,7 @@ import pytest
 
 from stretto.core.state_machine import encode
 from stretto.redis.data import rdb_functions
-from stretto.redis.data.keyspace import MOST_EXPIRED
+from stretto.redis.data.keyspace import MAX_EXPIRED
 from stretto.redis.legacy import scripting
 from stretto.redis.lua import functions, runtime
 from stretto.redis.store import Answer, RedisStore
@@ -87,8 +87,8 @@ def test_version_1_stops_a_script_whose_memory_ends_within_a_call(monkeypatch, m
 
     ask(b"SET", b"text", b"x" * 20_000)
     ask(b"RPUSH", b"list", *(b"%d" % number for number in range(200)))
-    for most_bytes in range(200_000, 210_000, 1_000):
-        monkeypatch.setattr(scripting, "MOST_BYTES", most_bytes)
+    for max_bytes in range(200_000, 210_000, 1_000):
+        monkeypatch.setattr(scripting, "MAX_BYTES", max_bytes)
         assert b"memory" in ask(b"EVAL", b"local t = {} for i = 1, 5000 do t[i] = %b end" % more, b"0")
     assert b":1\r\n" in ask(b"EVAL", b"return 1", b"0")
 
@@ -106,12 +106,12 @@ def answers_of(version, *turns):
 
 @pytest.mark.parametrize(("version", "expected"), [(1, b"$-1\r\n"), (2, b"$-1\r\n"), (3, b"$3\r\nnew\r\n")])
 def test_a_value_keeps_no_expiry_that_has_passed(version, expected):
-    expiring = [f"SET {key} old PX 500" for key in (*range(MOST_EXPIRED), "last")]
+    expiring = [f"SET {key} old PX 500" for key in (*range(MAX_EXPIRED), "last")]
     assert answers_of(version, expiring, ["SET last new KEEPTTL", "GET last"])[0] == b"+OK\r\n" + expected
 
 
 def test_a_key_that_has_expired_is_announced_before_it_is_replaced():
-    expiring = [f"SET {key} old PX 500" for key in (*range(MOST_EXPIRED), "last")]
+    expiring = [f"SET {key} old PX 500" for key in (*range(MAX_EXPIRED), "last")]
     _, messages = answers_of(3, ["CONFIG SET notify-keyspace-events Ex", *expiring], ["SET last new"])
     assert messages[-1] == (b"__keyevent@0__:expired", b"last")
 

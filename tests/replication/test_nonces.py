@@ -20,7 +20,7 @@ def test_a_revoked_ticket_does_not_count():
 
 
 def test_the_oldest_ticket_goes_first(monkeypatch):
-    monkeypatch.setattr(nonces, "_MOST_HOLDERS", 2)
+    monkeypatch.setattr(nonces, "_MAX_HOLDERS", 2)
     given = Tickets(RecordingPort(0))
     made = {holder: given.give(holder) for holder in "abc"}
     assert [given.take(holder, ticket) for holder, ticket in made.items()] == [None, 0, 0]

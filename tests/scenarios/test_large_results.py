@@ -12,7 +12,7 @@ from stretto import Cell, ResultTooLarge, Service, operation, query
 from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.errors import RequestTimeout
-from stretto.core.results import LARGE, MOST_TOGETHER
+from stretto.core.results import LARGE, MAX_TOGETHER
 from stretto.replication.messages import GetResult, ResultReply
 from stretto.replication.replica import Replica
 from stretto.services.service import ServiceCodec, ServiceMachine
@@ -150,7 +150,7 @@ def test_results_that_are_large_together_are_sent_by_one_replica(name: str, monk
     for replica in cluster.replicas:
         (results,) = replica.state.effects.results[-1:]
         assert results is not None
-        assert sum(map(len, results)) <= MOST_TOGETHER
+        assert sum(map(len, results)) <= MAX_TOGETHER
     cluster.begin_together("take", [900] * 10)
     cluster.stage.run(100 * MS)
     assert cluster.replicas[0].state.log.last == last + 13, "the client has learned to send fewer at a time"

@@ -433,7 +433,7 @@ def test_an_observer_says_so_if_an_operation_needs_a_place_in_the_log() -> None:
 
 def test_an_observer_keeps_no_more_questions_than_it_has_room_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """The others are asked again."""
-    monkeypatch.setattr("stretto.replication.reconfig.observer._MOST_WAITING", 2)
+    monkeypatch.setattr("stretto.replication.reconfig.observer._MAX_WAITING", 2)
     observed = Observed()
     observed.add(1)
     for number in range(5):

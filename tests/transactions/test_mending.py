@@ -241,7 +241,7 @@ def test_an_earlier_client_that_mends_is_fenced_off(groups):
 
 
 def test_a_large_range_is_dropped_in_pieces(groups, monkeypatch):
-    monkeypatch.setattr(participant, "_MOST_DROPPED", 3)
+    monkeypatch.setattr(participant, "_MAX_DROPPED", 3)
     groups.write(**{f"b{number}": 1 for number in range(10)})
     backup = groups.backup("first")
     groups.shift("b", "second")
@@ -526,7 +526,7 @@ def test_a_move_goes_on_with_a_piece_that_a_mending_has_put_back(groups):
 
 
 def test_a_piece_that_shrinks_is_not_taken_for_lost_keys(groups, monkeypatch):
-    monkeypatch.setattr(participant, "_MOST_MOVED", 2)
+    monkeypatch.setattr(participant, "_MAX_MOVED", 2)
     first = groups.groups["first"]
     first.prepare_transaction("it", "second", {}, {"aa": b"\x01"})
     moving = Client(groups, groups.client().move("a", "c", "third"))

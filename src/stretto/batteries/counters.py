@@ -20,7 +20,7 @@ from stretto.core.errors import ApplicationError
 from stretto.services.containers import Cell, Map
 from stretto.services.service import Service, operation, query
 
-MOST_AT_ONCE = 1_000_000
+MAX_AT_ONCE = 1_000_000
 """The most ids or timestamps that one call may take: the timestamps of a millisecond, so that they stay near the time."""
 _END = 1 << 63
 
@@ -87,8 +87,8 @@ class Counters(Service):
 
 
 def _check(count: int) -> None:
-    if not 1 <= count <= MOST_AT_ONCE:
-        raise BadCount(f"{count} numbers at once; 1 to {MOST_AT_ONCE} are possible")
+    if not 1 <= count <= MAX_AT_ONCE:
+        raise BadCount(f"{count} numbers at once; 1 to {MAX_AT_ONCE} are possible")
 
 
 class Ids:

@@ -55,7 +55,7 @@ from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query
 
 SHORTEST_TTL_MS, LONGEST_TTL_MS = 100, 86_400_000
-MOST_PLACES = 1_000
+MAX_PERMITS = 1_000
 LONGEST_VALUE = 200
 TAKEN = 1
 """The value of the event that a lock has gained a holder. Callers that wait for a free place ignore it."""
@@ -118,8 +118,8 @@ class Locks(Service):
         Returns the token and `ttl_ms`; or 0 and the milliseconds until the first of the present leases ends, unless it is renewed.
         """
         _check_ttl(ttl_ms)
-        if not 1 <= places <= MOST_PLACES:
-            raise BadLease(f"a lock with {places} places; 1 to {MOST_PLACES} are possible")
+        if not 1 <= places <= MAX_PERMITS:
+            raise BadLease(f"a lock with {places} places; 1 to {MAX_PERMITS} are possible")
         if len(value) > LONGEST_VALUE:
             raise BadLease(f"a value of {len(value)} characters; at most {LONGEST_VALUE} are possible")
         now_ns = self.now_ns

@@ -40,13 +40,13 @@ from stretto.services.service import Service, operation, query
 DEAD = "/dead"
 """The suffix of the queue that receives the jobs which were tried too often."""
 
-MOST_PRIORITY = 1_000_000_000
-MOST_ATTEMPTS = 10
+MAX_PRIORITY = 1_000_000_000
+MAX_ATTEMPTS = 10
 LONGEST_MS = 86_400_000
 _LONGEST_WAIT_MS = 60_000
 _MOVED = 10
 """The number of due jobs that one `take_job` makes ready, at most."""
-_MOST_OVERDUE = 10_000
+_MAX_OVERDUE = 10_000
 """The most calls of a worker after its timeout. Without a limit, jobs that keep coming due in other queues would make it wait for ever."""
 _LONGEST_PAUSE_S = 1.0
 """The longest pause between the calls of the first waiter, in seconds. No event tells it of a job that is put or returned with a delay."""
@@ -102,8 +102,8 @@ class Queues(Service):
     @operation
     def put_job(self, queue: str, value: bytes, priority: int = 0, delay_ms: int = 0) -> int:
         """Put a job into a queue, to be taken after `delay_ms` milliseconds. Returns its number."""
-        if abs(priority) > MOST_PRIORITY:
-            raise BadTime(f"a priority of {priority}; at most {MOST_PRIORITY:,} is possible, and as much below 0")
+        if abs(priority) > MAX_PRIORITY:
+            raise BadTime(f"a priority of {priority}; at most {MAX_PRIORITY:,} is possible, and as much below 0")
         number = self.job_numbers.value + 1
         self.job_numbers.value = number
         self.__offer(Job(number, queue, value, priority), delay_ms)
@@ -179,7 +179,7 @@ class Queues(Service):
         return later.job
 
     def __retry(self, job: Job, delay_ms: int) -> Job:
-        if job.attempt >= MOST_ATTEMPTS and not job.queue.endswith(DEAD):
+        if job.attempt >= MAX_ATTEMPTS and not job.queue.endswith(DEAD):
             job = msgspec.structs.replace(job, queue=job.queue + DEAD)
         with suppress(ValueError):  # the queue's name is too long for an event, which must not stop the other queues
             self.__offer(job, delay_ms)
@@ -207,7 +207,7 @@ class _Overdue:
     def check(self, wait_ms: int) -> None:
         """Raise NoJob, unless `take_job` has returned 1. Then due jobs may not be ready yet, and one of them may be of this queue."""
         self._calls += 1
-        if wait_ms > 1 or self._calls > _MOST_OVERDUE:
+        if wait_ms > 1 or self._calls > _MAX_OVERDUE:
             raise NoJob(f"there was no job in the queue {self._queue!r} for {self._timeout:g} seconds")
 
 

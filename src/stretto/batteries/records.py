@@ -17,7 +17,7 @@ from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query
 
 LONGEST_TTL_MS = 366 * 86_400_000
-MOST_LISTED = 1_000
+MAX_LISTED = 1_000
 
 
 class WrongVersion(ApplicationError):
@@ -82,8 +82,8 @@ class Records(Service):
     @query
     def list_records(self, prefix: str = "", limit: int = 100) -> list[tuple[str, Record]]:
         """The first `limit` records whose keys begin with `prefix`, in the order of the keys, without those that have expired."""
-        if not 1 <= limit <= MOST_LISTED:
-            raise BadRecord(f"a list of {limit} records; 1 to {MOST_LISTED} are possible")
+        if not 1 <= limit <= MAX_LISTED:
+            raise BadRecord(f"a list of {limit} records; 1 to {MAX_LISTED} are possible")
         listed: list[tuple[str, Record]] = []
         start: str | None = prefix
         page = limit
@@ -93,7 +93,7 @@ class Records(Service):
             listed += [(key, record) for key, record in found if key.startswith(prefix) and self.__lasts(record)]
             if start is not None and not start.startswith(prefix):
                 break
-            page = min(2 * page, MOST_LISTED)  # skip a long run of expired records in few steps
+            page = min(2 * page, MAX_LISTED)  # skip a long run of expired records in few steps
         return listed[:limit]
 
     @query

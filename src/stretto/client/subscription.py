@@ -15,7 +15,7 @@ from stretto.client.waiter import Changes, Look
 from stretto.core.errors import StrettoError
 from stretto.services.deep_stack import on_own_stack
 
-_MOST_WAITING = 10_000
+_MAX_WAITING = 10_000
 """The number of events that may be queued for the program before the subscription stops fetching."""
 
 _LAST_POSITION = (1 << 62) - 1
@@ -136,7 +136,7 @@ class Subscription:
 
     def _take(self, events: list[Event]) -> bool:
         self._events += events
-        self._is_full = len(self._events) > _MOST_WAITING
+        self._is_full = len(self._events) > _MAX_WAITING
         self._changes.tell()
         return not self._is_full
 
@@ -216,7 +216,7 @@ class AsyncSubscription:
 
     def _take(self, events: list[Event]) -> bool:
         self._events += events
-        self._is_full = len(self._events) > _MOST_WAITING
+        self._is_full = len(self._events) > _MAX_WAITING
         self._changed.set()
         return not self._is_full
 

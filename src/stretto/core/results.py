@@ -16,11 +16,11 @@ from stretto.core.state_machine import FAILURE, comparable, encode
 LARGE = 1_024
 """The largest result that is logged whole, in bytes. It must never change: replicas compare digests that depend on it, also on disk."""
 
-MOST_TOGETHER = 16_384
+MAX_TOGETHER = 16_384
 """The limit on one request's results together, in bytes. Beyond it, references replace all longer results. It must never change."""
 
-FEW = MOST_TOGETHER // LARGE
-"""The most results that cannot exceed `MOST_TOGETHER` while each is within `LARGE`."""
+FEW = MAX_TOGETHER // LARGE
+"""The most results that cannot exceed `MAX_TOGETHER` while each is within `LARGE`."""
 
 _MARK = FAILURE + FAILURE
 _LAYOUT = struct.Struct(">2s?Q16s")
@@ -34,10 +34,10 @@ def reference_to(result: bytes, changed: bool) -> bytes:
 
 
 def are_large(results: Sequence[bytes]) -> bool:
-    """Whether the results of one request exceed `MOST_TOGETHER`. Results beyond `LARGE` must be references already."""
-    if len(b"".join(results)) <= MOST_TOGETHER:  # adding up the lengths takes three times as long
+    """Whether the results of one request exceed `MAX_TOGETHER`. Results beyond `LARGE` must be references already."""
+    if len(b"".join(results)) <= MAX_TOGETHER:  # adding up the lengths takes three times as long
         return False
-    return sum(len(comparable(result)) for result in results) > MOST_TOGETHER  # texts that are not compared do not count
+    return sum(len(comparable(result)) for result in results) > MAX_TOGETHER  # texts that are not compared do not count
 
 
 def references_to(results: Sequence[bytes], changed: bool) -> list[bytes]:

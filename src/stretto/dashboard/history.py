@@ -11,8 +11,8 @@ from stretto.runtime.admin.member_status import SILENT, MemberStatus
 from stretto.runtime.admin.metrics import spoken_name
 from stretto.runtime.admin.status import leader_of, one_round_trip_share, statuses_of
 
-MOST_ROWS = 3_600
-MOST_EVENTS = 200
+MAX_ROWS = 3_600
+MAX_EVENTS = 200
 
 Members = Sequence[dict[str, Any]]
 """As `stretto.runtime.admin.status.ask_members` returns them."""
@@ -50,8 +50,8 @@ class History:
     last: both change when the members do."""
 
     def __init__(self, config: ClusterConfig) -> None:
-        self.rows: deque[Row] = deque(maxlen=MOST_ROWS)
-        self.events: deque[Event] = deque(maxlen=MOST_EVENTS)
+        self.rows: deque[Row] = deque(maxlen=MAX_ROWS)
+        self.events: deque[Event] = deque(maxlen=MAX_EVENTS)
         self.state: tuple[ClusterConfig, Members] = (config, ())
         self._leader: tuple[int, int, int] | None = None  # with its epoch and view
         self._statuses: dict[str, MemberStatus] = {}  # those of `state`, by HOST:PORT

@@ -7,7 +7,7 @@ from importlib.resources import files
 
 import msgspec
 
-from stretto.dashboard.history import MOST_ROWS, History, Row
+from stretto.dashboard.history import MAX_ROWS, History, Row
 from stretto.runtime.admin.health import completes_calls, warned
 from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
 from stretto.runtime.admin.status import described
@@ -60,7 +60,7 @@ def data(history: History, after_s: float) -> bytes:
         {
             **{key: getattr(config, key) for key in ("name", "protocol", "service", "durability")},
             "columns": Row._fields,
-            "most": MOST_ROWS,
+            "most": MAX_ROWS,
             "rows": [row for row in tuple(history.rows) if row.time_s > after_s],
             "events": [event._asdict() for event in tuple(history.events)],
             "members": [{key: value for key, value in member.items() if key != "metrics"} for member in described(config, members)],

@@ -59,11 +59,11 @@ ENOUGH_REPLY_BYTES = 4 << 20
 LARGEST_REPLY_BYTES = 2 * LONGEST_STRING
 """A command that only reads fails if its answer is larger: it would not arrive in time."""
 
-MOST_MARKED = 10_000
+MAX_MARKED = 10_000
 MARKED_MS = 600_000
 """The least time that a mark lasts, in milliseconds, unless there are too many."""
 
-MOST_MESSAGE_BYTES = 32 << 20
+MAX_MESSAGE_BYTES = 32 << 20
 MESSAGE_MS = 10_000
 """The time that a message is kept for the gateways, in milliseconds, unless there are too many."""
 _MESSAGE_BYTES = 100
@@ -337,13 +337,13 @@ class RedisStore(Service):
         now_ms = self.keys.now_ms
         while (mark := self.changes.first()) is not None:
             number, (database, key, marked_ms) = mark
-            if len(self.changes) < MOST_MARKED and marked_ms > now_ms - MARKED_MS:
+            if len(self.changes) < MAX_MARKED and marked_ms > now_ms - MARKED_MS:
                 break
             del self.changes[number]
             del self.marks[database, key]
         while (message := self.messages.first()) is not None:
             number, (channel, text, published_ms) = message
-            if self.message_bytes.value < MOST_MESSAGE_BYTES and published_ms > now_ms - MESSAGE_MS:
+            if self.message_bytes.value < MAX_MESSAGE_BYTES and published_ms > now_ms - MESSAGE_MS:
                 break
             del self.messages[number]
             self.message_bytes.value -= len(channel) + len(text) + _MESSAGE_BYTES

@@ -8,7 +8,7 @@
 
 #include <stddef.h>
 
-#define MOST_REST 8 /* fields of an answer after its results */
+#define MAX_REST 8 /* fields of an answer after its results */
 
 enum Column { ENTRIES, HASHES, SIZES, RESULTS, MACHINE_UNDOS, SESSION_UNDOS, COLUMNS };
 
@@ -126,8 +126,8 @@ set_terms(NormalCase *self, PyObject *tuple, void *Py_UNUSED(closure))
                           &terms.send, &terms.reply, &terms.view, &PyTuple_Type, &terms.rest, &terms.read_clock, &terms.admission,
                           &terms.due_ns))
         return -1;
-    if (PyTuple_GET_SIZE(terms.rest) > MOST_REST) {
-        PyErr_Format(PyExc_ValueError, "an answer has at most %d fields after its results", MOST_REST);
+    if (PyTuple_GET_SIZE(terms.rest) > MAX_REST) {
+        PyErr_Format(PyExc_ValueError, "an answer has at most %d fields after its results", MAX_REST);
         return -1;
     }
     self->terms = terms;
@@ -261,7 +261,7 @@ append_and_answer(const Terms *terms, PyObject *source, const Entry *entry)
                 (record = PyObject_Vectorcall(record_type, (PyObject *[]){number, position, results, FIELD(entry->record, opening)}, 4,
                                               NULL)) != NULL;
     PyObject *items[COLUMNS] = {request, summary, size, results, undos, entry->record};
-    PyObject *fields[6 + MOST_REST] = {terms->view, position, summary, session, number, results};
+    PyObject *fields[6 + MAX_REST] = {terms->view, position, summary, session, number, results};
     size_t count = 6;
 
     for (int column = 0; works && column < COLUMNS; column++)

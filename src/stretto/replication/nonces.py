@@ -13,7 +13,7 @@ from stretto.core.node import Port
 
 _TICKET_BYTES = 8
 
-_MOST_HOLDERS = 1_024
+_MAX_HOLDERS = 1_024
 """The number of tickets that are kept. The oldest goes first, and its holder gets another when it asks again."""
 
 
@@ -27,7 +27,7 @@ class Tickets:
     def give(self, holder: Hashable) -> bytes:
         """The holder's ticket. It stays the same until it is used, since a message with it may be on its way."""
         if holder not in self._given:
-            if len(self._given) >= _MOST_HOLDERS:
+            if len(self._given) >= _MAX_HOLDERS:
                 del self._given[next(iter(self._given))]
             self._given[holder] = self._port.random.randbytes(_TICKET_BYTES), self._port.now_ns
         return self._given[holder][0]

@@ -20,7 +20,7 @@ from stretto.services.values import decoder
 _decode_place = msgspec.msgpack.Decoder(tuple[str, bytes]).decode
 _decode_piece = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, msgspec.Raw]]]).decode
 
-_MOST_BEGUN = 64
+_MAX_BEGUN = 64
 """The number of unfinished pieces that are kept. Each reader has one at most."""
 
 
@@ -80,7 +80,7 @@ class ServicePast:
             piece = on_own_stack(self._read, begun)
         if not isinstance(piece, _Begun):
             return piece
-        if len(self._begun) >= _MOST_BEGUN:
+        if len(self._begun) >= _MAX_BEGUN:
             del self._begun[next(iter(self._begun))]
         self._begun[place, room] = piece
         return b"", place

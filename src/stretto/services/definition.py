@@ -39,7 +39,7 @@ keep_whole(__name__)
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-MOST_EVENT_BYTES = 65_536
+MAX_EVENT_BYTES = 65_536
 """The largest encoded event, in bytes, with its topic."""
 
 
@@ -248,8 +248,8 @@ class Service:
         encoded = encode_event(value)
         name = topic.encode()  # fail here: invalid text, or a subclass of str, would crash each replica that sends the event
         size = len(name) + len(encoded)
-        if size > MOST_EVENT_BYTES:
-            raise ValueError(f"an event of {size} bytes; at most {MOST_EVENT_BYTES} are allowed")
+        if size > MAX_EVENT_BYTES:
+            raise ValueError(f"an event of {size} bytes; at most {MAX_EVENT_BYTES} are allowed")
         context.events += [(name.decode(), encoded)]  # no call, at which the stack could end, comes between these two
         context.journal += [(_withdraw, context)]
 

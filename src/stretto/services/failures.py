@@ -23,7 +23,7 @@ from stretto.services.interruption import RUN, is_interrupt
 _SHALLOW = 100
 """The most nested calls from which an error certainly comes with room left on the stack."""
 
-_MOST_TEXT_BYTES = LARGE - 64
+_MAX_TEXT_BYTES = LARGE - 64
 """The size limit of a mistake's text, in bytes. The text may differ between replicas, so it must never be large enough to be replaced by a
 reference, which would carry its size.
 """
@@ -98,7 +98,7 @@ def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]],
         name = UNCOMPARED_FAILURE
         shown = _ADDRESS.sub("0x...", text)
         text = type(error).__name__ + (f": {shown}" if shown else "") + (f" ({place})" if place else "")
-    most = None if name != UNCOMPARED_FAILURE else _MOST_TEXT_BYTES
+    most = None if name != UNCOMPARED_FAILURE else _MAX_TEXT_BYTES
     return FAILURE + encode((name, text.encode("utf-8", "backslashreplace")[:most].decode("utf-8", "ignore")))
 
 

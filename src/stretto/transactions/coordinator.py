@@ -29,7 +29,7 @@ _ASKED_AFTER = 2
 """The number of pauses for one blocking transaction before the deciding group is asked for its outcome."""
 _GIVEN_UP_AFTER = 10
 """The number of pauses for one blocking transaction, at least half a second in all, before it is aborted if still undecided."""
-_MOST_PAUSES = 150
+_MAX_PAUSES = 150
 """The most pauses that a transaction makes before it ends with an error."""
 _HELPED_AFTER = 4
 """The number of pauses for a moving range before this client finishes the move itself."""
@@ -53,7 +53,7 @@ class Waiting:
     @property
     def is_over(self) -> bool:
         """Whether half a minute, at least, has passed in vain."""
-        return self.pauses >= _MOST_PAUSES
+        return self.pauses >= _MAX_PAUSES
 
     def pause(self) -> Pause:
         """The next pause."""

@@ -29,11 +29,11 @@ LASTS_NS = 60_000_000_000
 TOO_LATE = "the transaction took so long that others have given it up"  # a result, so all releases must have the same text
 """The text of the `Conflict` of a transaction that can no longer be committed."""
 LONGEST_KEY = 500
-MOST_VALUE_BYTES = 32_768
-_MOST_MOVED_BYTES = 16_384
+MAX_VALUE_BYTES = 32_768
+_MAX_MOVED_BYTES = 16_384
 """The size limit of a moving piece without its last value, in bytes. The piece fits one request, and its keys are not away for long."""
-_MOST_MOVED = 200
-_MOST_DROPPED = 2_000
+_MAX_MOVED = 200
+_MAX_DROPPED = 2_000
 """The most keys that one call drops when the store is mended."""
 _SWEPT = 10
 """The most old records that each decision checks."""
@@ -333,8 +333,8 @@ class Participant(Service):
         """Drop the first keys of a range to which another group has a better claim. Returns whether some are left."""
         self.allow_growth()
         self.__check_mending(generation)
-        keys = [key for key, _ in self.stored_items.range(start, stop, limit=_MOST_DROPPED + 1)]
-        has_more = len(keys) > _MOST_DROPPED
+        keys = [key for key, _ in self.stored_items.range(start, stop, limit=_MAX_DROPPED + 1)]
+        has_more = len(keys) > _MAX_DROPPED
         assign(self.items_owned, start, keys.pop() if has_more else stop, "")
         for key in keys:
             del self.stored_items[key]
@@ -433,8 +433,8 @@ class Participant(Service):
     def __cut(self, start: str, stop: str | None) -> str | None:
         """Where the first piece of a range ends."""
         size = 0
-        for place, (key, item) in enumerate(self.stored_items.range(start, stop, limit=_MOST_MOVED + 1)):
-            if place == _MOST_MOVED or size > _MOST_MOVED_BYTES:
+        for place, (key, item) in enumerate(self.stored_items.range(start, stop, limit=_MAX_MOVED + 1)):
+            if place == _MAX_MOVED or size > _MAX_MOVED_BYTES:
                 return key
             size += len(key) + len(item.value)
         return stop

@@ -12,7 +12,7 @@ from stretto.core.errors import ClusterClosed, OutcomeUnknown, StrettoError
 from stretto.core.state_machine import encode
 from stretto.services.values import fill_dataclasses
 from stretto.transactions.coordinator import Coordinator
-from stretto.transactions.participant import LONGEST_KEY, MOST_VALUE_BYTES, Conflict, Seen
+from stretto.transactions.participant import LONGEST_KEY, MAX_VALUE_BYTES, Conflict, Seen
 from stretto.transactions.steps import GroupUnavailable, Steps
 
 MISSING: Any = object()
@@ -45,8 +45,8 @@ class Draft:
             encoded = encode(value)
         except (TypeError, ValueError, OverflowError, RecursionError, BufferError) as error:
             raise BadTransaction(f"the value of {key!r} is no plain data: {error}") from None
-        if len(encoded) > MOST_VALUE_BYTES:
-            raise BadTransaction(f"the value of {key!r} has {len(encoded):,} bytes; at most {MOST_VALUE_BYTES:,} are possible")
+        if len(encoded) > MAX_VALUE_BYTES:
+            raise BadTransaction(f"the value of {key!r} has {len(encoded):,} bytes; at most {MAX_VALUE_BYTES:,} are possible")
         self._writes[key] = encoded
 
     def __delitem__(self, key: str) -> None:

@@ -19,7 +19,7 @@ def test_what_a_state_costs(tmp_path: Path, capsys: pytest.CaptureFixture[str], 
     """Of 20 MB: so much more memory have the replicas, with values of which none fits a request."""
     plot = tmp_path / "plot.png"
     for seconds in (4, 30, 90):  # a busy machine takes longer to start the replica again
-        monkeypatch.setattr(large_state, "_LEAST_RECOVERY_SECONDS", seconds)
+        monkeypatch.setattr(large_state, "_MIN_RECOVERY_SECONDS", seconds)
         assert run(["bench", *SHORT, "--items", "40", "--value-bytes", "500000", "--plot", str(plot), "--json"]) == 0
         [figures] = json.loads(capsys.readouterr().out)
         assert plot.stat().st_size > 10_000

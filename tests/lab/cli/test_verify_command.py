@@ -66,7 +66,7 @@ def test_the_output_explains_the_violation(recorded: Path, tmp_path: Path, capsy
 
 
 def test_the_budget(recorded: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(verify, "_MOST_CONFIGURATIONS", 1)
+    monkeypatch.setattr(verify, "_MAX_CONFIGURATIONS", 1)
     assert run(["verify", str(recorded), "--json"]) == 1
     [row] = rows(capsys.readouterr().out)
     assert row["verdict"] in ("unknown", "not linearizable")

@@ -13,7 +13,7 @@ from stretto.lab.models.kv_model import model
 from stretto.lab.models.kv_workload import workload
 from stretto.lab.verify.generate import concurrent_history
 from stretto.lab.verify.linearizability import check, check_steps
-from stretto.lab.verify.picture import MOST_BARS, page
+from stretto.lab.verify.picture import MAX_BARS, page
 from stretto.lab.verify.search import Step
 from stretto.services.service import ServiceMachine
 
@@ -72,7 +72,7 @@ def test_every_failure_can_be_drawn(seed: int) -> None:
     svg = drawing(page([("generated", failure)], model()))
     kinds = [bars(svg, kind) for kind in ("failing", "placed", "unplaced")]
     assert len(kinds[0]) == 1
-    assert 1 < sum(map(len, kinds)) <= MOST_BARS
+    assert 1 < sum(map(len, kinds)) <= MAX_BARS
     assert all(begin < end for kind in kinds for _, begin, end in kind)
 
 

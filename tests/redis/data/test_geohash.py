@@ -29,7 +29,7 @@ def filled(random, centre, spread, count):
 @pytest.mark.parametrize("centre", CENTRES)
 @pytest.mark.parametrize("spread", [3, *(pytest.param(spread, marks=pytest.mark.thorough) for spread in (0.00002, 170))])
 def test_the_nearest_are_the_first_of_all(monkeypatch, centre, spread):
-    monkeypatch.setattr(geo, "_MOST_IN_SQUARE", 2)
+    monkeypatch.setattr(geo, "_MAX_IN_SQUARE", 2)
     store = filled(Random(1), centre, spread, 80)
     for area in (("BYRADIUS", 200), ("BYRADIUS", 21_000), ("BYBOX", 300, 9_000)):
         search = ("GEOSEARCH", "places", "FROMLONLAT", *centre, *area, "km", "ASC")

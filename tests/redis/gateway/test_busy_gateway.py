@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from oracle import Connection
 
-from stretto.redis.data.keyspace import MOST_EXPIRED
+from stretto.redis.data.keyspace import MAX_EXPIRED
 from stretto.redis.store import ENOUGH_REPLY_BYTES
 
 pytestmark = pytest.mark.xdist_group("redis busy gateway")
@@ -48,7 +48,7 @@ def test_a_setting_behind_a_large_answer_is_read(server, client):
 
 @pytest.mark.thorough
 def test_keys_expire_faster_than_the_writes_of_clients_remove_them(server, client):
-    keys, writes = 50 * MOST_EXPIRED, 0
+    keys, writes = 50 * MAX_EXPIRED, 0
     client.eval("for key = 1, ARGV[1] do redis.call('SET', key, 1, 'PX', 1) end", 0, keys)
     while client.info("keyspace").get("db0"):
         client.delete("other")

@@ -26,7 +26,7 @@ from stretto.core.config import Limits, Timeouts
 from stretto.core.errors import ConfigurationError
 from stretto.redis.gateway.blocked import RETRY_SECONDS
 from stretto.redis.gateway.connection import UNPARSED_BYTES
-from stretto.redis.gateway.registry import MOST_CLIENTS
+from stretto.redis.gateway.registry import MAX_CLIENTS
 from stretto.runtime.net.users import read_users
 
 pytestmark = pytest.mark.xdist_group("redis gateway")
@@ -423,20 +423,20 @@ def test_junk_from_many_disturbs_nobody(server: Server, client: redis.Redis) -> 
 def test_ten_thousand_idle_connections(server: Server) -> None:
     """One more is refused, and nobody else is disturbed."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    needed = MOST_CLIENTS + 1_000
+    needed = MAX_CLIENTS + 1_000
     if hard < needed:
         pytest.skip(f"this machine allows only {hard} open files")
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, needed), hard))
     before, client = resident_bytes(server.process.pid), server.client()
     client.ping()
     with contextlib.ExitStack() as idle:
-        for number in range(MOST_CLIENTS):
+        for number in range(MAX_CLIENTS):
             connection = idle.enter_context(socket.create_connection(("127.0.0.1", server.port), 30))
             if number % 100 == 0:
                 connection.sendall(b"*2\r\n$3\r\nGE")  # half a command
         assert connection.makefile("rb").read() == b"-ERR max number of clients reached\r\n"
         assert client.incr("n")
-        assert client.info("clients")["connected_clients"] == MOST_CLIENTS
+        assert client.info("clients")["connected_clients"] == MAX_CLIENTS
         assert resident_bytes(server.process.pid) - before < 150_000_000
     wait_until(lambda: client.info("clients")["connected_clients"] < 20)
 

@@ -9,11 +9,11 @@ from test_gateway import wait_until
 
 from stretto.cli.redis_clusters import LARGEST_REQUEST_BYTES, LARGEST_RESULT_BYTES
 from stretto.redis.gateway import blocked
-from stretto.redis.store import MOST_MARKED
+from stretto.redis.store import MAX_MARKED
 
 pytestmark = pytest.mark.xdist_group("redis many marks")
 
-MANY = [b"other %d" % number for number in range(MOST_MARKED)]
+MANY = [b"other %d" % number for number in range(MAX_MARKED)]
 
 
 @pytest.fixture(scope="module")

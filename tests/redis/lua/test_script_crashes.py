@@ -102,7 +102,7 @@ def test_an_ordinary_script_answers_as_without_guards(script):
     ],
 )
 def test_no_hook_hides_that_a_script_takes_too_long(monkeypatch, script):
-    monkeypatch.setattr(runtime, "MOST_INSTRUCTIONS", 100_000)
+    monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 100_000)
     monkeypatch.setattr(runtime, "_kept", [])
     assert b"takes too long" in answer_of(RedisStore.version, script)
 
@@ -117,7 +117,7 @@ def test_deep_json_fails_alike_on_any_stack():
 def test_a_request_takes_effect_once_on_a_small_stack(monkeypatch):
     turns = ["CONFIG SET notify-keyspace-events KA"], ["INCR n", "PUBLISH a b", "SELECT 1", "EVAL return(redis.call('INCR','n')) 0"]
     expected = answers_of(RedisStore.version, *turns)
-    monkeypatch.setattr(c_stack, "LEAST_BYTES", STACK_BYTES // 2)
+    monkeypatch.setattr(c_stack, "MIN_BYTES", STACK_BYTES // 2)
     assert answers_of(RedisStore.version, *turns) == expected
 
 

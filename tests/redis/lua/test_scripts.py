@@ -35,7 +35,7 @@ return seen
 
 @pytest.fixture(autouse=True)
 def short(monkeypatch):
-    monkeypatch.setattr(runtime, "MOST_INSTRUCTIONS", 1_000_000)
+    monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 1_000_000)
     runtime._kept.clear()
 
 
@@ -66,7 +66,7 @@ return {tostring(ok), drawn, tostring(math.random()), redis.call('DBSIZE')}
 def test_a_script_that_needs_more_memory_has_its_effect_once(monkeypatch):
     """Replicas whose states have other amounts left give the same answer."""
     answers = []
-    for kept in (memory.KEPT_BYTES, memory.MOST_BYTES):
+    for kept in (memory.KEPT_BYTES, memory.MAX_BYTES):
         monkeypatch.setattr(memory, "KEPT_BYTES", kept)
         runtime._kept.clear()
         store = Store()
@@ -84,7 +84,7 @@ def test_a_script_that_needs_more_memory_has_its_effect_once(monkeypatch):
 @pytest.mark.parametrize(("version", "end", "count"), [(3, b"what it has changed remains", b"1"), (4, b"it has changed nothing", b"0")])
 def test_a_script_cannot_go_on_without_memory(monkeypatch, version, end, count):
     """Replicas stop it at different instructions, so its changes must not stay."""
-    monkeypatch.setattr(memory, "MOST_BYTES", 16 << 20)
+    monkeypatch.setattr(memory, "MAX_BYTES", 16 << 20)
     store = Store()
     store.machine = ServiceMachine(RedisStore)
     store.machine.change_version(version, 0, 0)
@@ -120,9 +120,9 @@ def test_the_length_of_a_table_with_holes_does_not_depend_on_earlier_scripts():
 
 @pytest.mark.parametrize("item", [b"('x'):rep(500 + n % 300) .. n", b"cjson.decode('[{\"a\": \"' .. n .. ('y'):rep(900) .. '\"}]')"])
 def test_a_script_reaches_the_limit_of_memory_at_the_same_place_wherever_its_objects_lie(monkeypatch, item):
-    monkeypatch.setattr(runtime, "MOST_INSTRUCTIONS", 100_000_000)
+    monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 100_000_000)
     monkeypatch.setattr(memory, "KEPT_BYTES", 200_000)
-    monkeypatch.setattr(memory, "MOST_BYTES", 2 << 20)
+    monkeypatch.setattr(memory, "MAX_BYTES", 2 << 20)
     script = b"local t = {} for n = 1, 1e9 do t[n] = %b redis.call(n) end" % item
     calls, ends, in_the_way = [], set(), []
     for size in range(600, 12_000, 1_000):
@@ -181,7 +181,7 @@ def test_powers_that_the_host_computes_count_as_commands():
 
 def test_the_power_operator_gives_the_nearest_number_whatever_the_processor(monkeypatch):
     """The C library is off by one bit for a few of these, and for others on a processor without FMA."""
-    monkeypatch.setattr(runtime, "MOST_INSTRUCTIONS", 10_000_000)
+    monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 10_000_000)
     script = "local n = 0 for i = 1, 3000 do local x = i / 3600 + 2 if x ^ 1.8 ~= math.pow(x, 1.8) then n = n + 1 end end return n .. ''"
     assert text_of(script) == "0"
 
@@ -262,7 +262,7 @@ def test_keys_that_look_alike_in_python_come_in_one_order(kind):
 @pytest.mark.parametrize("noting", ["tostring(t)", "if round % 3 == 0 then next(t, 1) end next({1})"])
 def test_what_a_run_notes_about_tables_does_not_move_a_collection(monkeypatch, noting):
     """A collection frees the place of a removed key. So it decides whether the table is laid out anew, which `#` shows."""
-    monkeypatch.setattr(runtime, "MOST_INSTRUCTIONS", 100_000_000)
+    monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 100_000_000)
     script = f"""
         local sum, names = 0, {{'a', 'b', 'e', 'f', 'i', 'j', 'm', 'q'}}
         for round = 1, 20000 do

@@ -443,7 +443,7 @@ def test_who_subscribes_when_an_epoch_is_over_is_sent_to_the_next() -> None:
 
 def test_the_oldest_subscriber_is_forgotten_when_there_are_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
     """It asks again."""
-    monkeypatch.setattr("stretto.replication.reads.events._MOST_SUBSCRIBERS", 2)
+    monkeypatch.setattr("stretto.replication.reads.events._MAX_SUBSCRIBERS", 2)
     log = Teller()
     for subscriber in (1, 2, 3):
         log.events.on_subscribe(subscriber, Subscribe(1, None, ()))

@@ -76,7 +76,7 @@ def test_an_observer_that_has_something_else_is_told_so_wherever_its_log_ends() 
 
 def test_the_oldest_observer_is_forgotten_when_there_are_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
     """It asks again."""
-    monkeypatch.setattr("stretto.replication.reconfig.observer_feed._MOST_FOLLOWERS", 2)
+    monkeypatch.setattr("stretto.replication.reconfig.observer_feed._MAX_FOLLOWERS", 2)
     followed = Followed()
     for source in (1, 2, 3):
         assert followed.follow(followed.replica.state.committed, source=OBSERVER + source) == []

@@ -136,7 +136,7 @@ def test_commits_keep_a_reader_up_to_date_free_what_was_read_and_then_have_no_mo
 def test_more_of_a_large_state_may_be_replaced_between_two_checkpoints():
     checkpoints = opened(NullMachine()).checkpoints
     checkpoints.measure(5 * LOG_BYTES)
-    assert checkpoints.most_replaced == 4 * LOG_BYTES
+    assert checkpoints.max_replaced == 4 * LOG_BYTES
 
 
 def test_many_sessions_are_read_in_several_pieces():

@@ -372,7 +372,7 @@ def test_a_connection_that_was_reset_before_it_is_served_is_refused(play):
 
 def test_for_a_new_connection_the_one_that_is_silent_for_longest_is_closed(play, monkeypatch):
     """So members and operators always get one, however many programs there are."""
-    monkeypatch.setattr(streams_module, "MOST_CONNECTIONS", 3)
+    monkeypatch.setattr(streams_module, "MAX_OPEN_CONNECTIONS", 3)
 
     async def scenario(hosting):
         replica = hosting.replica(0)
@@ -388,7 +388,7 @@ def test_for_a_new_connection_the_one_that_is_silent_for_longest_is_closed(play,
 
 
 def test_connections_that_come_all_at_once_do_not_stay_beyond_the_limit(play, monkeypatch):
-    monkeypatch.setattr(streams_module, "MOST_CONNECTIONS", 3)
+    monkeypatch.setattr(streams_module, "MAX_OPEN_CONNECTIONS", 3)
 
     async def scenario(hosting):
         replica = hosting.replica(0)

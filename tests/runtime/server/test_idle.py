@@ -13,7 +13,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
-MOST_A_SECOND = 20
+MAX_A_SECOND = 20
 SECONDS = 6
 
 
@@ -47,7 +47,7 @@ def test_an_idle_replica_wakes_at_most_twenty_times_a_second(tmp_path, name, dur
             time.sleep(1)
             rates = wake_ups_a_second([pid_file.pid() for pid_file in cluster.pid_files])
             print(f"{name}, {durability}: {rates} wake-ups a second")
-            assert max(rates) <= MOST_A_SECOND
+            assert max(rates) <= MAX_A_SECOND
             assert store.get(b"key") == b"value"
     finally:
         cluster.stop()

@@ -47,7 +47,7 @@ def test_a_file_that_is_moved_away_is_followed_by_a_new_one(tmp_path, failures):
 
 def test_a_line_waits_for_nobody_and_what_is_lost_is_counted(tmp_path, failures, monkeypatch):
     """Nobody reads the pipe, until the end."""
-    monkeypatch.setattr(logs, "_MOST_LINES", 10)
+    monkeypatch.setattr(logs, "_MAX_LINES", 10)
     read, write = os.pipe()
     fcntl.fcntl(write, fcntl.F_SETPIPE_SZ, 4096)
     with logging_to(None, JsonLine(), failures) as lines:

@@ -16,7 +16,7 @@ from stretto.core.text_files import read_text
 from stretto.lab.bench.histogram import Histogram
 from stretto.lab.bench.report import cpu_of_followers_us, cpu_of_leader_us
 
-LEAST_RUNS = 3
+MIN_RUNS = 3
 """With fewer runs on either side, no verdict is given."""
 _HASH_TOLERANCE = 1.1
 
@@ -171,7 +171,7 @@ def compare(results: list[Result]) -> dict[str, Any]:
 
     - `differences`: the conditions of the measurements that are not the same in all results;
     - `figures`: by name, the median, least and greatest over the runs of each result. All results but the first also have the `ratio` of
-      the medians and a `verdict`: `apart` if the ranges of the runs do not overlap, `overlap` if they do, None with fewer than LEAST_RUNS;
+      the medians and a `verdict`: `apart` if the ranges of the runs do not overlap, `overlap` if they do, None with fewer than MIN_RUNS;
     - `by_chance`: the probability that ranges do not overlap although nothing differs, see `probability_apart`.
     """
     return {
@@ -207,7 +207,7 @@ def differences(results: list[Result]) -> dict[str, list[Any]]:
 
 def _by_chance(first: Result, other: Result) -> float | None:
     fewest = min(len(first.runs), len(other.runs))
-    return probability_apart(len(first.runs), len(other.runs)) if fewest >= LEAST_RUNS else None
+    return probability_apart(len(first.runs), len(other.runs)) if fewest >= MIN_RUNS else None
 
 
 def _row(figure: _Figure, results: list[Result]) -> list[dict[str, Any] | None] | None:
@@ -225,6 +225,6 @@ def _cell(values: list[float], first: list[float], is_first: bool) -> dict[str, 
     if is_first or not first:
         return cell
     apart = min(values) > max(first) or max(values) < min(first)
-    known = min(len(values), len(first)) >= LEAST_RUNS
+    known = min(len(values), len(first)) >= MIN_RUNS
     ratio = median(values) / median(first) if median(first) else None
     return cell | {"ratio": ratio, "verdict": ("apart" if apart else "overlap") if known else None}

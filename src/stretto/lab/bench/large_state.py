@@ -61,7 +61,7 @@ _ITEM_BYTES = 300
 
 _SHARE_OF_MEMORY = 0.8
 _DRAWN_OPERATIONS = 65_536
-_LEAST_RECOVERY_SECONDS = 20.0
+_MIN_RECOVERY_SECONDS = 20.0
 """For how long a recovery is measured at least, half of it after the kill: a new process needs a while to begin."""
 
 _RECOVERED_ITEMS_A_SECOND, _RECOVERED_BYTES_A_SECOND = 30_000, 5_000_000
@@ -108,7 +108,7 @@ def measure_state(items: int, value_bytes: int, plan: Plan, config: ClusterConfi
             runner.run(_fill(config, items, value_bytes, progress))
         quiet = figures_of(load, config, measure(load, config, cluster, progress))
         needed = items / _RECOVERED_ITEMS_A_SECOND + items * value_bytes / _RECOVERED_BYTES_A_SECOND
-        seconds = max(load.seconds, _LEAST_RECOVERY_SECONDS, 2 * needed)
+        seconds = max(load.seconds, _MIN_RECOVERY_SECONDS, 2 * needed)
         harmed = replace(load, kill="follower", restart=True, seconds=seconds)
         recovery = figures_of(harmed, config, measure(harmed, config, cluster, progress))
     kill = recovery["kill"]

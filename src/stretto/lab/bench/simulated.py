@@ -29,7 +29,7 @@ _SLICE_NS = 1_000_000
 """How often it is checked whether a part has ended."""
 
 _EVENTS_A_SLICE = 10_000_000
-_MOST_SESSIONS = 1_024
+_MAX_SESSIONS = 1_024
 _WORTHWHILE = 1.03
 _COUNTED = ("messages_received", "messages_sent", "datagrams_received", "datagrams_sent", "bursts", "busy_ns")
 _NOT_FAST = ("slow_path_requests", "mended_requests")
@@ -45,7 +45,7 @@ def one_machine_each(spec: SimulationSpec) -> SimulationSpec:
     return msgspec.structs.replace(spec, clients=spec.sessions)
 
 
-def saturate(measure: Callable[[int], Figures], most_sessions: int = _MOST_SESSIONS) -> Iterator[Figures]:
+def saturate(measure: Callable[[int], Figures], most_sessions: int = _MAX_SESSIONS) -> Iterator[Figures]:
     """The figures of `measure(sessions)` with 1, 2, 4, ... sessions, until doubling the sessions twice in a row gains less than 3%.
 
     The first have the latency at low load. Those with the greatest `throughput_ops_s` show the maximum throughput: closed loops cannot

@@ -23,7 +23,7 @@ from stretto.lab.verify.picture import page
 from stretto.lab.verify.report import Report, report_of
 from stretto.lab.verify.search import Step
 
-_MOST_CONFIGURATIONS = 3_000_000
+_MAX_CONFIGURATIONS = 3_000_000
 """About a gigabyte of memory, if all configurations are of one history."""
 
 
@@ -93,7 +93,7 @@ def _checked(
 
             def out_of_budget(searched: int, what: str = what, deadline: float = deadline) -> bool:
                 status.update(Text(f"{what}, {searched:,} configurations"))
-                return searched > _MOST_CONFIGURATIONS or monotonic() > deadline
+                return searched > _MAX_CONFIGURATIONS or monotonic() > deadline
 
             began = perf_counter()
             try:

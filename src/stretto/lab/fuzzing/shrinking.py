@@ -125,7 +125,7 @@ def _usual(name: str, spec: SimulationSpec) -> Iterator[dict[str, Any]]:
             yield {name: msgspec.structs.replace(table, **{figure: getattr(usual, figure)})}
 
 
-_LEAST_FAULT_NS = 1_000_000
+_MIN_FAULT_NS = 1_000_000
 
 MOVES: tuple[Move, ...] = (
     _fewer_faults,
@@ -133,7 +133,7 @@ MOVES: tuple[Move, ...] = (
     _without_disks,
     _fewer_replicas,
     partial(_less, "operations", 1),
-    partial(_less, "fault_ns", _LEAST_FAULT_NS),
+    partial(_less, "fault_ns", _MIN_FAULT_NS),
     partial(_less, "sessions", 1),
     partial(_less, "clients", 1),
     partial(_less, "keys", 1),

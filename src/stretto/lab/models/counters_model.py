@@ -9,7 +9,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from stretto.batteries.counters import MOST_AT_ONCE, BadCount, Counters
+from stretto.batteries.counters import MAX_AT_ONCE, BadCount, Counters
 from stretto.lab.models.common import Answer, StepsModel
 from stretto.services.service import ServiceCodec
 
@@ -48,7 +48,7 @@ def _change(state: int, name: str, expected: int, value: int) -> Answer:
 
 
 def _take_ids(state: int, name: str, count: int) -> Answer:
-    return (state + 1, state + count) if 1 <= count <= MOST_AT_ONCE and state + count < 2**63 else (BadCount, state)
+    return (state + 1, state + count) if 1 <= count <= MAX_AT_ONCE and state + count < 2**63 else (BadCount, state)
 
 
 def workload(random: Random, keys: int = KEYS) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, TypeAlias
 
-from stretto.batteries.locks import LONGEST_TTL_MS, LONGEST_VALUE, MOST_PLACES, BadLease, Locks
+from stretto.batteries.locks import LONGEST_TTL_MS, LONGEST_VALUE, MAX_PERMITS, BadLease, Locks
 from stretto.lab.models.common import HOUR_MS, Answer, Items, StepsModel, get, put, without
 from stretto.services.service import ServiceCodec
 
@@ -38,7 +38,7 @@ def model() -> StepsModel:
 
 def _acquire(state: State, name: str, ttl_ms: int, places: int, value: str) -> Answer:
     last, leases = state
-    if ttl_ms > LONGEST_TTL_MS or not 1 <= places <= MOST_PLACES or len(value) > LONGEST_VALUE:
+    if ttl_ms > LONGEST_TTL_MS or not 1 <= places <= MAX_PERMITS or len(value) > LONGEST_VALUE:
         return BadLease, state
     agreed = [others for _, (others, _) in _of(name, leases)]
     if len(agreed) >= min([places, *agreed]):

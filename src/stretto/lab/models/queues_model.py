@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, TypeAlias
 
-from stretto.batteries.queues import DEAD, LONGEST_MS, MOST_ATTEMPTS, MOST_PRIORITY, BadTime, Job, Queues
+from stretto.batteries.queues import DEAD, LONGEST_MS, MAX_ATTEMPTS, MAX_PRIORITY, BadTime, Job, Queues
 from stretto.lab.models.common import HOUR_MS, Answer, Items, StepsModel, get, put, without
 from stretto.services.service import ServiceCodec
 
@@ -42,7 +42,7 @@ def _job(result: Job | int) -> Any:
 
 def _put(state: State, queue: str, value: bytes, priority: int, delay_ms: int) -> Answer:
     last, ready, taken = state
-    if abs(priority) > MOST_PRIORITY:
+    if abs(priority) > MAX_PRIORITY:
         return BadTime, state
     return last + 1, (last + 1, put(ready, (queue, -priority, last + 1), (value, 0)), taken)
 
@@ -69,7 +69,7 @@ def _return(state: State, number: int, attempt: int, delay_ms: int) -> Answer:
     if not finished:
         return False, state
     place, contents = get(state[2], number)
-    if attempt >= MOST_ATTEMPTS and not place[0].endswith(DEAD):
+    if attempt >= MAX_ATTEMPTS and not place[0].endswith(DEAD):
         place = (place[0] + DEAD, *place[1:])
     return True, (last, put(ready, place, contents), taken)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, TypeAlias
 
-from stretto.batteries.records import MOST_LISTED, BadRecord, Record, Records, WrongVersion
+from stretto.batteries.records import MAX_LISTED, BadRecord, Record, Records, WrongVersion
 from stretto.lab.models.common import Answer, Items, StepsModel, get, put, without
 from stretto.services.service import ServiceCodec
 
@@ -62,7 +62,7 @@ def _read(state: State, key: str) -> Answer:
 
 
 def _list(state: State, prefix: str, limit: int) -> Answer:
-    if not 1 <= limit <= MOST_LISTED:
+    if not 1 <= limit <= MAX_LISTED:
         return BadRecord, state
     return tuple(record for record in state[1] if record[0].startswith(prefix))[:limit], state
 

@@ -70,7 +70,7 @@ MUTANTS = (
         "deadlines-held-for-an-hour",
         "A deadline that is too far ahead is not waited for",
         _DEADLINES,
-        " and deadline_ns - time_ns <= _MOST_HELD_NS and ",
+        " and deadline_ns - time_ns <= _MAX_HELD_NS and ",
         " and ",
         _shown_by("test_a_deadline_that_is_too_far_ahead_is_not_waited_for"),
     ),

@@ -42,13 +42,13 @@ _FIRST_ROUND_S = 1.0
 _LONGER_EACH_ROUND = 4
 """For how much processor time a mutant is given tests before all others have their turn."""
 
-_LEAST_S = 0.02
+_MIN_S = 0.02
 """The time that any test is taken to cost besides its own, in seconds."""
 
 _SLOW_S = 5.0
 """A test that takes more processor time with probes is given up: it is none of the fast ones."""
 
-_MOST_BYTES = 2 << 30
+_MAX_BYTES = 2 << 30
 _MORE_CPU_SECONDS = 2
 """The seconds of processor time that a mutant may add to the tests: it may have made one of them endless."""
 _IDLE_SECONDS = 600
@@ -194,7 +194,7 @@ class Sweep:
         worth: defaultdict[tuple[str, str], float] = defaultdict(float)  # by module and test
         for number, able in noticeable.items():
             for noticed in able:
-                worth[self._made[number].module, noticed.test] += 1 / len(able) / (noticed.seconds + _LEAST_S)
+                worth[self._made[number].module, noticed.test] += 1 / len(able) / (noticed.seconds + _MIN_S)
         numbers = {change: number for number, change in enumerate(self._made)}
         for change, survived in self._wanted.items():
             able = noticeable.get(numbers[change], [])
@@ -258,7 +258,7 @@ class Sweep:
             _end_when_idle()
             limit = int(seconds) + _MORE_CPU_SECONDS
             resource.setrlimit(resource.RLIMIT_CPU, (limit, limit + 1))
-            resource.setrlimit(resource.RLIMIT_AS, (_MOST_BYTES, _MOST_BYTES))
+            resource.setrlimit(resource.RLIMIT_AS, (_MAX_BYTES, _MAX_BYTES))
             silence = os.open(os.devnull, os.O_WRONLY)
             os.dup2(silence, 1)
             os.dup2(silence, 2)

@@ -20,8 +20,8 @@ MUTANTS = (
         "time-steered-by-a-tenth-more",
         "The cluster's time gains at most a twentieth",
         _TIMEKEEPING,
-        "most_ns = max(0, self._followed_until_ns",
-        "most_ns = 3 * max(0, self._followed_until_ns",
+        "max_ns = max(0, self._followed_until_ns",
+        "max_ns = 3 * max(0, self._followed_until_ns",
         _seconds_of("clocks_set"),
     ),
     Mutant(

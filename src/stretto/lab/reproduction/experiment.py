@@ -27,7 +27,7 @@ IN_ORDER = Links(transit=Delay("uniform", 20_000, 5_000), skew=Delay("constant")
 QUIET_MACHINE = Costs(1_500, 2_000, 5_000, 300, 1_500, 10_000)
 """Fixed costs, for experiments whose figures should depend on the network alone."""
 
-_MOST_VIRTUAL_NS = 400_000_000
+_MAX_VIRTUAL_NS = 400_000_000
 """The longest a point may take in virtual time. A slow protocol completes fewer operations in it."""
 
 
@@ -54,7 +54,7 @@ class Scope:
 
     def spec(self, protocol: str, replicas: int, sessions: int, operations: int, **more: object) -> SimulationSpec:
         """A simulated cluster on a network that keeps order, with each session on a machine of its own. `more` overrides fields."""
-        settings = {"clients": sessions, "links": IN_ORDER, "fault_ns": _MOST_VIRTUAL_NS, "checks": False} | more
+        settings = {"clients": sessions, "links": IN_ORDER, "fault_ns": _MAX_VIRTUAL_NS, "checks": False} | more
         spec = SimulationSpec(
             protocol,
             replicas=replicas,

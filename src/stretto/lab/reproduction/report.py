@@ -20,7 +20,7 @@ from stretto.lab.reproduction.experiment import Experiment
 from stretto.lab.reproduction.rows import Row, Rows, to_csv
 from stretto.lab.reproduction.styles import label_of, shades
 
-_MOST_COMMANDS = 400
+_MAX_COMMANDS = 400
 
 _LEAD = (
     "State machine replication on networks that deliver messages mostly in one order: every experiment run again with Stretto, and each "
@@ -236,8 +236,8 @@ def _failures(rows: Rows) -> str:
 
 def _commands(experiment: Experiment, rows: Rows) -> str:
     commands = list(dict.fromkeys(row["command"] for row in rows))
-    shown = "\n".join(commands[:_MOST_COMMANDS])
-    rest = f"\n# and {len(commands) - _MOST_COMMANDS} more, in {experiment.name}.csv" if len(commands) > _MOST_COMMANDS else ""
+    shown = "\n".join(commands[:_MAX_COMMANDS])
+    rest = f"\n# and {len(commands) - _MAX_COMMANDS} more, in {experiment.name}.csv" if len(commands) > _MAX_COMMANDS else ""
     summary = f"Commands that repeat single points ({len(commands)})"
     note = "These commands give figures of the whole simulation. The figures in this report leave out the warm-up."
     return f'<details><summary>{summary}</summary><p class="note">{note}</p><pre>{escape(shown + rest)}</pre></details>'

@@ -50,7 +50,7 @@ _QUIET_NS = 200_000_000
 _STEPS_TO_A_LOOK = 7
 """The number of steps between two checks of invariants, which the node makes that has taken the last step. A state that breaks them mostly
 stays so, and the explorer looks at each state."""
-_EVENTS_AT_LEAST = 5_000_000
+_MIN_EVENTS = 5_000_000
 _EVENTS_PER_OPERATION = 2_000
 _CONFIGURATIONS = 100_000
 """The limit of the search for a linearization, in configurations. They take a few seconds."""
@@ -138,7 +138,7 @@ class Simulation:
         self.load = ClosedLoop(self.world, self.clients, spec.sessions, workload, spec.think_ns, spec.queries, random, calls)
         if self._members is not None:
             self.load.on_result = self._members.on_result
-        self._max_events = _EVENTS_AT_LEAST + _EVENTS_PER_OPERATION * spec.operations
+        self._max_events = _MIN_EVENTS + _EVENTS_PER_OPERATION * spec.operations
         self._settled_ms: float | None = None
         self._steps = 0
         self._had_time = False

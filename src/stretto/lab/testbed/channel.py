@@ -25,7 +25,7 @@ _RETRY_S = 0.05
 _ECHO_S = 0.5
 _SILENCE_S = 2.0
 """How long a switch may take to answer. This detects a process that hangs; a process that ends closes its connection."""
-_MOST_ENTRIES = 200_000
+_MAX_ENTRIES = 200_000
 _MISS_SEND_BYTES = 128
 
 
@@ -141,8 +141,8 @@ class Channel:
     def _answer(self, question: _Question, message: Message) -> None:
         if isinstance(message, openflow.MultipartReply):
             question.entries += message.entries
-            if len(question.entries) > _MOST_ENTRIES:
-                raise Lost(f"more than {_MOST_ENTRIES} entries")
+            if len(question.entries) > _MAX_ENTRIES:
+                raise Lost(f"more than {_MAX_ENTRIES} entries")
             if message.more:
                 return
         question.answer.set_result(message)

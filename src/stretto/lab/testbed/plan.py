@@ -20,8 +20,8 @@ BRIDGE = "bridge"
 """The name of the one bridge of each switch."""
 HOST_INTERFACE = "eth0"
 PREFIX_LENGTH = 16
-SWITCHES_AT_MOST = 20
-HOSTS_AT_MOST = 64
+MAX_SWITCHES = 20
+MAX_HOSTS = 64
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,29}")
 """Valid names of namespaces, directories and sockets. A socket's path has at most 107 bytes."""
 
@@ -64,7 +64,7 @@ class Plan:
 
     def validate(self) -> Plan:
         """Return this plan if one machine can hold it. Otherwise raises ConfigurationError with the problem and the limit."""
-        for kind, names, most in (("switches", self.switches, SWITCHES_AT_MOST), ("hosts", self.topology.hosts, HOSTS_AT_MOST)):
+        for kind, names, most in (("switches", self.switches, MAX_SWITCHES), ("hosts", self.topology.hosts, MAX_HOSTS)):
             if len(names) > most:
                 raise ConfigurationError(f"{len(names)} {kind} are too many for a testbed on one machine; {most} at most", key="topology")
         for node in self.nodes:

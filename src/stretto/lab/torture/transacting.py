@@ -24,7 +24,7 @@ CALLERS = 3
 """The number of transactions of one client that are under way at once."""
 _LISTS, _LISTS_LAST_NS = 5, 2_000_000_000
 """How many lists are used at a time, and for how long. So they stay short, and callers contend for them."""
-_MOST_STEPS = 3
+_MAX_STEPS = 3
 _PAUSE_S = 0.01
 
 
@@ -43,11 +43,11 @@ async def _transact(connect: Connect, groups: Mapping[str, ClusterConfig], histo
 
 async def _call(recorder: Recorder, process: int, seed: int) -> None:
     random, parent = Random(f"{seed}/{process}"), os.getppid()
-    for number in count(0, _MOST_STEPS):
+    for number in count(0, _MAX_STEPS):
         if os.getppid() != parent:
             return
         period = monotonic_ns() // _LISTS_LAST_NS
-        keys = random.sample(range(_LISTS), random.randint(1, _MOST_STEPS))
+        keys = random.sample(range(_LISTS), random.randint(1, _MAX_STEPS))
         names = [f"{period}/{key}" for key in keys]
         first = process * 1_000_000 + number
         steps = [Append(name, first + place) if random.random() < 0.5 else Read(name, None) for place, name in enumerate(names)]

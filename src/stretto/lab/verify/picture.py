@@ -13,7 +13,7 @@ from typing import Any
 from stretto.core.model import Model
 from stretto.lab.verify.linearizability import Failure
 
-MOST_BARS = 24
+MAX_BARS = 24
 
 _ROW, _BAR, _LEFT, _TOP = 44, 26, 110, 14
 _LETTER, _GAP = 7.2, 16
@@ -79,7 +79,7 @@ class _Drawing:
     def __init__(self, failure: Failure, model: Model) -> None:
         self._failure = failure
         self._model = model
-        self.shown = failure.near(MOST_BARS)
+        self.shown = failure.near(MAX_BARS)
         shown = set(self.shown)
         self._effects = [(number, index) for number, (index, _) in enumerate(failure.order, 1) if index in shown]
         self._states = {number: states for number, (_, states) in enumerate(failure.order, 1)}

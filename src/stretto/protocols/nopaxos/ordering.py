@@ -28,10 +28,10 @@ from stretto.replication.part import Part, Shared
 from stretto.replication.rto import Backoff
 from stretto.replication.views.view_change import ViewChange
 
-_MOST_AT_ONCE = 1_000
+_MAX_AT_ONCE = 1_000
 """The number of positions that one GapRequest may name."""
 
-_MOST_DOUBLINGS = 6
+_MAX_DOUBLINGS = 6
 """The number of times that the pause doubles before a follower asks the leader again for the same entries."""
 
 _REORDERINGS = 20
@@ -80,7 +80,7 @@ class Ordering(Part):
         self._max_bytes = config.limits.max_transfer_bytes
         self._loss_ns = config.timeouts.ns("sync_patience")
         self._reordering_ns = self._loss_ns // _REORDERINGS
-        self._backoff = Backoff(self._reordering_ns, _MOST_DOUBLINGS)
+        self._backoff = Backoff(self._reordering_ns, _MAX_DOUBLINGS)
         self.handlers = {
             Stamped: self.on_stamped,
             SequencerAlive: self.on_sequencer_alive,
@@ -227,7 +227,7 @@ class Ordering(Part):
         """The first and the last position of the first gap."""
         first = self.state.log.last + 1
         last = min(self.out_of_order) - 1 if self.out_of_order else self.known
-        return first, min(last, first + _MOST_AT_ONCE - 1)
+        return first, min(last, first + _MAX_AT_ONCE - 1)
 
     def ask_leader(self, first: int, last: int) -> None:
         """Ask the leader for the entries at these positions."""
@@ -251,7 +251,7 @@ class Ordering(Part):
         if not self.session.is_open:
             return self.group.ignore("before the leader has announced a session")
         log = self.state.log
-        for position in range(max(message.first, self.origin + 1, log.start + 1), min(message.last, message.first + _MOST_AT_ONCE) + 1):
+        for position in range(max(message.first, self.origin + 1, log.start + 1), min(message.last, message.first + _MAX_AT_ONCE) + 1):
             request = log.entry_at(position) if position <= log.last else self.out_of_order.get(position)
             if request is not None:
                 stamped = Stamped(self.group.view, self.session.incarnation, position - self.origin, request)

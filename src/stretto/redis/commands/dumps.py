@@ -15,7 +15,7 @@ def dump(database: Database, key: bytes) -> Reply:
     value = database.find(key)
     if value is None:
         return None
-    return rdb_values.dump(value) or fail(f"ERR only values of up to {rdb_values.MOST_BYTES >> 20} MB can be dumped, and no streams")
+    return rdb_values.dump(value) or fail(f"ERR only values of up to {rdb_values.MAX_BYTES >> 20} MB can be dumped, and no streams")
 
 
 @command("RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]", "generic", "write", "denyoom", since=2)

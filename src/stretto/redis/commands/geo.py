@@ -20,7 +20,7 @@ _UNITS: Final = {b"M": 1.0, b"KM": 1_000.0, b"FT": 0.3048, b"MI": 1_609.34}
 """In metres."""
 _ADDITIONS: Final = (b"WITHDIST", b"WITHHASH", b"WITHCOORD")
 """What a search may tell of a member, in the order of the answer."""
-_MOST_IN_SQUARE: Final = 32
+_MAX_IN_SQUARE: Final = 32
 """The most members of a square that a search for the nearest ones reads. A square with more is divided."""
 
 
@@ -235,7 +235,7 @@ class _Search:
         while squares and (len(best) < count or squares[0][0] <= -best[0] + 3 * ESTIMATE_M):
             _, number, first, behind = heappop(squares)
             quarter = (behind - first) // 4
-            if quarter and len(order.first(_MOST_IN_SQUARE + 1, (first, b""), (behind, b""))) > _MOST_IN_SQUARE:
+            if quarter and len(order.first(_MAX_IN_SQUARE + 1, (first, b""), (behind, b""))) > _MAX_IN_SQUARE:
                 for start in range(first, behind, quarter):
                     heappush(squares, queued(number, start, start + quarter))
                 continue

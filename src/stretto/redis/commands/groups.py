@@ -17,7 +17,7 @@ from stretto.redis.resp.replies import NO_LIST, OK, Reply, Status, Streams, show
 _GROUP = "stream"
 _TRIED = 10
 """At how many entries XAUTOCLAIM looks for each that it may claim."""
-_MOST_CLAIMED = MOST // 16
+_MAX_CLAIMED = MOST // 16
 
 
 def _group(database: Database, key: bytes, name: bytes, where: str = "") -> tuple[Stream, Group]:
@@ -331,7 +331,7 @@ def xautoclaim(database: Database, key: bytes, name: bytes, consumer: bytes, lea
         option = remaining.pop().upper()
         if option == b"COUNT" and remaining:
             count = integer(remaining.pop(), "ERR COUNT must be > 0")
-            if not 0 < count <= _MOST_CLAIMED:
+            if not 0 < count <= _MAX_CLAIMED:
                 fail("ERR COUNT must be > 0")
         elif option == b"JUSTID":
             only_ids = True

@@ -22,7 +22,7 @@ _DENSE, _SPARSE = 0, 1
 _BITS = 14
 _REGISTERS = 1 << _BITS
 _DENSE_BYTES = _REGISTERS * 6 // 8
-_MOST_ZEROS = 64 - _BITS
+_MAX_ZEROS = 64 - _BITS
 _STALE = 0x80
 """Set in the last byte of the count that the header keeps if it is no longer right."""
 
@@ -109,7 +109,7 @@ def _hash(data: bytes) -> int:
 def _place(element: bytes) -> tuple[int, int]:
     """The register of an element, and the value that it should have at least: how many zeros end the rest of the hash, plus one."""
     value = _hash(element)
-    rest = value >> _BITS | 1 << _MOST_ZEROS
+    rest = value >> _BITS | 1 << _MAX_ZEROS
     return value & (_REGISTERS - 1), (rest & -rest).bit_length()
 
 
@@ -177,9 +177,9 @@ def _from_sparse(body: bytes) -> bytes:
 
 def _estimate(registers: bytes) -> int:
     """About how many different elements have led to these registers."""
-    counts = [registers.count(value) for value in range(_MOST_ZEROS + 2)]
-    total = _REGISTERS * _tau(1 - counts[_MOST_ZEROS + 1] / _REGISTERS)
-    for value in range(_MOST_ZEROS, 0, -1):
+    counts = [registers.count(value) for value in range(_MAX_ZEROS + 2)]
+    total = _REGISTERS * _tau(1 - counts[_MAX_ZEROS + 1] / _REGISTERS)
+    for value in range(_MAX_ZEROS, 0, -1):
         total = (total + counts[value]) / 2
     total += _REGISTERS * _sigma(counts[0] / _REGISTERS)
     return round(_REGISTERS * _REGISTERS / (2 * log(2)) / total)

@@ -13,7 +13,7 @@ _GROUP = "generic"
 _TYPES = {bytes: b"string", bytearray: b"string", Hash: b"hash", List: b"list", Set: b"set", SortedSet: b"zset", Stream: b"stream"}
 _WHOLE = 128
 """Hashes and sets with no more members than this are scanned at once, unless the members are long and COUNT asks for fewer."""
-_MOST_DRAWN = 1_000_000
+_MAX_DRAWN = 1_000_000
 _TRIES = 8
 """The number of keys that RANDOMKEY draws, in case that some have expired, before it looks at all."""
 
@@ -131,7 +131,7 @@ def random_names(database: Database, table: Table[Value], count: int) -> list[by
     """`count` different names of a table at random. With a negative count, names may repeat."""
     if not table or not count:
         return []
-    if count < -_MOST_DRAWN:
+    if count < -_MAX_DRAWN:
         fail("ERR value is out of range")
     random = database.space.draw()
     return table.sample(random, count) if count > 0 else table.draw(random, -count)

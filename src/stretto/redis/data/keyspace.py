@@ -28,12 +28,12 @@ keep_whole(__name__)
 T = TypeVar("T", Hash, List, Set, SortedSet, Stream)
 
 DATABASES: Final = 16
-MOST_EXPIRED = 200
+MAX_EXPIRED = 200
 """The most expired keys that one operation removes, besides those that it comes across."""
 LONGEST_STRING = 16 << 20
 """The longest string, in bytes. A replica sends a value as a whole, which takes its time."""
 
-_MOST_QUERIED = 1_000
+_MAX_QUERIED = 1_000
 """The most elements that a command goes through in a query."""
 
 _NEVER = 1 << 63
@@ -387,7 +387,7 @@ class Keyspace(Container):
 
         Its answer would be too large or too late for a query, so the replicas would do the work twice.
         """
-        if elements > _MOST_QUERIED:
+        if elements > _MAX_QUERIED:
             self.clock()
 
     def attach(self, where: str, journal: Journal) -> None:
@@ -432,12 +432,12 @@ class Keyspace(Container):
         self.next_due_ms = _NEVER
 
     def remove_expired(self) -> int:
-        """Remove keys whose time has come, MOST_EXPIRED at most. Returns how many."""
+        """Remove keys whose time has come, MAX_EXPIRED at most. Returns how many."""
         if self.next_due_ms > self.now_ms:
             return 0
         removed = 0
         for database in self.databases:
-            removed += database.remove_expired(MOST_EXPIRED - removed)
+            removed += database.remove_expired(MAX_EXPIRED - removed)
         self.next_due_ms = min(database.next_due_ms for database in self.databases)
         return removed
 

@@ -18,7 +18,7 @@ from stretto.services.interruption import keep_whole
 
 keep_whole(__name__)
 
-_MOST_BYTES = 384
+_MAX_BYTES = 384
 """The size of a piece that has more than one name, in bytes."""
 _PLACE_BYTES = 100
 """The memory that a piece takes besides its contents, with its bound, in bytes."""
@@ -120,11 +120,11 @@ class PackedDict(MutableMapping[bytes, bytes]):
 def _divided(texts: list[bytes]) -> tuple[list[bytes], list[bytes]]:
     """Pieces with these names and values, and the shortest bounds between them."""
     whole, names = _pack(texts), len(texts) // 2
-    if len(whole) <= _MOST_BYTES or names == 1:
+    if len(whole) <= _MAX_BYTES or names == 1:
         return [whole], []
     pieces: list[bytes] = []
     bounds: list[bytes] = []
-    count = min(len(whole) // _MOST_BYTES + 1, names)
+    count = min(len(whole) // _MAX_BYTES + 1, names)
     for start, stop in pairwise(2 * (names * part // count) for part in range(count + 1)):
         if start:
             shared = commonprefix((texts[start - 2], texts[start]))  # noqa: RUF071 - they are no paths

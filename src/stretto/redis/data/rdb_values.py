@@ -15,7 +15,7 @@ from stretto.redis.data.rdb_functions import Reader, checksum
 from stretto.redis.data.values import Hash, List, Record, Set, SortedSet, Value
 from stretto.redis.versions import Rules
 
-MOST_BYTES: Final = 4 << 20
+MAX_BYTES: Final = 4 << 20
 """The longest text that is dumped or restored, in bytes: its checksum takes a replica 0.1 s a megabyte."""
 
 _VERSION: Final = 9
@@ -58,7 +58,7 @@ def dump(value: Value) -> bytes | None:
 
 
 def _finished(data: bytes) -> bytes | None:
-    if len(data) > MOST_BYTES:
+    if len(data) > MAX_BYTES:
         return None
     data += _VERSION.to_bytes(2, "little")
     return data + checksum(data)
@@ -67,7 +67,7 @@ def _finished(data: bytes) -> bytes | None:
 def is_whole(data: bytes) -> bool:
     """Whether this was dumped by a version of Redis that we know, and is not damaged."""
     version = int.from_bytes(data[-_FOOTER_BYTES:-8], "little")
-    return _FOOTER_BYTES < len(data) <= MOST_BYTES + _FOOTER_BYTES and version <= _NEWEST and checksum(data[:-8]) == data[-8:]
+    return _FOOTER_BYTES < len(data) <= MAX_BYTES + _FOOTER_BYTES and version <= _NEWEST and checksum(data[:-8]) == data[-8:]
 
 
 def restore(data: bytes, record: Record, rules: Rules) -> Value:

@@ -40,7 +40,7 @@ Record: TypeAlias = Callable[[Step], None]
 _name: Final = itemgetter(0)
 _pack: Final = msgspec.msgpack.Encoder().encode
 _NO_ITEMS, _NO_VALUES = _pack({}), _pack([])
-_MOST_PACKED_BYTES = 512
+_MAX_PACKED_BYTES = 512
 """What is larger is not packed: a change would cost too much."""
 _LAST_CURSOR = (1 << 32) - 1
 _PLACE_BYTES = 100
@@ -189,7 +189,7 @@ class PackedTable(Table[V]):
     __slots__ = ("_kept",)
 
     _unpack: Callable[[bytes], dict[bytes, V]]
-    _most_packed_bytes = _MOST_PACKED_BYTES
+    _most_packed_bytes = _MAX_PACKED_BYTES
 
     def __init__(self, record: Record) -> None:
         self._kept: MutableMapping[bytes, V] | bytes = _NO_ITEMS
@@ -524,7 +524,7 @@ class List:
     def load(self, values: Iterable[bytes]) -> None:
         """Begin with these values, without undo."""
         items = list(values)
-        is_small = len(items) <= _MOST_PACKED_BYTES and len(packed := _pack(items)) <= _MOST_PACKED_BYTES
+        is_small = len(items) <= _MAX_PACKED_BYTES and len(packed := _pack(items)) <= _MAX_PACKED_BYTES
         self._kept = packed if is_small else PackedList(items)
 
     def packed(self) -> bytes:

@@ -15,7 +15,7 @@ from stretto.client.subscription import Event, Feed
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterReset, StrettoError
 from stretto.core.protocol import ProtocolDefinition
-from stretto.redis.data.keyspace import MOST_EXPIRED
+from stretto.redis.data.keyspace import MAX_EXPIRED
 from stretto.redis.gateway.backlog import Backlog
 from stretto.redis.gateway.coalescer import Done, Together
 from stretto.redis.gateway.event_feed import Events
@@ -152,5 +152,5 @@ class Backend:
 
     def _on_ticked(self, result: bytes | StrettoError) -> None:
         self._unanswered_ticks -= 1
-        if isinstance(result, bytes) and msgspec.msgpack.decode(result) == MOST_EXPIRED:
+        if isinstance(result, bytes) and msgspec.msgpack.decode(result) == MAX_EXPIRED:
             self._send_tick()

@@ -6,7 +6,7 @@ waited longest is tried first. What it takes is a change of the key, so another 
 taken from another key, the next one is tried. Streams keep what was read: all clients of XREAD are tried, and of the consumers of a group
 one after the other, as long as they find something.
 
-Replicas tell only of the keys that they keep marked, which are at most MOST_MARKED. So the gateway also looks at all keys at each tick, and
+Replicas tell only of the keys that they keep marked, which are at most MAX_MARKED. So the gateway also looks at all keys at each tick, and
 tries a client once more when its time is up.
 
 A client that has gone is not tried. What an attempt has taken stays taken, as with Redis: others may have seen that it is missing.

@@ -25,14 +25,14 @@ _decode: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 class Together:
     """The turns of clients that come in one turn of the event loop.
 
-    `method`: the method of the store that takes them; `submit`: calls the store with a method and its arguments; `most_bytes`: how many a
+    `method`: the method of the store that takes them; `submit`: calls the store with a method and its arguments; `max_bytes`: how many a
     call may have.
     """
 
-    def __init__(self, method: str, submit: Submit, most_bytes: int) -> None:
+    def __init__(self, method: str, submit: Submit, max_bytes: int) -> None:
         self._method = method
         self._submit = submit
-        self._most_bytes = most_bytes
+        self._max_bytes = max_bytes
         self._bytes = 0
         self._turns: list[tuple[msgspec.Raw, Done]] = []
 
@@ -44,7 +44,7 @@ class Together:
     def add(self, turn: Sequence[Any], done: Done) -> None:
         """Let the store take this turn. `done` is called with its answer."""
         encoded = _encode(turn)
-        if self._turns and self._bytes + len(encoded) > self._most_bytes:
+        if self._turns and self._bytes + len(encoded) > self._max_bytes:
             self.send()
         if not self._turns:
             asyncio.get_running_loop().call_soon(self.send)

@@ -14,11 +14,11 @@ from collections.abc import Callable
 
 
 class Liveness:
-    """The calls that wait for an answer to an operation. `probe(size)` sends one of that size, which is at most `most_bytes`."""
+    """The calls that wait for an answer to an operation. `probe(size)` sends one of that size, which is at most `max_bytes`."""
 
-    def __init__(self, probe: Callable[[int], None], most_bytes: int, sessions: int) -> None:
+    def __init__(self, probe: Callable[[int], None], max_bytes: int, sessions: int) -> None:
         self._probe = probe
-        self._most_bytes = most_bytes
+        self._max_bytes = max_bytes
         self._sessions = sessions
         self._unanswered: list[int] = []  # their sizes, in ascending order
         self._waiting: list[Callable[[], None]] = []
@@ -27,7 +27,7 @@ class Liveness:
     def when_alive(self, size: int, send: Callable[[], None]) -> None:
         """Call `send`, which sends `size` bytes, at the next answer that shows that there is room for them."""
         self._waiting.append(send)
-        self._bytes = min(self._bytes + size, self._most_bytes)
+        self._bytes = min(self._bytes + size, self._max_bytes)
         if len(self._waiting) == 1:
             self._ask(self._bytes)
 
@@ -46,7 +46,7 @@ class Liveness:
             for send in waiting:
                 send()
         elif size >= self._probed_bytes:  # more calls have come since, and still more may come
-            self._ask(min(2 * self._bytes, self._most_bytes))
+            self._ask(min(2 * self._bytes, self._max_bytes))
 
     def _ask(self, size: int) -> None:
         self._probed_bytes = size

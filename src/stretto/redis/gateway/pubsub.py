@@ -10,7 +10,7 @@ from stretto.redis.commands.arguments import matcher
 from stretto.redis.resp.replies import SHARD, Reply
 from stretto.redis.store import News
 
-_MOST_COUNTS = 10_000
+_MAX_COUNTS = 10_000
 """The number of delivered messages whose receivers stay counted, for a PUBLISH whose answer they have overtaken."""
 
 
@@ -124,5 +124,5 @@ class Subscriptions:
                 if number > event:
                     client.push([*beginning, message])
                     self._counts[number] = self._counts.get(number, 0) + 1
-        while len(self._counts) > _MOST_COUNTS:
+        while len(self._counts) > _MAX_COUNTS:
             self._counts.popitem(last=False)

@@ -11,7 +11,7 @@ from stretto.redis.resp.parser import Command
 from stretto.redis.resp.replies import Status, quoted
 from stretto.runtime.net.listener import allow_connections, allowed_connections
 
-MOST_CLIENTS = 10_000
+MAX_CLIENTS = 10_000
 _SECRET = (b"AUTH", b"HELLO", b"MONITOR")
 """Commands that MONITOR does not show."""
 
@@ -24,7 +24,7 @@ class Registry(Generic[C]):
     def __init__(self, warn: Callable[[str], None]) -> None:
         self.clients: dict[int, C] = {}
         self.monitors: set[C] = set()
-        self.most_clients = allow_connections(MOST_CLIENTS)
+        self.max_clients = allow_connections(MAX_CLIENTS)
         self.commands = self.connections = self.rejected = 0  # totals since CONFIG RESETSTAT
         self._numbers = 0
         self._warn = warn
@@ -37,10 +37,10 @@ class Registry(Generic[C]):
     def admit(self, number: int, client: C) -> bool:
         """Take a new client, unless there are too many."""
         self.connections += 1
-        self.most_clients = allowed_connections(MOST_CLIENTS)  # an operator may have changed the limit of files
-        if len(self.clients) >= self.most_clients:
+        self.max_clients = allowed_connections(MAX_CLIENTS)  # an operator may have changed the limit of files
+        if len(self.clients) >= self.max_clients:
             self.rejected += 1
-            advice = "" if self.most_clients == MOST_CLIENTS else "; raise its limit of open files (ulimit -n)"
+            advice = "" if self.max_clients == MAX_CLIENTS else "; raise its limit of open files (ulimit -n)"
             self._warn(f"refuses new clients, since it has {len(self.clients)}{advice}")
             return False
         self.clients[number] = client

@@ -13,7 +13,7 @@ from stretto.core.config import ClusterConfig
 from stretto.runtime.admin.metrics import status_or_silent
 
 _SLOW_MICROSECONDS = 10_000
-_MOST_SLOW = 128
+_MAX_SLOW = 128
 _SHOWN_WORDS, _SHOWN_BYTES = 32, 128
 
 
@@ -32,7 +32,7 @@ class SlowLog:
     def __init__(self) -> None:
         self.entries: deque[tuple[int, int, int, list[bytes], bytes, bytes]] = deque()
         """Newest first, as SLOWLOG GET shows them."""
-        self.settings = {b"slowlog-log-slower-than": _SLOW_MICROSECONDS, b"slowlog-max-len": _MOST_SLOW}
+        self.settings = {b"slowlog-log-slower-than": _SLOW_MICROSECONDS, b"slowlog-max-len": _MAX_SLOW}
         """CONFIG SET may change these."""
 
     def note(self, call: Sequence[Any], seconds: float, command_name: bytes, address: str, client_name: bytes) -> None:

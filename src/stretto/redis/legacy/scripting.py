@@ -19,11 +19,11 @@ from lupa import lua51
 from stretto.redis.legacy.numbers import number_text
 from stretto.redis.resp.replies import NO_LIST, CommandError, Failure, Reply, Scored, Status
 
-MOST_INSTRUCTIONS: Final = 100_000_000
+MAX_INSTRUCTIONS: Final = 100_000_000
 """The most instructions of a script."""
 INSTRUCTIONS_OF_CALL: Final = 1_000
 """The instructions that a command counts as."""
-MOST_BYTES: Final = 256 << 20
+MAX_BYTES: Final = 256 << 20
 """The memory of a script."""
 _RETURN_BYTES = 256
 """The memory that Lua needs to take over a result of the host, besides its text, in bytes."""
@@ -67,7 +67,7 @@ def _run(host: Host, kind: int, about_syntax: str, code: bytes, *arguments: Any,
         register_eval=False,
         register_builtins=False,
         attribute_handlers=(_hide, _hide),
-        max_memory=MOST_BYTES,
+        max_memory=MAX_BYTES,
     )
     randoms: list[Random] = []
     memory = _Memory(lua)
@@ -91,7 +91,7 @@ def _run(host: Host, kind: int, about_syntax: str, code: bytes, *arguments: Any,
 
     try:
         functions = [memory.unlimited(run_command), memory.unlimited(random), memory.unlimited(seed), memory.unlimited(library)]
-        begin = lua.execute(_sandbox(), *functions, MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL)[kind]
+        begin = lua.execute(_sandbox(), *functions, MAX_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL)[kind]
         status, result = begin(code, *(lua.table_from(each) if isinstance(each, list | tuple) else each for each in arguments))
         lua.set_max_memory(0)
         if status == b"ok":
@@ -126,10 +126,10 @@ class _Memory:
                 result = function(*arguments)
             finally:
                 text = result[-1] if isinstance(result, tuple) else result
-                if lua.get_memory_used() + (len(text) if isinstance(text, bytes) else 0) + _RETURN_BYTES > MOST_BYTES:
+                if lua.get_memory_used() + (len(text) if isinstance(text, bytes) else 0) + _RETURN_BYTES > MAX_BYTES:
                     self.is_used_up = True
                     lua.execute(_STOP)
-                lua.set_max_memory(MOST_BYTES)
+                lua.set_max_memory(MAX_BYTES)
             return result
 
         return run

@@ -10,7 +10,7 @@ import ctypes
 import threading
 from typing import Final
 
-LEAST_BYTES: Final = 4 << 20
+MIN_BYTES: Final = 4 << 20
 """The size of a stack that has room for these, in bytes."""
 
 _library = ctypes.PyDLL(None)
@@ -22,7 +22,7 @@ def require_room() -> None:
     """Raises RecursionError if this thread's stack is too small. The operation is then undone, and runs again on a large one."""
     if not hasattr(_thread, "stack_bytes"):
         _thread.stack_bytes = _stack_bytes()
-    if _thread.stack_bytes < LEAST_BYTES:
+    if _thread.stack_bytes < MIN_BYTES:
         raise RecursionError("the stack of this thread is too small for a script")
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from stretto.redis.versions import Rules
 
-MOST_BYTES: Final = 256 << 20
+MAX_BYTES: Final = 256 << 20
 """The memory of a script, in bytes."""
 KEPT_BYTES: Final = 3 << 20
 """The memory of the state that is kept, in bytes. Another number needs another version, since it decides when garbage is first collected.
@@ -31,12 +31,12 @@ _LEVELS, _LEVELS_AFTER_OVERFLOW = 16_384, 20_000
 
 
 class Memory:
-    """The memory of a state before version 5, whose garbage Lua collects when it likes. `most_bytes`: its limit."""
+    """The memory of a state before version 5, whose garbage Lua collects when it likes. `max_bytes`: its limit."""
 
     def __init__(self, lua: Any, is_kept: bool) -> None:
         self._lua = lua
         self._is_kept = is_kept
-        self.most_bytes = self._kept_bytes() if is_kept else MOST_BYTES
+        self.max_bytes = self._kept_bytes() if is_kept else MAX_BYTES
 
     def _kept_bytes(self) -> int:
         return _FORMER_KEPT_BYTES
@@ -47,7 +47,7 @@ class Memory:
 
     def tidy(self) -> bool:
         """Collect garbage if that is due after a run. Returns whether the state is fit for another."""
-        return bool(self._lua.get_memory_used() < self.most_bytes)  # compiling has no limit
+        return bool(self._lua.get_memory_used() < self.max_bytes)  # compiling has no limit
 
 
 class SteadyMemory(Memory):
@@ -73,7 +73,7 @@ class SteadyMemory(Memory):
         if self._may_have_overflowed():
             return False
         has_room = super().tidy()
-        if self._lua.get_memory_used() > min(2 * self._live_bytes, (self._live_bytes + self.most_bytes) // 2):
+        if self._lua.get_memory_used() > min(2 * self._live_bytes, (self._live_bytes + self.max_bytes) // 2):
             self._collect()
         self._before_bytes = self._lua.get_memory_used()
         return has_room

@@ -27,11 +27,11 @@ from stretto.redis.lua.values import error_of, from_lua, reply_to, shown, to_lua
 from stretto.redis.resp.replies import CommandError, Reply
 from stretto.redis.versions import Rules
 
-MOST_INSTRUCTIONS: Final = 100_000_000
+MAX_INSTRUCTIONS: Final = 100_000_000
 """The most instructions of a script."""
 INSTRUCTIONS_OF_CALL: Final = 1_000
 """The instructions that a command counts as."""
-_MOST_COMPILED = 1_000
+_MAX_COMPILED = 1_000
 """The most scripts that stay compiled."""
 _STEP = 10_000
 _SCRIPT, _LIBRARY_OF_FUNCTIONS = 0, 1
@@ -84,7 +84,7 @@ class _State:
             max_memory=0,  # it is counted, and `sandbox.lua` says when the limit holds
         )
         self.memory = memory_of(rules, lua, is_kept)
-        most_bytes = self.memory.most_bytes
+        max_bytes = self.memory.max_bytes
         self._functions = library_of(rules) | STRUCT
         self._random: Random | None = None
         self._codes: dict[tuple[int, bytes], Any] = {}  # by kind too: compiled code keeps the name that its errors show
@@ -95,11 +95,11 @@ class _State:
             b"seed": self._seed,
             b"library": self._library,
             b"math": partial(compute, rules=rules),
-            b"limit": partial(lua.set_max_memory, most_bytes),
+            b"limit": partial(lua.set_max_memory, max_bytes),
             b"unlimit": partial(lua.set_max_memory, 0),
         }
         self.begin = lua.execute(
-            _sandbox(rules), lua.table_from(functions), MOST_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, most_bytes, rules.version, is_kept
+            _sandbox(rules), lua.table_from(functions), MAX_INSTRUCTIONS, _STEP, INSTRUCTIONS_OF_CALL, max_bytes, rules.version, is_kept
         )
         self.memory.begin()
 
@@ -135,7 +135,7 @@ class _State:
         """A table of Lua that holds this code and, later, what it is compiled to. Passing the code itself would copy it each time."""
         box = self._codes.get((kind, code))
         if box is None:
-            if len(self._codes) == _MOST_COMPILED:
+            if len(self._codes) == _MAX_COMPILED:
                 self._codes.clear()
             box = self._codes[kind, code] = self.lua.table_from((code,))
         return box
@@ -185,7 +185,7 @@ def _run(rules: Rules, host: Host, kind: int, code: bytes, *arguments: Any, name
             state = _State(rules, is_kept=False)
             status, result = state.run(host, kind, code, *arguments)
             if status == b"memory":
-                bytes(state.memory.most_bytes)  # raises MemoryError if the system, and not the limit, may have refused the memory
+                bytes(state.memory.max_bytes)  # raises MemoryError if the system, and not the limit, may have refused the memory
         elif state.memory.tidy():
             _kept.append(state)
     except MemoryError:

@@ -14,7 +14,7 @@ _OPTION: Final = re.compile(rb"([iIc!])(\d{1,9})|(.)", re.DOTALL).finditer
 _SIZES: Final = dict(zip("bBhHiIlLTfdxcs", (1, 1, 2, 2, 4, 4, 8, 8, 8, 4, 8, 1, 1, 0), strict=True))
 _WIDEST = 32
 """The most bytes of an integer."""
-_MOST_ALIGNED = 8
+_MAX_ALIGNED = 8
 """The alignment that `!` sets without a number, in bytes."""
 _BITS: Final = (1 << 64) - 1
 
@@ -62,7 +62,7 @@ def _fields(function: str, arguments: Sequence[Any]) -> Iterator[_Field]:
         if letter in "<>":
             order = "little" if letter == "<" else "big"
         elif letter == "!":
-            alignment = int(number or _MOST_ALIGNED)
+            alignment = int(number or _MAX_ALIGNED)
             if alignment.bit_count() != 1:
                 raise LibraryError(f"alignment {alignment} is not a power of 2")
         elif letter in _SIZES:

@@ -24,7 +24,7 @@ from stretto.redis.resp.replies import (
 )
 from stretto.redis.versions import Rules
 
-MOST_PARTS: Final = 4 << 20
+MAX_PARTS: Final = 4 << 20
 """The most parts that the answer of a script has."""
 _LEAST, _MOST = -(1 << 63), (1 << 63) - 1
 _DEEPEST = 100
@@ -94,7 +94,7 @@ def from_lua(rules: Rules, value: Any, count: list[int], depth: int = 0) -> Repl
     if not _is_table(value):
         return None
     count[0] += 1
-    if depth > _DEEPEST or count[0] > MOST_PARTS:
+    if depth > _DEEPEST or count[0] > MAX_PARTS:
         raise CommandError("ERR reached lua stack limit")
     for name, kind in ((b"err", Failure), (b"ok", Status)):
         if isinstance(text := value[name], bytes):

@@ -24,7 +24,7 @@ Command: TypeAlias = Sequence[bytes]
 
 LONGEST_LINE = 65_536
 """An inline command, or the line before a bulk string, is not longer."""
-MOST_ARGUMENTS = 16 << 20
+MAX_ARGUMENTS = 16 << 20
 """More than a request has room for."""
 LARGEST_BULK = 512 << 20
 
@@ -130,7 +130,7 @@ class Parser:
             if line is None:
                 return None
             count = _integer(line[1:])
-            if count is None or count > MOST_ARGUMENTS:
+            if count is None or count > MAX_ARGUMENTS:
                 raise ProtocolError("Protocol error: invalid multibulk length")
             if count <= 0:
                 return []

@@ -25,9 +25,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 _MANY: Final = 16
 """The least number of texts that are written together."""
-_MOST_TOGETHER: Final = 1_024
+_MAX_TOGETHER: Final = 1_024
 """The most texts that are written together: they stay in the processor's cache."""
-_MOST_WHOLE: Final = (1 << 63) // 2
+_MAX_WHOLE: Final = (1 << 63) // 2
 """The greatest number that is written as an integer."""
 
 Reply: TypeAlias = Any
@@ -121,7 +121,7 @@ def number_text(value: float) -> bytes:
 
     Whether these have an exponent is for its `fpconv` to say, which counts digits and places.
     """
-    if -_MOST_WHOLE <= value <= _MOST_WHOLE and value == int(value):
+    if -_MAX_WHOLE <= value <= _MAX_WHOLE and value == int(value):
         return b"%d" % value
     text = repr(value)
     if 0.001 <= abs(value) < 10_000 or not isfinite(value):
@@ -189,7 +189,7 @@ def _write_all(replies: Sequence[Reply], protocol: int, out: Out) -> None:
 
 def _write_texts(texts: Iterator[bytes], out: Out) -> None:
     """One format for many texts takes half the time of one for each."""
-    while some := list(islice(texts, _MOST_TOGETHER)):
+    while some := list(islice(texts, _MAX_TOGETHER)):
         parts: list[int | bytes] = [0] * (2 * len(some))
         parts[::2], parts[1::2] = map(len, some), some
         out(b"$%d\r\n%b\r\n" * len(some) % tuple(parts))

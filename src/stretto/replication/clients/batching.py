@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 from stretto.core.config import ClusterConfig
 from stretto.core.framing import HEADER_BYTES
-from stretto.core.results import LARGE, MOST_TOGETHER
+from stretto.core.results import LARGE, MAX_TOGETHER
 from stretto.replication.clients.inflight import OPERATION_BYTES, Call, SentRequest, size_of_calls
 from stretto.replication.messages import Results
 
@@ -60,7 +60,7 @@ class Batching:
         self._calls_in_time = INITIAL_CALLS
         self._max_operations = limits.operations_per_request
         self._datagram_room = limits.max_datagram_bytes - _REQUEST_BYTES
-        self._result_room = min(self._datagram_room, MOST_TOGETHER)
+        self._result_room = min(self._datagram_room, MAX_TOGETHER)
         self._result_bytes = 0  # the mean size of a result in the last answer; this estimate falls only slowly
 
     def _max_calls(self) -> int:

@@ -166,12 +166,12 @@ class ClientClock:
             self._lives.add(short_life(message.life))
         reading = self._readings.setdefault(source, Reading())
         if reading.take(message, now_ns):
-            reading.most_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
-            reading.most_ns += min(message.slack_ns, FRESH_NS)
+            reading.max_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
+            reading.max_ns += min(message.slack_ns, FRESH_NS)
             self._wall_only = self._wall_only & ~bit if message.cluster_ns else self._wall_only | bit
             usable = self._usable(now_ns)
             if len(usable) <= self.n // 2 and self._vain_questions == _VAIN_QUESTIONS:  # the others may have another leader
-                reading.most_ns += _CUT_OFF_NS if message.quality is TimeQuality.FRESH else min(message.age_ns, FRESH_NS) // STEERING
+                reading.max_ns += _CUT_OFF_NS if message.quality is TimeQuality.FRESH else min(message.age_ns, FRESH_NS) // STEERING
             self._choose(usable)
 
     def _usable(self, now_ns: int) -> dict[Address, Reading]:
@@ -189,8 +189,8 @@ class ClientClock:
             origin = origin_of(max((reading.era for reading in readings), default=()))
             told = [reading for reading in readings if origin_of(reading.era) == origin]
             self.offset_ns = max((reading.offset_ns for reading in told), default=self.samples.offset_ns)
-            most_ns = max(sorted(reading.most_ns for reading in told)[:needed], default=self.offset_ns)
-            self.wait_ns = max(0, most_ns - self.offset_ns - _BEHIND_NS)
+            max_ns = max(sorted(reading.max_ns for reading in told)[:needed], default=self.offset_ns)
+            self.wait_ns = max(0, max_ns - self.offset_ns - _BEHIND_NS)
             self.until_ns = sorted(reading.asked_ns for reading in usable.values())[-needed] + _USABLE_NS
 
     def follow(self, n: int, life: bytes) -> None:

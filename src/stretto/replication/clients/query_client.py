@@ -16,7 +16,7 @@ from stretto.replication.messages import Query, QueryReply
 from stretto.replication.reads.queries import REPLY_BYTES, RESULT_BYTES
 
 _SHORTEST_BREAK_NS = 1_000_000
-_MOST_DOUBLINGS = 10
+_MAX_DOUBLINGS = 10
 """After a failure, all calls are operations for a millisecond; twice as long after each further one, up to a second."""
 
 IN_A_ROW = 1_000
@@ -172,7 +172,7 @@ class QueryCalls:
 
     def _fail(self, failed: Sequence[SentQuery]) -> None:
         """Send failed queries as operations, and all other calls too for a while."""
-        self._resumes_ns = self._port.now_ns + (_SHORTEST_BREAK_NS << min(self._failures, _MOST_DOUBLINGS))
+        self._resumes_ns = self._port.now_ns + (_SHORTEST_BREAK_NS << min(self._failures, _MAX_DOUBLINGS))
         self._failures += 1
         for sent in failed:
             del self._sent[sent.query.number]

@@ -16,7 +16,7 @@ from stretto.replication.messages import Request
 from stretto.replication.rto import BYTES_A_TICK, Patience
 
 _TICKS_PER_RETRANSMIT = 4
-_MOST_PATIENCE = 128
+_MAX_PATIENCE = 128
 """The longest time between two transmissions of a request, in retransmission intervals. It is also at most half a call's timeout: otherwise
 this call, and every later one, could end without a retransmission."""
 
@@ -32,7 +32,7 @@ class Pacing:
         self.is_ticking = False
         self._port = port
         self._tick_ns = max(1, timeouts.ns("client_retransmit") // _TICKS_PER_RETRANSMIT)
-        longest = min(_MOST_PATIENCE * _TICKS_PER_RETRANSMIT, timeouts.ns("request_timeout") // self._tick_ns // 2)
+        longest = min(_MAX_PATIENCE * _TICKS_PER_RETRANSMIT, timeouts.ns("request_timeout") // self._tick_ns // 2)
         self.patience = Patience(_TICKS_PER_RETRANSMIT, max(longest, _TICKS_PER_RETRANSMIT))
         self._round_trip: int | None = None  # of one request that has ended since the last tick, in ticks
         self._may_double = 0  # the first tick in which the patience may double again

@@ -30,7 +30,7 @@ _SOON_NS, _SOON = 20_000_000, 16
 _PATIENCE = 5
 """The number of questions for which a leader without a fresh time waits for all replicas. After that, f answers do."""
 
-_MOST_WAITING = 1_000
+_MAX_WAITING = 1_000
 """The number of clients that get a second answer as soon as a replica has the time. Others ask again."""
 
 _REMEMBERED = 1_000
@@ -143,7 +143,7 @@ class ClusterClock(Part):
                 self._unheard.discard(source)
                 self.port.send(source, GetTime(self.port.boot_ns))
         elif not self._serves_clients():
-            if len(self._waiting) < _MOST_WAITING:
+            if len(self._waiting) < _MAX_WAITING:
                 self._waiting[source] = message.sent_ns
             self._ask_now()
 

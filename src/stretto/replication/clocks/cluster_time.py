@@ -134,7 +134,7 @@ class Timekeeper:
         reading = self._readings[peer]
         since_ns = now_ns - reading.asked_ns
         is_fresh = max(since_ns, self._answers[peer].age_ns) <= FRESH_NS
-        is_close = self.offset_ns is not None and reading.most_ns + since_ns // STEERING >= self.offset_ns - _LAG_NS
+        is_close = self.offset_ns is not None and reading.max_ns + since_ns // STEERING >= self.offset_ns - _LAG_NS
         return is_fresh and is_close and origin_of(reading.era) == origin_of(self.era)
 
     def agrees(self, member: Address, now_ns: int) -> bool:
@@ -157,7 +157,7 @@ class Timekeeper:
             return TimeQuality.STALE
         return TimeQuality.KEPT if self._kept_view == self._group.view else TimeQuality.FRESH
 
-    def least_offset_ns(self, now_ns: int) -> int | None:
+    def min_offset_ns(self, now_ns: int) -> int | None:
         """The least that our time can be at the others: our last shared time, if any, less what may have been steered since."""
         self.note_sharing(now_ns)
         if self.offset_ns is None:
@@ -193,7 +193,7 @@ class Timekeeper:
             if self.offset_ns is None or is_another or reading.offset_ns >= _least_ns(self.offset_ns, self.age_ns(now_ns)) - _LAG_NS:
                 self.offset_ns, self.era, self._confirmed_ns, self._steered_ns = reading.offset_ns, reading.era, message.sent_ns, None
                 self.view = self._group.view
-                self.slack_ns = max(0, reading.most_ns - reading.offset_ns - _LAG_NS)
+                self.slack_ns = max(0, reading.max_ns - reading.offset_ns - _LAG_NS)
 
     def update(self, now_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> bool:
         """Keep the time, if we lead and f others have answered lately. Returns False if only a new view lets us go on.
@@ -235,7 +235,7 @@ class Timekeeper:
         may_have_lost = self._kept_view == group.view and poll.are_stale and len(poll.times) < group.n
         return bool(group.peers) and (has_forgotten or may_have_lost)
 
-    def _go_on(self, now_ns: int, poll: _Poll, least_ns: int, last_ns: int) -> None:
+    def _go_on(self, now_ns: int, poll: _Poll, min_ns: int, last_ns: int) -> None:
         """Go on with the highest time, or with the clocks' median if nobody has one.
 
         The time is still ours only if no other leader can have taken it over since we did: its era would outrank our earlier ones.
@@ -255,7 +255,7 @@ class Timekeeper:
             step = self._group.port.random.randrange(1, _ORIGINS)
             origin = (sum(origin) + step,)  # higher, since the rest of the era may stay
         self._enter_era(poll.latest, origin)
-        return self._keep(now_ns, highest_ns, least_ns)
+        return self._keep(now_ns, highest_ns, min_ns)
 
     def _was_in_view(self, peer: Address) -> bool:
         """Whether a replica was in our view when it answered. In any other, that view's leader may give it another time."""
@@ -298,8 +298,8 @@ class Timekeeper:
         if offset_ns is None or steered_ns is None or now_ns - steered_ns > FRESH_NS or highest_ns > offset_ns + lag_ns:
             offset_ns = max(highest_ns, log_time_ns - now_ns) if log_time_ns in PLAUSIBLE_NS else highest_ns
         else:
-            most_ns = max(0, self._followed_until_ns(now_ns) - steered_ns) // STEERING
-            offset_ns += max(-most_ns, min(most_ns, median_ns - offset_ns))
+            max_ns = max(0, self._followed_until_ns(now_ns) - steered_ns) // STEERING
+            offset_ns += max(-max_ns, min(max_ns, median_ns - offset_ns))
         self.offset_ns = offset_ns if now_ns + offset_ns in PLAUSIBLE_NS else median_ns
         self._steered_ns = now_ns
 

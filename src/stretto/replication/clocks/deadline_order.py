@@ -41,7 +41,7 @@ While requests go to the leader alone, one in `_PROBES_EVERY` still goes to all.
 _IN_USE_NS = 200_000_000
 """The time for which deadlines count as in use after a request with one, in nanoseconds. On the slow path, few requests have one."""
 
-_MOST_HELD_NS = 1_000_000
+_MAX_HELD_NS = 1_000_000
 """The longest time for which a request is held, in nanoseconds. A deadline farther ahead means that some clock is wrong."""
 
 _REMEMBERED = 256
@@ -133,7 +133,7 @@ class Deadlines(Part):
         self.released = deque([_NOTHING], _REMEMBERED)
         self.late = 0
         self._arrivals = 0
-        self._excess_ns = -_MOST_HELD_NS  # the first deadlines are set by clients that do not know the delays yet
+        self._excess_ns = -_MAX_HELD_NS  # the first deadlines are set by clients that do not know the delays yet
         self._last_dated_ns = -_IN_USE_NS
         self._due_ns = 0
         self._take = shared.pending.accept
@@ -153,12 +153,12 @@ class Deadlines(Part):
             return self.group.ignore("request that names another client")
         if message.asks:
             self._tell_delay(source, message.sent_ns, time_ns, deadline_ns)
-        if self.released[-1].deadline_ns - time_ns > _MOST_HELD_NS:
+        if self.released[-1].deadline_ns - time_ns > _MAX_HELD_NS:
             self.released.append(_NOTHING)  # our time was ahead, and has gone back: not all are late until it is there again
         self._last_dated_ns = self.port.now_ns
         self._arrivals += 1
         new = _Held(deadline_ns, request.session, request.number, self._arrivals, request)
-        if new > self.released[-1] and deadline_ns - time_ns <= _MOST_HELD_NS and len(self.held) < self._most:
+        if new > self.released[-1] and deadline_ns - time_ns <= _MAX_HELD_NS and len(self.held) < self._most:
             heappush(self.held, new)
             if self.held[0] is new:
                 self._wait(time_ns)
@@ -174,8 +174,8 @@ class Deadlines(Part):
     def _tell_delay(self, client: Address, sent_ns: int, time_ns: int, deadline_ns: int) -> None:
         self.port.send(client, Delay(time_ns - sent_ns, sent_ns))
         bound_ns, holding_ns = deadline_ns - sent_ns, deadline_ns - time_ns
-        excess_ns = bound_ns if bound_ns > _MOST_HELD_NS else holding_ns - 5 * self.samples.message_ns // 4
-        excess_ns = max(-_MOST_HELD_NS, min(excess_ns, _MOST_HELD_NS))  # one very slow request must not dominate the average
+        excess_ns = bound_ns if bound_ns > _MAX_HELD_NS else holding_ns - 5 * self.samples.message_ns // 4
+        excess_ns = max(-_MAX_HELD_NS, min(excess_ns, _MAX_HELD_NS))  # one very slow request must not dominate the average
         self._excess_ns += (excess_ns - self._excess_ns) // _SMOOTHING
 
     @property
@@ -188,7 +188,7 @@ class Deadlines(Part):
         """Whether holding requests costs less than letting the leader order them, which takes one more message and work at two machines.
 
         The leader's order counts as 1.25 message delays. That delay comes from round trips, because a one-way delay contains the errors of
-        two clocks. Deadlines beyond `_MOST_HELD_NS` never pay.
+        two clocks. Deadlines beyond `_MAX_HELD_NS` never pay.
         """
         return self._excess_ns <= 0
 

@@ -29,11 +29,11 @@ def origin_of(era: Era) -> Era:
 class Reading:
     """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
 
-    The offset is the lower bound by the last answer, and `most_ns` the upper one. Earlier answers prove nothing: the time may have fallen.
+    The offset is the lower bound by the last answer, and `max_ns` the upper one. Earlier answers prove nothing: the time may have fallen.
     """
 
     def __init__(self) -> None:
-        self.offset_ns = self.most_ns = 0
+        self.offset_ns = self.max_ns = 0
         self.era: Era = ()
         self.asked_ns = -_NEVER
         self._slow_since_ns = -_NEVER  # when the last answer came that was slower than expected
@@ -56,9 +56,9 @@ class Reading:
         elif round_trip_ns > self._slow_ns + _PROMPT_NS or sent_ns - max(self._slow_since_ns, self.asked_ns) > FRESH_NS:
             self._slow_since_ns, self._slow_ns = now_ns, round_trip_ns
             return False
-        self.offset_ns, self.most_ns, self.asked_ns, self.era = told_ns - now_ns, told_ns - sent_ns, sent_ns, answer.era
+        self.offset_ns, self.max_ns, self.asked_ns, self.era = told_ns - now_ns, told_ns - sent_ns, sent_ns, answer.era
         return True
 
     def snapshot(self) -> list[Any]:
         """The fields as plain data."""
-        return [self.offset_ns, self.most_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns]
+        return [self.offset_ns, self.max_ns, self.era, self.asked_ns, self._slow_since_ns, self._slow_ns]

@@ -45,7 +45,7 @@ class Stamps:
         """Whether a stamp is not too far ahead of the cluster's time. A replica that knows no time allows only requests without one."""
         now_ns, keeper = self._port.boot_ns, self._keeper
         lead_ns = min(2 * self._skew_ns, LEAD_NS)
-        limits_ns = [] if (least_ns := keeper.least_offset_ns(now_ns)) is None else [now_ns + least_ns + lead_ns]
+        limits_ns = [] if (min_ns := keeper.min_offset_ns(now_ns)) is None else [now_ns + min_ns + lead_ns]
         if keeper.lacks_views_time:
             if not self._logged_ns:
                 self.note_log(self._state.time_at(self._state.committed))

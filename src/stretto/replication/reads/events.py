@@ -36,7 +36,7 @@ _EVENT_BYTES = 200
 _MESSAGE_BYTES = 65_536
 """The bytes of events after which an answer takes no more. The events of one position are never split."""
 
-_MOST_SUBSCRIBERS = 1_024
+_MAX_SUBSCRIBERS = 1_024
 """The subscribers that may wait at a replica. Beyond it, the oldest is dropped until it retransmits."""
 
 _EXPIRY = 100
@@ -70,7 +70,7 @@ class Subscribers:
 
     def add(self, subscriber: Stream, request: Subscribe) -> None:
         """Add a subscriber that is not waiting yet. If there are too many, drop the oldest."""
-        if len(self._requests) >= _MOST_SUBSCRIBERS:
+        if len(self._requests) >= _MAX_SUBSCRIBERS:
             self.discard(next(iter(self._requests)))
         self._requests[subscriber] = request
         for topic in request.topics or (None,):

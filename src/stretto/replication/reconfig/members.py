@@ -58,7 +58,7 @@ _LATE_NS = 10 * JOIN_INTERVAL_NS
 _ALIVE_NS = 5_000_000_000
 """The age up to which a new member's ticket counts, in nanoseconds. On a slow disk, it waits for several syncs on its way."""
 
-_MOST_TOLD = 1_024
+_MAX_TOLD = 1_024
 """The number of clients that are told of the next epoch at once, the most recent first. The others are told when they call again."""
 
 _CLOSE_BYTES = 4_194_304
@@ -285,7 +285,7 @@ class Reconfiguration(Part):
         calling = {request.client: None for request in self.pending} | dict.fromkeys(self._subscribers)
         calling |= {process.source: None for process in self.joining.values()}
         records = sorted(self.state.sessions.records.values(), key=lambda record: -record.position)
-        calling |= {record.opening.client: None for record in records[:_MOST_TOLD]}
+        calling |= {record.opening.client: None for record in records[:_MAX_TOLD]}
         for client in calling:
             self.group.redirect(client)
         self.port.succeed(successor)

@@ -72,7 +72,7 @@ _CHUNK_BYTES = 262_144
 _MARK_INTERVAL_NS = 1_000_000_000
 """The longest time between two marks, in nanoseconds. Reads that may be older than that need not wait."""
 
-_MOST_WAITING = 16_384
+_MAX_WAITING = 16_384
 """The stale reads that may wait for a fresher state. Further ones are dropped, and their clients retransmit."""
 
 _STARTED_ANEW = "the cluster was started anew, or has lost what this observer has; start it again"
@@ -386,7 +386,7 @@ class Reads:
 
     def on_late_query(self, source: Address, message: LateQuery) -> None:
         """Answer as soon as the state is fresh enough."""
-        if len(self.waiting) >= _MOST_WAITING:
+        if len(self.waiting) >= _MAX_WAITING:
             return self._group.ignore("late query beyond what may wait")  # the sender retransmits
         key = source, message.number
         self.waiting.setdefault(key, (message, self._observer.pauses.now_ns() - message.max_age_ns))

@@ -17,7 +17,7 @@ from stretto.replication.messages import Fetch, Follow, Origin
 from stretto.replication.part import Part, Shared
 from stretto.replication.recovery.state_transfer import StateTransfer
 
-_MOST_FOLLOWERS = 256
+_MAX_FOLLOWERS = 256
 """The observers that may wait for commits at a replica. Beyond it, the oldest is dropped until it retransmits."""
 
 
@@ -42,7 +42,7 @@ class Following(Part):
         elif position < committed:
             self.transfer.on_fetch(source, Fetch(position + 1, committed))
         else:
-            if len(self.followers) >= _MOST_FOLLOWERS:
+            if len(self.followers) >= _MAX_FOLLOWERS:
                 del self.followers[next(iter(self.followers))]  # the oldest observer; it will ask again
             self.followers[source] = message
             self.state.watch()

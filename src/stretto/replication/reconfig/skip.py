@@ -26,7 +26,7 @@ from stretto.replication.group import Status
 from stretto.replication.part import Part, Shared
 from stretto.replication.rsm.effects import News
 
-_MOST_SHOWN = 16
+_MAX_SHOWN = 16
 """The number of recent skips whose outcomes are kept for operators."""
 
 
@@ -86,7 +86,7 @@ class Skipping(Part):
             return  # the first answer stays: its client may have gone on since
         self.port.report("operation skipped" if reason is None else "operation not skipped", session=session, number=number)
         self.settled[session, number] = reason
-        for former in list(self.settled)[:-_MOST_SHOWN]:
+        for former in list(self.settled)[:-_MAX_SHOWN]:
             del self.settled[former]
 
     def metrics(self) -> dict[str, Any]:

@@ -36,7 +36,7 @@ _STEPS = 16
 _ATTEMPTS = 5
 """The number of times that a question is repeated. Then the replicas decide by the answers that have come."""
 
-_MOST_PATIENCE = 512
+_MAX_PATIENCE = 512
 """The longest back-off after a comparison without a majority, as a multiple of `retransmit_ms`."""
 
 _SHOWN_BYTES = 48
@@ -225,7 +225,7 @@ class OutcomeComparison(Part):
                 self.undecided = position
                 self.port.report("outcomes differ", position=position, **self._described(position, values), decision="no majority agrees")
             self._resting_until_ns = self.port.now_ns + self.patience * self._retransmit_ns
-            self.patience = min(2 * self.patience, _MOST_PATIENCE)
+            self.patience = min(2 * self.patience, _MAX_PATIENCE)
         elif values[index] != winners[0]:
             self.port.stop(self._reason(position, values, winners[0]), distrust=True)
         else:

@@ -12,7 +12,7 @@ from typing import Any
 from stretto.core.node import Address
 from stretto.replication.messages import CheckpointChunk, FetchCheckpoint
 
-_MOST_BYTES = 8_388_608
+_MAX_BYTES = 8_388_608
 """The most bytes that are kept: several times what a giver sends ahead. Repeated chunks look like early ones, and fill them in time."""
 
 
@@ -30,7 +30,7 @@ class EarlyChunks:
         """
         question = wanted()
         if question is not None and chunk.place not in (b"", question.place):
-            if self._size > _MOST_BYTES:
+            if self._size > _MAX_BYTES:
                 self.clear()
             if self._chunks.setdefault((source, chunk.position, chunk.hash, chunk.place), chunk) is chunk:
                 self._size += len(chunk.data)

@@ -33,12 +33,12 @@ from stretto.replication.recovery.amnesia import Forgetting
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
 from stretto.replication.rsm.log import Log, chain
 
-_MOST_ENTRIES = 1_024
+_MAX_ENTRIES = 1_024
 """The most entries of the log in one answer. A megabyte of small ones would keep calls waiting for tens of milliseconds."""
 _FIRST_CHUNK_BYTES = 65_536
 """The most bytes in the first chunk of a checkpoint."""
 
-_MOST_CHUNK_BYTES = 131_072
+_MAX_CHUNK_BYTES = 131_072
 """The most bytes in any chunk. Reading them takes about a millisecond."""
 
 _AHEAD_BYTES = 2_097_152
@@ -441,7 +441,7 @@ class StateTransfer(Part):
         elif message.first <= log.start or (message.first == 1 and self.state.attempted > 1):  # later code may not upgrade alike
             self.on_fetch_checkpoint(source, FetchCheckpoint(0, b"", b"", _FIRST_CHUNK_BYTES))
         else:
-            entries = log.chunk(message.first, min(last, message.first + _MOST_ENTRIES - 1), self._max_bytes)
+            entries = log.chunk(message.first, min(last, message.first + _MAX_ENTRIES - 1), self._max_bytes)
             self.port.send(source, Entries(message.first, entries, self.group.life))
             if source in self.state.checkpoints.kept_after:
                 self._keep_for(source, message.first - 1)
@@ -491,7 +491,7 @@ class StateTransfer(Part):
             giving.begin(checkpoint.position, checkpoint.hash)
         assert giving.place is not None
         self._keep_for(destination, checkpoint.position)
-        room = max(1, min(giving.question.room, self._max_bytes // 2, _MOST_CHUNK_BYTES))
+        room = max(1, min(giving.question.room, self._max_bytes // 2, _MAX_CHUNK_BYTES))
         try:
             chunk = state.checkpoints.read(destination, checkpoint, giving.place, room)
         except (msgspec.DecodeError, UnicodeDecodeError):

@@ -53,7 +53,7 @@ class Checkpoints:
 
     - `newest`: the last committed checkpoint, or None. `uncommitted`: the later ones.
     - `due_operations`, `due_bytes`: the log's total of operations, or of bytes, at which the next checkpoint is due.
-    - `replaced`: the estimated bytes of undo data since the last checkpoint. At `most_replaced`, the next one is due too.
+    - `replaced`: the estimated bytes of undo data since the last checkpoint. At `max_replaced`, the next one is due too.
     - `size`: the bytes of the last checkpoint that was read or received whole.
     - `readers`: the checkpoint that each reader reads. `kept_after`: for each reader, the position after which it needs the entries.
     - `droppable`: up to this position, only readers may still need entries. `without_undo`: up to this one, the undo data is gone.
@@ -80,7 +80,7 @@ class Checkpoints:
         "has_work",
         "kept_after",
         "longest_pause_ns",
-        "most_replaced",
+        "max_replaced",
         "newest",
         "readers",
         "replaced",
@@ -94,7 +94,7 @@ class Checkpoints:
         self.newest: Checkpoint | None = None
         self.uncommitted: list[Checkpoint] = []
         self.due_operations = operations
-        self.due_bytes = self.most_replaced = LOG_BYTES
+        self.due_bytes = self.max_replaced = LOG_BYTES
         self.replaced = 0
         self.size = 0
         self.readers: dict[Any, Checkpoint] = {}
@@ -134,7 +134,7 @@ class Checkpoints:
         """Note the size, in bytes, of a checkpoint that has been read whole. `log_bytes`: the log's total up to it."""
         self.size = size
         self._measured_log_bytes = log_bytes
-        self.most_replaced = doubled(LOG_BYTES, size)
+        self.max_replaced = doubled(LOG_BYTES, size)
 
     @property
     def stored_bytes(self) -> int:

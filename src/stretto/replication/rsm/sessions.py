@@ -22,7 +22,7 @@ from stretto.core.membership import short_life
 from stretto.core.node import Address
 from stretto.replication.messages import OPEN_SESSION, Request, Results
 
-_MOST_REFUSED = 1_000
+_MAX_REFUSED = 1_000
 """The number of refused requests whose positions are kept."""
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -143,7 +143,7 @@ class SessionTable:
     def refuse(self, request: Request, position: int) -> None:
         """The entry at `position` is refused: its client does not have this session, or not any more."""
         self.refused[request.client, request.session, request.number] = position
-        if len(self.refused) > _MOST_REFUSED:
+        if len(self.refused) > _MAX_REFUSED:
             del self.refused[next(iter(self.refused))]
 
     def refused_at(self, request: Request) -> int | None:

@@ -416,7 +416,7 @@ class ReplicatedState:
                 weight = cast(LargeMachine, self.machine).weight(undos[position % len(undos)])
                 replaced = weight * len(undos) * (position - former)
                 checkpoints.replaced += replaced
-            if checkpoints.replaced >= checkpoints.most_replaced:
+            if checkpoints.replaced >= checkpoints.max_replaced:
                 checkpoints.due_operations = self.operations + 1
         self.committed = position
         if self.persist is not None:

@@ -16,13 +16,13 @@ from typing import Any
 from stretto.core.node import Message
 from stretto.replication.part import Part, Shared
 
-_MOST_SESSIONS = 256
+_MAX_SESSIONS = 256
 """The number of sessions, the most recently used, whose clients are told. Each client costs the new leader one datagram."""
 
 
 def announce(shared: Shared, announcement: Message) -> None:
     """Send the announcement to the most recent clients."""
-    records = nlargest(_MOST_SESSIONS, shared.state.sessions.records.values(), key=attrgetter("position"))
+    records = nlargest(_MAX_SESSIONS, shared.state.sessions.records.values(), key=attrgetter("position"))
     for client in dict.fromkeys(record.opening.client for record in records):
         shared.port.send(client, announcement)
 

@@ -47,7 +47,7 @@ from stretto.replication.views.merge import admitted_incarnations, commit_base
 
 MAX_BACKOFF_DOUBLINGS = 6
 """The number of times that the wait for a view doubles, as long as views follow each other and nothing is committed."""
-_MOST_DOUBLINGS = 3
+_MAX_DOUBLINGS = 3
 """The number of times that the pause doubles before a message about the view is repeated. It stays short: a partition may have healed."""
 
 
@@ -118,7 +118,7 @@ class ViewChange(Part):
         self._timeout_ns = config.timeouts.ns("view_change_timeout")
         self._last_asked_ns = self.port.now_ns - self._retransmit_ns
         self._offered_until_ns: dict[Address, int] = {}  # until when our StartView may be on its way to each replica
-        self._backoff = Backoff(self._retransmit_ns, _MOST_DOUBLINGS)
+        self._backoff = Backoff(self._retransmit_ns, _MAX_DOUBLINGS)
         self.handlers = {
             Recover: self.on_recover,
             StartViewChange: self.on_start_view_change,
@@ -283,7 +283,7 @@ class ViewChange(Part):
     def _vote_ns(self) -> int:
         """The time for transferring our uncommitted entries. It doubles with each view that has failed, in case the link is slower."""
         log = self.state.log
-        return transfer_ns(log.size - log.size_at(self.state.committed)) << min(self.attempts, _MOST_DOUBLINGS)
+        return transfer_ns(log.size - log.size_at(self.state.committed)) << min(self.attempts, _MAX_DOUBLINGS)
 
     def on_busy(self, source: Address) -> None:
         """Restart the view's timeout: the view may be waiting for this busy member."""

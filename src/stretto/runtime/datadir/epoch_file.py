@@ -19,7 +19,7 @@ EPOCH = "epoch"
 """The name of the file."""
 _CHECKSUM = b',"crc32":'
 """The last key of the file. Its value covers all bytes before it. Earlier releases neither write nor read it."""
-_MOST_FIRST_MEMBERS = 255
+_MAX_FIRST_MEMBERS = 255
 """The most members with which a cluster may have begun."""
 
 
@@ -76,7 +76,7 @@ def write_epoch(files: DirectoryFiles, epoch: LastEpoch) -> None:
 
 def first_configs(config: ClusterConfig) -> Iterator[ClusterConfig]:
     """Each configuration with which a cluster of this name, protocol and service may have begun. The addresses are placeholders."""
-    for n in range(1, _MOST_FIRST_MEMBERS + 1):
+    for n in range(1, _MAX_FIRST_MEMBERS + 1):
         for service in names_of(config.service):
             yield msgspec.structs.replace(config, epoch=None, service=service, replicas=config.replicas[:1] * n)
 

@@ -297,7 +297,7 @@ add_frame(PyObject *frames, PyObject *header, PyObject *encoded, Py_ssize_t size
 
 /* The frames of these messages, each filled as far as possible, as `Framing.pack` makes them. NULL if a message is too large. */
 static PyObject *
-frames_of(Wire *self, const Parts *parts, PyObject *messages, Py_ssize_t most_bytes)
+frames_of(Wire *self, const Parts *parts, PyObject *messages, Py_ssize_t max_bytes)
 {
     PyObject *frames = PyList_New(0), *encoded = PyList_New(0);
     Py_ssize_t size = HEADER;
@@ -306,8 +306,8 @@ frames_of(Wire *self, const Parts *parts, PyObject *messages, Py_ssize_t most_by
     for (Py_ssize_t i = 0; works && i < PyList_GET_SIZE(messages); i++) {
         PyObject *message = PyObject_CallOneArg(parts->encode, PyList_GET_ITEM(messages, i));
 
-        works = message != NULL && PyBytes_Check(message) && HEADER + PyBytes_GET_SIZE(message) <= most_bytes;
-        if (works && (size + PyBytes_GET_SIZE(message) > most_bytes || PyList_GET_SIZE(encoded) == self->max_messages)) {
+        works = message != NULL && PyBytes_Check(message) && HEADER + PyBytes_GET_SIZE(message) <= max_bytes;
+        if (works && (size + PyBytes_GET_SIZE(message) > max_bytes || PyList_GET_SIZE(encoded) == self->max_messages)) {
             works = add_frame(frames, parts->header, encoded, size) == 0;
             size = HEADER;
         }
@@ -362,14 +362,14 @@ endpoint_of(Wire *self, PyObject *node)
 
 /* Append the datagrams for usual messages, and return 1. Returns 0 for any others. */
 static int
-pack_usual(Wire *self, const Parts *parts, PyObject *destination, PyObject *messages, Py_ssize_t most_bytes, PyObject *datagrams)
+pack_usual(Wire *self, const Parts *parts, PyObject *destination, PyObject *messages, Py_ssize_t max_bytes, PyObject *datagrams)
 {
     PyObject *endpoint = NULL, *sealer = NULL, *frames = NULL;
     int is_for_all = messages == self->group_outbox, status = 0;
 
     if ((is_for_all ? !self->needs_copy : PyList_Check(messages) && (endpoint = endpoint_of(self, destination)) != NULL) &&
         (parts->of_seals == NULL || (sealer = Py_XNewRef(PyDict_GetItemWithError(parts->sealers, destination))) != NULL))
-        frames = frames_of(self, parts, messages, most_bytes);
+        frames = frames_of(self, parts, messages, max_bytes);
     if (frames == NULL)
         status = unusual();
     else {
@@ -387,9 +387,9 @@ pack_usual(Wire *self, const Parts *parts, PyObject *destination, PyObject *mess
 }
 
 static int
-pack(Wire *self, const Parts *parts, PyObject *destination, PyObject *messages, Py_ssize_t most_bytes, PyObject *datagrams)
+pack(Wire *self, const Parts *parts, PyObject *destination, PyObject *messages, Py_ssize_t max_bytes, PyObject *datagrams)
 {
-    int status = pack_usual(self, parts, Py_NewRef(destination), Py_NewRef(messages), most_bytes, datagrams);
+    int status = pack_usual(self, parts, Py_NewRef(destination), Py_NewRef(messages), max_bytes, datagrams);
 
     if (status == 0) {
         PyObject *more = call_owner(self, NAME(pack), messages == self->group_outbox ? Py_None : destination, messages);
@@ -405,16 +405,16 @@ static int
 pack_all(Wire *self, PyObject *datagrams)
 {
     PyObject *most = PyObject_GetAttr(self->framing, NAME(max_datagram_bytes)), *destination, *messages;
-    Py_ssize_t most_bytes = most == NULL ? -1 : PyLong_AsSsize_t(most), place = 0;
+    Py_ssize_t max_bytes = most == NULL ? -1 : PyLong_AsSsize_t(most), place = 0;
     Parts parts = {0};
     int status = PyErr_Occurred() ? -1 : get_parts(self, &parts);
 
     if (status == 0 && parts.of_seals != NULL) /* `Seals.begin_burst` */
         status = PySet_Clear(parts.repeated) < 0 ? -1 : PyList_SetSlice(parts.recent, 0, PY_SSIZE_T_MAX, NULL);
     if (status == 0 && PyList_GET_SIZE(self->group_outbox))
-        status = pack(self, &parts, all_replicas, self->group_outbox, most_bytes, datagrams);
+        status = pack(self, &parts, all_replicas, self->group_outbox, max_bytes, datagrams);
     while (status == 0 && PyDict_Next(self->outbox, &place, &destination, &messages))
-        status = pack(self, &parts, destination, messages, most_bytes, datagrams);
+        status = pack(self, &parts, destination, messages, max_bytes, datagrams);
     release_parts(&parts);
     Py_XDECREF(most);
     return status;

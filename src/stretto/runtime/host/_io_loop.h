@@ -34,13 +34,13 @@ typedef struct {
     X(ask_for_turn) X(end_burst) X(fail) X(max_datagram_bytes) X(node) X(on_datagram) X(on_message) X(on_opened) X(on_receive_error)       \
     X(on_send_error) X(open) X(openers) X(pack) X(parts) X(place) X(seal) X(seals) X(sync) X(begin_burst)
 #define NAME(name) names.name
-#define MOST_BOUNDS 32
+#define MAX_BOUNDS 32
 
 static struct {
     NAMES(OBJECT_FIELD)
 } names;
 static PyObject *all_replicas;
-static long long bounds_ns[MOST_BOUNDS];
+static long long bounds_ns[MAX_BOUNDS];
 static Py_ssize_t bounds;
 
 static PyObject *
@@ -63,7 +63,7 @@ take_constants(void)
     if ((all_replicas = imported("stretto.security.layout", "ALL")) == NULL ||
         (limits = imported("stretto.runtime.system.histogram", "BOUNDS_NS")) == NULL)
         return -1;
-    bounds = Py_MIN(PyTuple_Size(limits), MOST_BOUNDS);
+    bounds = Py_MIN(PyTuple_Size(limits), MAX_BOUNDS);
     for (Py_ssize_t i = 0; i < bounds; i++)
         bounds_ns[i] = PyLong_AsLongLong(PyTuple_GET_ITEM(limits, i));
     Py_DECREF(limits);

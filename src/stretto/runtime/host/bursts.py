@@ -30,7 +30,7 @@ _BYTES_A_CALL = 131_072
 """The most bytes that one call receives, though always room for eight datagrams. The limit matters because a batch is handled whole."""
 _UNREADABLE = 20
 """The number of consecutive failed receives after which the sockets are reopened."""
-_MOST_MESSAGES = 0xFFFF
+_MAX_MESSAGES = 0xFFFF
 """The most messages that a frame can count."""
 _COUNTERS = ("bursts", *(f"{unit}_{what}" for unit in ("datagrams", "messages") for what in ("received", "sent", "dropped")))
 
@@ -61,7 +61,7 @@ class Bursts:
         self._sync_disk = sync_disk
         self._on_failed = failed
         self._served: list[socket.socket] = []
-        self._max_messages = min(max_messages_per_datagram or _MOST_MESSAGES, _MOST_MESSAGES)
+        self._max_messages = min(max_messages_per_datagram or _MAX_MESSAGES, _MAX_MESSAGES)
         self._group = peers.others if group is None else [endpoint_to_int((group.group, group.port))]
         # A replica is a member of the group. The network returns its own multicasts to it only if the group has loopback.
         self._is_replica = address < config.n
@@ -80,10 +80,10 @@ class Bursts:
 
     def _use(self, sockets: NodeSockets) -> None:
         """Receive from these sockets, and send through them, from now on."""
-        wire, most_bytes = self.wire, self._peers.config.limits.max_datagram_bytes
+        wire, max_bytes = self.wire, self._peers.config.limits.max_datagram_bytes
         self._readable = [sockets.datagrams] if sockets.group is None else [sockets.group, sockets.datagrams]
-        wire.datagrams_a_call = max(8, min(_DATAGRAMS_A_CALL, _BYTES_A_CALL // most_bytes))
-        receivers = [Receiver(sock, wire.datagrams_a_call, most_bytes + 1) for sock in self._readable]
+        wire.datagrams_a_call = max(8, min(_DATAGRAMS_A_CALL, _BYTES_A_CALL // max_bytes))
+        receivers = [Receiver(sock, wire.datagrams_a_call, max_bytes + 1) for sock in self._readable]
         wire.socket, wire.receivers, wire.unreadable = sockets.datagrams, tuple(receiver.receive for receiver in receivers), 0
         self.group_receiver = None if sockets.group is None else receivers[0]
 

@@ -47,7 +47,7 @@ _AGAIN_NS = 1_000 * _MS
 """The time between two lookups while something is wrong, and between two checks of a member's own address, in nanoseconds."""
 _FORMER_NS = 3_000 * _MS
 """The silence at a member's former endpoint after which other members use its new one, in nanoseconds."""
-_MOST_ASKED = 16
+_MAX_ASKED = 16
 """The most endpoints that may wait to be asked for the present members."""
 _PROBE_REPLY_NS = 2_000 * _MS
 """For how long a reply to a probe shows that a peer's datagrams arrive. A quiescent member probes about once a second."""
@@ -165,7 +165,7 @@ class Upkeep:
     def inquire(self, endpoints: Sequence[int]) -> None:
         """Ask the members at these endpoints whether the members have changed, at most once in `_SILENCE_NS`."""
         now_ns = monotonic_ns()
-        if len(self._to_ask) < _MOST_ASKED:
+        if len(self._to_ask) < _MAX_ASKED:
             self._to_ask |= dict.fromkeys(endpoints)
         if self._to_ask and now_ns - self._inquired_ns >= _SILENCE_NS:
             self._inquired_ns = now_ns

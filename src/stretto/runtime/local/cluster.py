@@ -53,7 +53,7 @@ _LOST_STATE = "lost state"
 _RESTORING = "restoring"
 """The name of a file with the path of the backup, from the start of a restore until all replicas serve."""
 
-MOST_REPLICAS = 99
+MAX_REPLICAS = 99
 TELL_SECONDS = 5.0
 STOP_SECONDS = 5.0
 PROBE_SECONDS = 0.5
@@ -83,8 +83,8 @@ def loopback_config(
 
     Raises ConfigurationError if the values are invalid.
     """
-    if replicas > MOST_REPLICAS:  # before ports are looked for: that would take them from all other programs meanwhile
-        raise ConfigurationError(f"{replicas} are too many for one machine; at most {MOST_REPLICAS} can be set up here", key="replicas")
+    if replicas > MAX_REPLICAS:  # before ports are looked for: that would take them from all other programs meanwhile
+        raise ConfigurationError(f"{replicas} are too many for one machine; at most {MAX_REPLICAS} can be set up here", key="replicas")
     count = max(replicas, 0) + sequencers
     group_port, *ports = free_ports(LOOPBACK, 1 + count)
     members = tuple(Member(LOOPBACK, port) for port in ports)

@@ -49,14 +49,14 @@ class Question(NamedTuple):
 class Questions:
     """Questions of a cluster without keys. `cluster`: the digest of its configuration.
 
-    All begin with one of the alternatives in `prefix`, and have at most `most_bytes`.
+    All begin with one of the alternatives in `prefix`, and have at most `max_bytes`.
     """
 
     def __init__(self, cluster: bytes) -> None:
         start = _OPEN_MAGIC + bytes((_LAYOUT_VERSION, 0))
         self._header = start + cluster
         self.prefix: tuple[bytes, ...] = (self._header, start + ANY_CLUSTER)
-        self.most_bytes = len(self._header) + _REQUEST.size
+        self.max_bytes = len(self._header) + _REQUEST.size
 
     def ask(self, skipped: tuple[int, int] | None) -> tuple[bytes, Callable[[bytes], bytes]]:
         """Return a question, and the function that opens its answer."""
@@ -85,7 +85,7 @@ class _Asker(msgspec.Struct, frozen=True, array_like=True):
 
 
 _NONCE_BYTES = 16
-_MOST_ASKER_BYTES = 128
+_MAX_ASKER_BYTES = 128
 _LENGTH = struct.Struct(">H")
 
 
@@ -95,7 +95,7 @@ class SealedQuestions(Questions):
     def __init__(self, keys: Keys) -> None:
         self._header = start_of(QUESTION, keys.cluster, b"")
         self.prefix = (self._header,)
-        self.most_bytes = START_BYTES + _LENGTH.size + _MOST_ASKER_BYTES + _REQUEST.size + 16
+        self.max_bytes = START_BYTES + _LENGTH.size + _MAX_ASKER_BYTES + _REQUEST.size + 16
         self._keys = keys
 
     def _frame(self, body: bytes) -> tuple[bytes, Callable[[bytes], bytes]]:

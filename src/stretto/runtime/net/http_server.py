@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from stretto.core.errors import ConfigurationError
 
-_MOST_CONNECTIONS = 16
+_MAX_CONNECTIONS = 16
 _PAUSE_SECONDS = 0.02
 """The pause between two connections, in seconds. A page costs up to 1 ms of processor time, so pages take at most 5% of it."""
 _SILENCE_SECONDS = 5.0
@@ -114,7 +114,7 @@ class _Server(ThreadingTCPServer):
         if self._tls is not None:
             request = self._tls.wrap_socket(request, server_side=True, do_handshake_on_connect=False)
         self._open.append(request)
-        if len(self._open) > _MOST_CONNECTIONS:
+        if len(self._open) > _MAX_CONNECTIONS:
             with suppress(OSError):
                 self._open.popleft().shutdown(socket.SHUT_RDWR)
         try:

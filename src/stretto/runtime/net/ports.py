@@ -18,7 +18,7 @@ _LISTENS = "0A"
 """The state of a TCP socket that listens."""
 
 _FIRST_PORT = 10_000
-_MOST_RESERVED = 100
+_MAX_RESERVED = 100
 _LOOKS, _BETWEEN_LOOKS_S = 20, 0.05
 """The number of tries to find a socket's owner, and the pause between them in seconds. An exiting process has sockets but no files."""
 
@@ -55,7 +55,7 @@ def _reserve(port: int) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as name:
         name.bind(f"\0stretto port {port}")
         _reserved.append(name.detach())
-    if len(_reserved) > _MOST_RESERVED:
+    if len(_reserved) > _MAX_RESERVED:
         os.close(_reserved.popleft())
 
 

@@ -35,9 +35,9 @@ from stretto.runtime.system.atfork import sever
 from stretto.runtime.system.error_policy import Failures
 
 _PREFIX_BYTES = 12  # enough to tell whether a frame belongs to this cluster
-MOST_CONNECTIONS = 2_048
+MAX_OPEN_CONNECTIONS = 2_048
 """The most connections that peers may open. Beyond it, the connection that has been idle longest is closed."""
-_MAX_PEERS = 2 * MOST_CONNECTIONS
+_MAX_PEERS = 2 * MAX_OPEN_CONNECTIONS
 """The number of send queues beyond which frames for a client without a connection are dropped."""
 _CONNECT_TIMEOUT_S = 0.25
 _STREAM_REQUEST_WAITS_S = (0.02, 0.04, 0.08, 0.16, 0.25, 0.25, 0.25, 0.25)
@@ -52,7 +52,7 @@ _QUEUED_BYTES = 16_777_216
 _ALL_QUEUED_BYTES = 67_108_864
 """The limit of all queues together, in bytes. Beyond it, only a peer with an empty queue gets a message, and the longest queue is dropped.
 """
-_MOST_PARTS = 2
+_MAX_PARTS = 2
 """The limit of all partly received frames together, in units of `max_stream_bytes`. Beyond it, the stalest connection is closed."""
 _SILENT_S = 10.0
 """The time without a byte in the middle of a frame after which a connection is closed, in seconds."""
@@ -153,7 +153,7 @@ class Streams:
 
     def make_room(self) -> None:
         """Close the connections that have been silent for longest, until no more are open than allowed."""
-        for _ in range(len(self.incoming) - allowed_connections(MOST_CONNECTIONS)):
+        for _ in range(len(self.incoming) - allowed_connections(MAX_OPEN_CONNECTIONS)):
             del self.incoming[oldest := next(iter(self.incoming))]
             oldest.refuse("too many connections")
 
@@ -349,7 +349,7 @@ class Connection(asyncio.Protocol):
         self._end_of_patience = streams.loop.call_later(_SILENT_S, self.refuse, "silent in the middle of a frame")
         if len(self._buffer) > _LARGE_PART_BYTES:
             partial = [connection for connection in streams.connections if connection._buffer]
-            if sum(len(connection._buffer) for connection in partial) > _MOST_PARTS * streams.max_bytes:
+            if sum(len(connection._buffer) for connection in partial) > _MAX_PARTS * streams.max_bytes:
                 min(partial, key=lambda connection: connection._used_at).refuse("too much has come in part")
 
     def _take_frame(self) -> bool:
@@ -362,7 +362,7 @@ class Connection(asyncio.Protocol):
         if len(buffer) < min(end, LENGTH_BYTES + HEADER_BYTES):
             return False
         prefix = bytes(buffer[LENGTH_BYTES : LENGTH_BYTES + min(length, _PREFIX_BYTES)])
-        if self.peer is None and prefix.startswith(streams.owner.questions.prefix) and length <= streams.owner.questions.most_bytes:
+        if self.peer is None and prefix.startswith(streams.owner.questions.prefix) and length <= streams.owner.questions.max_bytes:
             if len(buffer) < end:
                 return False
             self.transport.write(with_length(streams.owner.answer(bytes(buffer[LENGTH_BYTES:end]))))

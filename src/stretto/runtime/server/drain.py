@@ -13,7 +13,7 @@ from stretto.core.node import Ended, Replica
 from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.host.node_host import NodeHost
 
-_LEAST_S = 0.005
+_MIN_S = 0.005
 """The least time for which a leaving member keeps serving, in seconds: enough for the leader to stop waiting for it."""
 _AFTER_LEADING_S = 0.02
 """The time for which a former leader keeps serving, in seconds. It completes the majority while a follower still enters the new view."""
@@ -44,9 +44,9 @@ async def _take_leave(host: NodeHost) -> None:
         host.send(replica, Ended(is_leaving=True))
     until_s = host.loop.time() + host.config.timeouts.leader_timeout_ms / 1e3
     has_led = _awaits_successor(host)
-    await asyncio.sleep(_LEAST_S)
+    await asyncio.sleep(_MIN_S)
     while _awaits_successor(host) and host.loop.time() < until_s:
-        await asyncio.sleep(_LEAST_S)
+        await asyncio.sleep(_MIN_S)
     if has_led:
         await asyncio.sleep(max(0, min(_AFTER_LEADING_S, until_s - host.loop.time())))
 

@@ -7,7 +7,7 @@
 #include <sys/epoll.h>
 #include <time.h>
 
-#define MOST_EVENTS 32 /* descriptors that one wait returns; epoll returns the others next time */
+#define MAX_EVENTS 32 /* descriptors that one wait returns; epoll returns the others next time */
 #define AFTER_TURNS_S 0.001
 
 static PyObject *name_of_wanted, *name_of_after_turn;
@@ -63,7 +63,7 @@ static PyObject *
 serve(PyObject *Py_UNUSED(module), PyObject *args)
 {
     PyObject *selector, *epoll, *turns, *timeout;
-    struct epoll_event events[MOST_EVENTS];
+    struct epoll_event events[MAX_EVENTS];
     double left, until, now, looked = monotonic();
     int fd, ends = 0;
 
@@ -81,7 +81,7 @@ serve(PyObject *Py_UNUSED(module), PyObject *args)
         if (ends)
             break;
         Py_BEGIN_ALLOW_THREADS
-        ready = epoll_wait(fd, events, MOST_EVENTS, timeout == Py_None ? -1 : milliseconds(left));
+        ready = epoll_wait(fd, events, MAX_EVENTS, timeout == Py_None ? -1 : milliseconds(left));
         error = errno;
         Py_END_ALLOW_THREADS
         if (ready < 0 && (errno = error) != EINTR)

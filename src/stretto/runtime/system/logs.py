@@ -24,7 +24,7 @@ from stretto.core.text_files import escape_controls
 from stretto.runtime.system.error_policy import Failures
 from stretto.runtime.system.permissions import open_private
 
-_MOST_LINES = 10_000
+_MAX_LINES = 10_000
 """The most lines that may wait to be written. Further lines are dropped."""
 _PATIENCE_S = 1.0
 """The time for which the end of a process waits until its last lines are written, in seconds."""
@@ -62,7 +62,7 @@ class LogThread(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Keep a line for the thread."""
-        if self._lines.qsize() >= _MOST_LINES:
+        if self._lines.qsize() >= _MAX_LINES:
             self._lose()
             return
         try:

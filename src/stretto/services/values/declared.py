@@ -53,7 +53,7 @@ _EXAMPLE_KEYS = {
     inspect.DateType: date.min,
 }
 _PLAIN = frozenset((bool, int, str, bytes))
-_MOST_PARTS = 8
+_MAX_PARTS = 8
 
 
 class _NeverExact:
@@ -119,7 +119,7 @@ class ValueType:
         if kind not in self._ordered:
             if not _is_comparable(bound, self._example):
                 raise TypeError(f"{self._where}: {bound!r} cannot be compared with keys, which are {type_name(self.declared)}")
-            if kind in _PLAIN or (type(bound) is tuple and len(bound) <= _MOST_PARTS and _PLAIN.issuperset(map(type, bound))):
+            if kind in _PLAIN or (type(bound) is tuple and len(bound) <= _MAX_PARTS and _PLAIN.issuperset(map(type, bound))):
                 self._ordered.add(kind)
 
 

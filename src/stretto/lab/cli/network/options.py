@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from stretto.multicast.groups import Group
     from stretto.multicast.topology import Topology
 
-_MOST_GROUPS = 60_000
+_MAX_GROUPS = 60_000
 
 topology_option = click.option(
     "--topology", default="datacentre", show_default=True, help="testbed, datacentre, fat_tree(K), leaf_spine(L,S,H), or a .toml file."
@@ -67,7 +67,7 @@ placement_options = together(
     places_seed_option,
     click.option("--groups", "groups_file", type=click.Path(path_type=Path), help="A TOML file of groups, instead of random places."),
     click.option(
-        "--group-count", type=click.IntRange(1, _MOST_GROUPS), default=1, show_default=True, help="How many groups to place at random."
+        "--group-count", type=click.IntRange(1, _MAX_GROUPS), default=1, show_default=True, help="How many groups to place at random."
     ),
 )
 """`topology`, and all parameters of `chosen_groups` after its first."""

@@ -15,7 +15,7 @@ _CONTENTION, _GROWTH, _WITHIN = "contention", "growth", "within"
 """The parts of the experiment."""
 _GROUPS, _SESSIONS, _SESSIONS_A_GROUP = 3, 24, 32
 _SIZES = (1, 2, 4)
-_MOST_MS = 10
+_MAX_MS = 10
 """Milliseconds in which 99% of the transactions have to end where the most throughput is looked for, as in figure 10 of the paper."""
 _LITTLE_CONTENTION = 0.5
 """The exponent of Zipf's law there."""
@@ -81,11 +81,11 @@ def _within(rows: Rows) -> Table | None:
     for name in in_order(mine.values("protocol")):
         loads = [mine.where(protocol=name, sessions=sessions) for sessions in mine.values("sessions")]
         try:
-            in_time = [load.median("throughput_tx_s") for load in loads if load.median("latency_us.p99") <= _MOST_MS * 1e3]
+            in_time = [load.median("throughput_tx_s") for load in loads if load.median("latency_us.p99") <= _MAX_MS * 1e3]
         except Missing:
             continue
         table.append((label_of(name), f"{max(in_time):,.0f}" if in_time else "none"))
-    title = f"Retwis with 99% of the transactions within {_MOST_MS} ms"
+    title = f"Retwis with 99% of the transactions within {_MAX_MS} ms"
     load = f"The best of several loads; {_GROUPS} groups, exponent of Zipf's law {_LITTLE_CONTENTION}."
     note = f"{load} Simulated. Figure 10 of the paper shows the same."
     return Table("transactions-within", title, ("protocol", "most transactions a second"), tuple(table), note) if table else None

@@ -43,7 +43,7 @@ def info_text(shared: Shared, config: ClusterConfig, sizes: Sequence[tuple[int, 
         },
         "Clients": {
             "connected_clients": len(shared.registry.clients),
-            "maxclients": shared.registry.most_clients,
+            "maxclients": shared.registry.max_clients,
             "blocked_clients": shared.waiting.count,
         },
         "Memory": {
@@ -93,7 +93,7 @@ def current_settings(shared: Shared, config: ClusterConfig) -> dict[bytes, bytes
         "appendfsync": "always",
         "bind": shared.identity.address,
         "databases": DATABASES,
-        "maxclients": shared.registry.most_clients,
+        "maxclients": shared.registry.max_clients,
         "maxmemory": 0,
         "maxmemory-policy": "noeviction",
         "notify-keyspace-events": "",
