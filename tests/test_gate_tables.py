@@ -35,7 +35,7 @@ NOT_FOR_REPLICAS = {
     "AdaptiveReply",
     "NoPaxosReply",
     "OpenSession",
-    "OtherLife",
+    "WrongCluster",
     "Origin",
 }
 

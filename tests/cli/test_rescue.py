@@ -17,7 +17,7 @@ from stretto.cli.main import run
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership
-from stretto.replication.group import life_of
+from stretto.replication.group import cluster_id_of
 from stretto.replication.messages import OPEN_SESSION, Request, StartView, StoredChunk
 from stretto.replication.records import Committed, EpochBegan, Known, Matched, RolledBack
 from stretto.replication.recovery.stale_disk import MERELY_OLD
@@ -34,7 +34,7 @@ from stretto.storage.store import Store
 
 CONFIG = ClusterConfig((Member("127.0.0.1", 1),), durability="disk")
 FIRST, LATER = Known((7,), (7,)), Known((8,), (8,))
-MEMBERS = Membership(1, CONFIG.cluster_digest(), life_of(FIRST.first), CONFIG.places, LATER.first, 0, 0, b"")
+MEMBERS = Membership(1, CONFIG.cluster_digest(), cluster_id_of(FIRST.first), CONFIG.places, LATER.first, 0, 0, b"")
 
 
 def new_state(life):

@@ -25,7 +25,7 @@ from stretto.catalog import protocol
 from stretto.client.observers import Observers
 from stretto.core.config import Timeouts, load_config
 from stretto.core.errors import ClusterClosed, ClusterUnavailable
-from stretto.core.membership import short_life
+from stretto.core.membership import cluster_tag_of
 from stretto.replication.clients.stale_reader import OnLate
 from stretto.replication.messages import LateReply
 from stretto.runtime.admin.discovery import present_members
@@ -151,7 +151,7 @@ class TwoLives:
     """A client of the life `PRESENT`, and an observer and its host, which answer from these lives in turn."""
 
     PRESENT, FORMER = b"\1" * 16, b"\2" * 16
-    life, timeout_ns = short_life(PRESENT), 60 * 10**9
+    life, timeout_ns = cluster_tag_of(PRESENT), 60 * 10**9
 
     def __init__(self, *lives):
         self.lives, self.calls = list(lives), []

@@ -16,7 +16,7 @@ from stretto.core.state_machine import NullMachine
 from stretto.protocols.nopaxos.messages import SessionOpened, Stamped
 from stretto.protocols.nopaxos.replica import NoPaxosReplica
 from stretto.replication.gate import LEADER_LOG_RULES, PEER_RULES, REQUEST_RULES, Actions, Gate, Rules
-from stretto.replication.group import Group, Status, life_of
+from stretto.replication.group import Group, Status, cluster_id_of
 from stretto.replication.messages import (
     BootstrapReply,
     DoViewChange,
@@ -43,7 +43,7 @@ N, INDEX, VIEW = 3, 1, 4
 SEQUENCER, FIRST_CLIENT, CLIENT = 3, 4, 1 << 20
 CONFIG = ClusterConfig(tuple(Member("127.0.0.1", 7000 + index) for index in range(N)), sequencers=(Member("127.0.0.1", 7009),))
 KNOWN = (5, 6, 7)
-LIFE = life_of(KNOWN)
+LIFE = cluster_id_of(KNOWN)
 
 
 def later(incarnations: tuple[int, ...], member: int, random_bits: int = 0) -> tuple[int, ...]:
@@ -198,8 +198,8 @@ def test_incarnations() -> None:
 
 def test_a_message_of_another_life_of_the_cluster_teaches_nothing() -> None:
     gate = Recorder(LEADER_LOG_RULES)
-    other_life = new_incarnation(2, life_of((5, 6, 8)), 0)
-    for known in ((5, 6, 8), (5, 6, 6), (5, 6, other_life)):
+    other_cluster = new_incarnation(2, cluster_id_of((5, 6, 8)), 0)
+    for known in ((5, 6, 8), (5, 6, 6), (5, 6, other_cluster)):
         assert gate.take(2, PrepareOk(known, VIEW, 1, 0, False)) == "of another life of the cluster"
     assert gate.group.incarnations == KNOWN
     gate.group.restore_members((0, 6, 0), (0, 6, 0))
@@ -208,13 +208,13 @@ def test_a_message_of_another_life_of_the_cluster_teaches_nothing() -> None:
 
 def test_the_first_starts_of_two_lives_differ_whatever_the_lives_are_called() -> None:
     """An incarnation has some bits of the life. They are 0 in a first start, as the life is not known yet; and so may they be later."""
-    known = next((5, 6, number) for number in count(7) if not any(life_of((5, 6, number))[-2:]))
+    known = next((5, 6, number) for number in count(7) if not any(cluster_id_of((5, 6, number))[-2:]))
     group = Recorder(LEADER_LOG_RULES).group
     group.restore_members(known, known)
-    assert group.is_of_this_life(known)
-    assert not group.is_of_this_life((5, 6, known[2] + 1))
-    assert not group.is_of_this_life((5, 6, new_incarnation(1, b"", 9)))
-    assert group.is_of_this_life((5, 6, new_incarnation(2, life_of(known), 9)))
+    assert group.is_of_this_cluster(known)
+    assert not group.is_of_this_cluster((5, 6, known[2] + 1))
+    assert not group.is_of_this_cluster((5, 6, new_incarnation(1, b"", 9)))
+    assert group.is_of_this_cluster((5, 6, new_incarnation(2, cluster_id_of(known), 9)))
 
 
 def test_what_is_for_an_operator_to_ask_is_not_for_a_replica() -> None:

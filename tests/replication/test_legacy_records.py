@@ -8,7 +8,7 @@ from msgspec.msgpack import decode, encode
 from stretto import Cell, Service, operation
 from stretto.core.config import Limits
 from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation, start_number
-from stretto.replication.group import life_of
+from stretto.replication.group import cluster_id_of
 from stretto.replication.legacy_records import FirstCheckpoint, FirstCluster, FirstKnown, FirstRequest, FirstStartView, converted
 from stretto.replication.messages import Bootstrap, Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, Known, Matched, RolledBack
@@ -37,7 +37,7 @@ def test_requests_follow_their_sessions_to_the_new_names():
     opening, call = of(Request, records)
     assert opening == Request(7, 0, 99, 0, 0, ())
     [view] = of(StartView, records)
-    assert call == Request(7, session_name(life_of(records[0].first), chain(view.commit_base_hash, opening)), 2, 0, 0, (b"x",))
+    assert call == Request(7, session_name(cluster_id_of(records[0].first), chain(view.commit_base_hash, opening)), 2, 0, 0, (b"x",))
     assert of(Committed, records) == [Committed(3)]  # after the empty checkpoint
     assert view.view == 4
     assert of(StartViewChange, records)[0].view == 5
@@ -112,7 +112,7 @@ def survivor(entries, checkpoint, committed):
     summary = reduce(chain, entries[:checkpoint], bytes(16))
     start = [FirstCheckpoint(checkpoint, summary, encode([[], b""]))] if checkpoint else []
     records = converted([FirstKnown((1, 2, 3)), ENTERED, *start, *entries[checkpoint:], Committed(committed)], CLUSTER, 1)
-    life = life_of(records[0].first)
+    life = cluster_id_of(records[0].first)
     return Survivor((), of(Committed, records)[0].position, 0, log_of(life, records)).before_conversion(life)
 
 
@@ -140,7 +140,7 @@ def test_a_write_with_a_large_result_is_kept(start):
     log = [*checkpoints, request(0, 99, b""), request(start + 1, 1, encode(["export"])), Committed(start + 2)]
     records = converted([FirstKnown((1, 2, 3)), ENTERED, *log], CLUSTER._replace(is_service=True), 1)
     state = ReplicatedState.at_first(ServiceMachine(Exports), Limits())
-    state.begin_life(life_of(records[0].first))
+    state.begin_life(cluster_id_of(records[0].first))
     for record in of(StoredChunk | Request | Committed, records):
         state.replay(record)
     assert (state.machine.service.made.value, state.committed) == (8, state.log.last)

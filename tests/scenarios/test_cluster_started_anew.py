@@ -19,7 +19,7 @@ from stretto.protocols.adaptive.client import AdaptiveClient
 from stretto.protocols.adaptive.messages import COMMITTED, MATCHED, AdaptiveReply
 from stretto.protocols.nopaxos.messages import Stamped
 from stretto.protocols.speculative import SPECULATIVE
-from stretto.replication.messages import GetResult, OtherLife, Query, Request
+from stretto.replication.messages import GetResult, Query, Request, WrongCluster
 from stretto.services.service import ServiceCodec, ServiceMachine
 from stretto.testing import RecordingPort
 from stretto.testing.stage import InFlight, Stage
@@ -108,7 +108,7 @@ def test_a_late_sign_of_an_earlier_life_leaves_the_present_one_known():
     start_anew(stage)
     lost = stage.call(client, b"lost")
     stage.call(client, b"opens a session")
-    stage.settle(lambda flight: not isinstance(flight.message, OtherLife))
+    stage.settle(lambda flight: not isinstance(flight.message, WrongCluster))
     second = client.life
     assert lost not in stage.results
     stage.run(1_000 * MS)
@@ -129,7 +129,7 @@ def test_a_call_that_waits_for_a_session_does_not_reach_a_new_life(first_sign):
     if first_sign == "a refusal":
         stage.settle(lambda flight: not isinstance(flight.message, Request) or session_of(flight) != 0)
     else:
-        stage.settle(lambda flight: not isinstance(flight.message, OtherLife))
+        stage.settle(lambda flight: not isinstance(flight.message, WrongCluster))
     stage.run(1_000 * MS)
     assert isinstance(stage.results[waiting], ClusterReset)
     assert all(executed(replica) == [] for replica in stage.replicas)
@@ -172,7 +172,7 @@ def test_one_replica_is_not_believed(name: str) -> None:
     (request, *_) = [flight.message for flight in stage.in_flight if isinstance(flight.message, kinds)]
     request = request.request if isinstance(request, Stamped) else request
     for _ in range(2):
-        client.on_message(1, OtherLife(request.session, request.number))
+        client.on_message(1, WrongCluster(request.session, request.number))
     assert call not in stage.results
     stage.run(200 * MS)
     assert stage.results[call] == b""
@@ -285,7 +285,7 @@ def test_views_of_an_earlier_life_are_forgotten() -> None:
     opening = last_request()
     answer(opening, name, 7, 1, MATCHED)
     for replica in (0, 1):
-        client.on_message(replica, cast(Any, OtherLife(first.session, first.number)))
+        client.on_message(replica, cast(Any, WrongCluster(first.session, first.number)))
     assert isinstance(ended["first"], ClusterReset)
     client.call(b"third", lambda outcome: ended.update(third=outcome))
     for replica in (0, 1):

@@ -18,7 +18,7 @@ from stretto.protocols.adaptive import ADAPTIVE
 from stretto.protocols.adaptive.messages import AdaptiveReply
 from stretto.protocols.adaptive.replica import AdaptiveReplica
 from stretto.protocols.unreplicated import UNREPLICATED
-from stretto.replication.group import Status, life_of
+from stretto.replication.group import Status, cluster_id_of
 from stretto.replication.messages import (
     Bootstrap,
     BootstrapReply,
@@ -490,7 +490,7 @@ def test_who_comes_into_service_notes_in_which_life(monkeypatch: pytest.MonkeyPa
     assert noted == []
     stage.run(100 * MS)
     assert set(noted) == {first}
-    assert {replica.state.life for replica in replicas_of(stage)} == {life_of(first)}, "no log of another one has a hash in common"
+    assert {replica.state.life for replica in replicas_of(stage)} == {cluster_id_of(first)}, "no log of another one has a hash in common"
 
 
 def test_who_waits_for_long_says_so() -> None:
@@ -581,7 +581,7 @@ def test_who_completes_its_first_start_knows_who_has_lost_its_state_since() -> N
     r0 = begin_again(Stage(ADAPTIVE, 3, NullMachine), 0, Start(bootstrap=True))
     own = r0.group.incarnation
     first = (own, own + 1, own + 2)
-    known = (*first[:2], new_incarnation(2, life_of(first), 0))
+    known = (*first[:2], new_incarnation(2, cluster_id_of(first), 0))
     r0.on_message(1, BootstrapReply(r0.startup._nonce, first, known, None))
     assert (r0.group.first, r0.group.incarnations) == (first, known)
 
@@ -638,7 +638,7 @@ def test_who_recovers_takes_a_higher_incarnation_than_any_it_hears_of() -> None:
 
 def test_nothing_is_known_to_be_of_a_life_that_is_not_known() -> None:
     r0 = begin_again(Stage(ADAPTIVE, 3, NullMachine), 0, Start(bootstrap=True))
-    assert not r0.group.is_of_this_life((0, 0, 0))
+    assert not r0.group.is_of_this_cluster((0, 0, 0))
 
 
 def test_first_incarnations_that_have_been_said_do_not_change() -> None:

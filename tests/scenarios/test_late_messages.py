@@ -23,13 +23,13 @@ from stretto.replication.messages import (
     HandOver,
     HandOverReply,
     NewEpoch,
-    OtherLife,
     QueryReply,
     Reconfigure,
     ReconfigureReply,
     Reply,
     Upgrade,
     UpgradeReply,
+    WrongCluster,
 )
 from stretto.replication.part import ignore_event
 from stretto.replication.reconfig.observer import Observer
@@ -235,7 +235,7 @@ def test_a_call_whose_answer_comes_after_a_new_life_is_known_ends_with_a_reset(i
     call = add(stage, client, 1)
     late = []
     stage.settle(lambda flight: not isinstance(flight.message, Reply) or late.append(flight.message))
-    start_anew(stage, lambda flight: not isinstance(flight.message, OtherLife))
+    start_anew(stage, lambda flight: not isinstance(flight.message, WrongCluster))
     add(stage, client, 1)
     stage.settle()
     assert call not in stage.results

@@ -29,7 +29,7 @@ from stretto.protocols.nopaxos.messages import (
 )
 from stretto.protocols.nopaxos.replica import NoPaxosReplica
 from stretto.replication.group import Status
-from stretto.replication.messages import Commit, OtherLife, Request, ViewEntered
+from stretto.replication.messages import Commit, Request, ViewEntered, WrongCluster
 from stretto.testing.stage import CLIENT_BASE, InFlight, Stage, StagePort
 
 
@@ -612,7 +612,7 @@ def test_a_request_of_another_life_is_answered_so_and_not_as_one_of_a_dropped_se
     stage, (r0, *_) = stage_of(3)
     request = Request(CLIENT_BASE, session=1, number=1, time_ns=0, entropy=0, operations=(b"x",))
     r0.on_message(3, Stamped(0, r0.session.incarnation, 1, request))
-    assert [type(flight.message) for flight in stage.in_flight] == [OtherLife]
+    assert [type(flight.message) for flight in stage.in_flight] == [WrongCluster]
 
 
 def test_a_session_is_opened_only_once() -> None:
@@ -838,4 +838,4 @@ def test_a_no_op_is_answered_to_nobody() -> None:
 
     stage.run(8 * MS, note)
     assert (GapCommit, False) in sent
-    assert not {(OtherLife, False), (NoPaxosReply, False)} & set(sent)
+    assert not {(WrongCluster, False), (NoPaxosReply, False)} & set(sent)

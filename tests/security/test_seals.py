@@ -390,7 +390,7 @@ def test_a_second_process_of_a_member_takes_its_place(wire: Wire) -> None:
     other, member = wire.member(1), wire.member(0)
     member.say(1, b"first")
     again = of_life(wire, b"ours", 0, 200)
-    other.seals.name_life(b"ours")
+    other.seals.set_cluster_id(b"ours")
     again.say(1, b"second")
     assert other.heard == [(100, b"first"), (200, b"second")]
     assert "is not heard as member 0 any more" in other.warnings[0]
@@ -400,7 +400,7 @@ def test_when_the_members_change_another_process_is_expected_once(wire):
     other, member = wire.member(1), wire.member(0)
     member.say(1, b"first")
     other.seals.follow(3, 0)
-    other.seals.name_life(b"ours")
+    other.seals.set_cluster_id(b"ours")
     wire.member(0, place=200).say(1, b"second")
     assert other.warnings == []
     of_life(wire, b"ours", 0, 300).say(1, b"third")
@@ -446,7 +446,7 @@ def test_key_files_show_no_secret(tmp_path: Path) -> None:
 
 def of_life(wire, life, index, place=None):
     member = wire.member(index, place=place)
-    member.seals.name_life(life)
+    member.seals.set_cluster_id(life)
     return member
 
 
@@ -556,9 +556,9 @@ def test_a_restart_at_the_same_place_is_heard_at_once(wire):
 def test_a_first_start_goes_on_at_places_that_are_not_listed(wire):
     first, second = wire.member(0), wire.member(1, place=201)
     second.say(0, b"blank")
-    second.seals.name_life(b"new")
+    second.seals.set_cluster_id(b"new")
     second.say(0, b"in service")
-    first.seals.name_life(b"new")
+    first.seals.set_cluster_id(b"new")
     second.say(0, b"both")
     assert first.heard == [(201, b"blank"), (201, b"in service"), (201, b"both")]
 

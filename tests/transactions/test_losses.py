@@ -226,7 +226,7 @@ def test_an_interrupted_move_is_not_finished_to_a_group_that_has_lost_its_keys(w
     world.check()
 
 
-def begin_anew(world):
+def recreate(world):
     for group in world.groups:
         world.lose(group)
     world.check()
@@ -234,7 +234,7 @@ def begin_anew(world):
 
 def test_a_client_that_has_only_read_commits_nothing_on_what_a_former_store_had(world):
     paused = Program(world).append("m").until("commit_transaction")
-    begin_anew(world)
+    recreate(world)
     with pytest.raises(OutcomeUnknown):
         paused.end()
 
@@ -242,7 +242,7 @@ def test_a_client_that_has_only_read_commits_nothing_on_what_a_former_store_had(
 def test_a_commit_does_not_reach_a_life_that_another_thread_has_found_meanwhile(world):
     program = Program(world)
     paused = program.append("a", "m").until("prepare_transaction")
-    paused.act(lambda ask: [program.perform(ask, program.known), begin_anew(world), program.known.update(world.lives)][0])
+    paused.act(lambda ask: [program.perform(ask, program.known), recreate(world), program.known.update(world.lives)][0])
     with pytest.raises(OutcomeUnknown):
         paused.end()
     world.check()
@@ -252,7 +252,7 @@ def test_a_client_that_only_reads_does_not_mix_two_stores(world):
     program = Program(world)
     draft = Draft(program.coordinator)
     program.run(draft._read(["a"]))
-    begin_anew(world)
+    recreate(world)
     world.mend()
     with pytest.raises(GroupUnavailable):
         program.run(draft._read(["m"]))
@@ -440,7 +440,7 @@ def test_a_mending_needs_consent_for_a_loss_that_another_thread_has_found(world)
 def test_a_mover_takes_no_keys_from_a_new_store_that_another_thread_has_found(world):
     program = Program(world)
     paused = program.move("b", "c", "third").until("give_range")
-    begin_anew(world)
+    recreate(world)
     program.known.update(world.lives)
     paused.go_on(None)  # the call is sent only now
     with suppress(GroupUnavailable, GroupReset):

@@ -85,11 +85,11 @@ def _last_position(status: MemberStatus) -> int:
 
 def _in_service(config: ClusterConfig) -> _Answers:
     """Ask the replicas. Returns those that are in service in the life of a majority."""
-    from stretto.runtime.admin.discovery import majority_life
+    from stretto.runtime.admin.discovery import majority_cluster_id
     from stretto.runtime.admin.metrics import status_or_silent
 
     known = {index: status for index in range(config.n) if (status := status_or_silent(config, index)).in_service}
-    life = majority_life(config, known.values())
+    life = majority_cluster_id(config, known.values())
     return {index: status for index, status in known.items() if status.life == life}
 
 

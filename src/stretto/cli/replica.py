@@ -42,7 +42,7 @@ def command(
     from stretto.cli.backup import backup_reader
     from stretto.cli.old_data import convert
     from stretto.core.config import load_config
-    from stretto.replication.recovery.stale_disk import OTHER_LIFE
+    from stretto.replication.recovery.stale_disk import OTHER_CLUSTER
     from stretto.runtime.server.replica import run_replica
 
     config = load_config(config_file)
@@ -63,7 +63,7 @@ def command(
         try:
             run(bootstrap=bootstrap, repair=repair)
         except StrettoError as error:
-            if not was_converted or OTHER_LIFE not in str(error):
+            if not was_converted or OTHER_CLUSTER not in str(error):
                 raise
             run(bootstrap=False, repair=True)  # it was behind when its data was converted, and copies that of the others
     except ConfigurationError as error:

@@ -145,7 +145,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     """
     from stretto.catalog import protocol_for
     from stretto.cli.old_data import former_digests, records_of_today
-    from stretto.replication.group import life_of
+    from stretto.replication.group import cluster_id_of
     from stretto.replication.records import Known
     from stretto.replication.recovery.stale_disk import MERELY_OLD
     from stretto.runtime.datadir.disk import check_trust
@@ -182,7 +182,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
             echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
     records = records_of_today(files, contents, config)
     check_epoch_file(directory, records)
-    lives = [life_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]
+    lives = [cluster_id_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]
     if epoch is None and not lives:
         raise ConfigurationError("is the directory of a replica that has never been in service; leave it out", file=directory)
     position, committed, matched, _ = Positions().after(records)

@@ -10,7 +10,7 @@ from os import getpid
 from time import monotonic_ns
 from typing import Any
 
-from stretto.client.calls import other_life
+from stretto.client.calls import other_cluster
 from stretto.client.connection import CLOSED, UNUSED_CHECK_S, AsyncConnection, aborted_error, closed_error, running_loop
 from stretto.client.event_client import EventClients, EventFeed, WakeupFeed, source_of
 from stretto.client.observers import Observers
@@ -109,7 +109,7 @@ class AsyncNativeConnection(AsyncConnection):
                 await subscription.has_begun.wait()
         self._check_open()
         if life not in (0, self.life):  # as for any call that has waited since a former life
-            raise other_life()
+            raise other_cluster()
         return deadline_ns - monotonic_ns()
 
     def _check_open(self) -> None:

@@ -18,7 +18,7 @@ ServiceLoader = Callable[[], type[Service] | None]
 """Returns the class that the cluster replicates; None if this program does not know it."""
 
 
-def other_life() -> ClusterReset:
+def other_cluster() -> ClusterReset:
     """The error of a call that is meant for a life of the cluster which is over."""
     return ClusterReset("the cluster was started anew since the calls that this one depends on; it was not sent")
 

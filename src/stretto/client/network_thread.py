@@ -9,7 +9,7 @@ from functools import partial
 from threading import Thread
 from typing import Any, Protocol
 
-from stretto.client.calls import other_life
+from stretto.client.calls import other_cluster
 from stretto.client.connection import CLOSED, UNUSED_CHECK_S, closed_error
 from stretto.client.driver import Driver
 from stretto.client.event_client import EventClient, EventClients, Source
@@ -95,7 +95,7 @@ class NetworkThread(Thread):
             client.call(operation, done, timeout_ns, 0, reads, is_cancelled)
         elif client.life:  # no call may check this: it could take the ClusterReset that the program must get
             client.resets += 1
-            done(other_life())
+            done(other_cluster())
         else:
 
             def retry(_: object) -> None:

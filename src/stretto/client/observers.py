@@ -9,7 +9,7 @@ from functools import partial
 from typing import TypeVar
 
 from stretto.core.errors import ClusterClosed, ClusterUnavailable, StrettoError
-from stretto.core.membership import Place, short_life
+from stretto.core.membership import Place, cluster_tag_of
 from stretto.core.protocol import ProtocolDefinition
 from stretto.replication.clients.stale_reader import LateReader
 from stretto.replication.messages import LateReply
@@ -84,7 +84,7 @@ class Observers:
                 self._patience_s = min(2 * self._patience_s, max(_PATIENCE_S, timeout_ns / 2e9))
 
     def _is_of_known_life(self, answer: LateReply) -> bool:
-        return self._client.life in (0, short_life(answer.life))
+        return self._client.life in (0, cluster_tag_of(answer.life))
 
     async def _check_life(self, deadline_s: float) -> None:
         """Make a call that changes nothing, and raise its error. Only the members can tell whether client or observer is out of date."""

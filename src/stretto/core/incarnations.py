@@ -13,7 +13,7 @@ RANDOM_BITS = 24
 _TIED = (1 << RANDOM_BITS) - 1
 """What takes the place of the random bits once two starts are known to have taken one number."""
 
-LIFE_BITS = 16
+CLUSTER_TAG_BITS = 16
 """The number of bits of the cluster's life in an incarnation, which tell it from the incarnations of an earlier life."""
 
 FIRST = 1
@@ -25,12 +25,12 @@ def new_incarnation(start: int, life: bytes, random_bits: int) -> int:
 
     The random bits tell two starts apart that took the same number.
     """
-    return (start << LIFE_BITS | int.from_bytes(life[-LIFE_BITS // 8 :])) << RANDOM_BITS | random_bits
+    return (start << CLUSTER_TAG_BITS | int.from_bytes(life[-CLUSTER_TAG_BITS // 8 :])) << RANDOM_BITS | random_bits
 
 
 def start_number(incarnation: int) -> int:
     """The number of the start that an incarnation belongs to: 1 for the first, 0 for an incarnation that is not known."""
-    return incarnation >> LIFE_BITS + RANDOM_BITS
+    return incarnation >> CLUSTER_TAG_BITS + RANDOM_BITS
 
 
 def have_one_number(one: int, other: int) -> bool:

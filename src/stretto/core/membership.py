@@ -9,7 +9,7 @@ import msgspec
 Place: TypeAlias = tuple[str, Annotated[int, msgspec.Meta(ge=1, le=65_535)]]
 """Where a member listens: host and port."""
 
-_LIFE_BITS = 14
+_CLUSTER_TAG_BITS = 14
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
@@ -35,6 +35,6 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     hash: bytes
 
 
-def short_life(life: bytes) -> int:
+def cluster_tag_of(life: bytes) -> int:
     """A life of the cluster as the names of its sessions show it."""
-    return 1 << _LIFE_BITS | int.from_bytes(life[:2]) >> 16 - _LIFE_BITS
+    return 1 << _CLUSTER_TAG_BITS | int.from_bytes(life[:2]) >> 16 - _CLUSTER_TAG_BITS

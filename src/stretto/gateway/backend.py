@@ -8,7 +8,7 @@ from functools import partial
 from time import monotonic_ns
 
 from stretto.client.async_native import AsyncNativeConnection
-from stretto.client.calls import other_life
+from stretto.client.calls import other_cluster
 from stretto.core.errors import ClusterReset, OutcomeUnknown, StrettoError
 from stretto.runtime.host.client_host import ClientState
 
@@ -30,7 +30,7 @@ class Backend(AsyncNativeConnection):
             if not life or life != self.life:
                 timeout_ns = await self._refresh_life(timeout_ns)
             if life not in (0, self.life):
-                raise other_life()
+                raise other_cluster()
             if len(operations) == 1:
                 return [await self.execute(operations[0], timeout_ns, reads)]
             self._check_open()

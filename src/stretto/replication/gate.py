@@ -101,7 +101,7 @@ class Rule:
     - `senders`: the allowed senders; `to_leader`: whether only the leader of the message's view takes it (of our view, if it has none).
     - `statuses`: the statuses in which it counts; `otherwise`: the action in another status.
     - `older`, `higher`: the action for a message about an older or a higher view than ours; None if it is not compared with our view.
-    - `names_life`: whether the message has a `Life` that must be ours. A `PeerMessage` shows its life by its incarnations.
+    - `names_life`: whether the message has a `ClusterId` that must be ours. A `PeerMessage` shows its life by its incarnations.
     - `is_order`: whether the message counts only with its sender's ticket, which it uses up.
     """
 
@@ -297,7 +297,7 @@ class Gate:
             return group.ignore("from a sender that may not send it")
         if is_peer_message and len(message.incarnations) != group.n:
             return group.ignore("of a group of another size")
-        if is_peer_message and message.incarnations != group.incarnations and not group.is_of_this_life(message.incarnations):
+        if is_peer_message and message.incarnations != group.incarnations and not group.is_of_this_cluster(message.incarnations):
             return group.ignore("of another life of the cluster")
         if rule.names_life and message.life != group.life:
             return group.ignore("of another life of the cluster")

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from stretto.core.config import ClusterConfig
-from stretto.core.incarnations import FIRST, LIFE_BITS, RANDOM_BITS, merged, start_number
+from stretto.core.incarnations import CLUSTER_TAG_BITS, FIRST, RANDOM_BITS, merged, start_number
 from stretto.core.membership import Membership
 from stretto.core.node import Address, Message, Port
 from stretto.replication.messages import HASH_BYTES, NewEpoch
@@ -52,7 +52,7 @@ HAS_STATE = (*IN_SERVICE, Status.BOOTSTRAPPING)
 ANY_STATUS = tuple(Status)
 
 
-def life_of(first: Sequence[int]) -> bytes:
+def cluster_id_of(first: Sequence[int]) -> bytes:
     """The name of the life of a cluster whose members had these first incarnations. It is the hash at position 0 of every log."""
     return blake2b(msgspec.msgpack.encode(first), digest_size=HASH_BYTES).digest()
 
@@ -182,7 +182,7 @@ class Group:
         assert not self.life or tuple(first) == self.first
         if tuple(first) != self.first:
             self.first = tuple(first)
-            self.life = life_of(self.first) if all(first) else b""
+            self.life = cluster_id_of(self.first) if all(first) else b""
             later = zip(self.incarnations, self.first, strict=True)
             self.incarnations = tuple(known if start_number(known) > FIRST else one for known, one in later)
             self._persist()
@@ -199,11 +199,12 @@ class Group:
         """Set the life of the cluster at an observer, which is not a member."""
         self.life = life
 
-    def is_of_this_life(self, incarnations: Sequence[int]) -> bool:
+    def is_of_this_cluster(self, incarnations: Sequence[int]) -> bool:
         """Whether all these incarnations can be of members in this life of the cluster. False as long as the life is not known."""
-        life = int.from_bytes(self.life[-LIFE_BITS // 8 :])
+        life = int.from_bytes(self.life[-CLUSTER_TAG_BITS // 8 :])
         return self.life != b"" and all(
-            incarnation in (0, first) or (start_number(incarnation) > FIRST and incarnation >> RANDOM_BITS & (1 << LIFE_BITS) - 1 == life)
+            incarnation in (0, first)
+            or (start_number(incarnation) > FIRST and incarnation >> RANDOM_BITS & (1 << CLUSTER_TAG_BITS) - 1 == life)
             for incarnation, first in zip(incarnations, self.first, strict=True)
         )
 
@@ -216,7 +217,7 @@ class Group:
         self.incarnations = incarnations
         if not self.epoch:
             self.first = first
-            self.life = life_of(first) if all(first) else b""
+            self.life = cluster_id_of(first) if all(first) else b""
 
     @property
     def successor(self) -> Membership | None:

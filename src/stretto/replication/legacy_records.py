@@ -27,7 +27,7 @@ import msgspec
 
 from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation
 from stretto.core.node import Message
-from stretto.replication.group import life_of
+from stretto.replication.group import cluster_id_of
 from stretto.replication.messages import OPEN_SESSION, Bootstrap, Configuration, Request, StartView, StartViewChange, StoredChunk
 from stretto.replication.records import Committed, Known, Matched, RolledBack
 from stretto.replication.rsm.checkpoint import Head, Piece
@@ -186,7 +186,7 @@ def converted(records: Sequence[Message], cluster: FirstCluster, index: int) -> 
     return [
         Known(first, first),
         _converted_checkpoint(checkpoint, cluster),
-        *_converted_entries(replica, life_of(first), checkpoint.hash),
+        *_converted_entries(replica, cluster_id_of(first), checkpoint.hash),
         Committed(replica.committed + shift),
         StartView(first, replica.view, replica.start + shift, checkpoint.hash, (), first),
         StartViewChange(first, max(replica.view, replica.left) + 1),
@@ -196,7 +196,7 @@ def converted(records: Sequence[Message], cluster: FirstCluster, index: int) -> 
 
 def is_converted(log: Log, life: bytes, digest: bytes, n: int) -> bool:
     """Whether `life` began when this log was converted, in a cluster with this digest and `n` replicas."""
-    return life == life_of(_incarnations(digest, n, log.start, log.hash_at(log.start)))
+    return life == cluster_id_of(_incarnations(digest, n, log.start, log.hash_at(log.start)))
 
 
 def unconverted(log: Log, life: bytes) -> Log:

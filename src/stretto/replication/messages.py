@@ -33,7 +33,7 @@ Incarnations: TypeAlias = tuple[Incarnation, ...]
 View: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 
-Life: TypeAlias = bytes
+ClusterId: TypeAlias = bytes
 """The life of the cluster to which a message belongs. The network may delay a message until the cluster has begun again on the same
 addresses, so a node of another life ignores it."""
 
@@ -104,7 +104,7 @@ class Entries(Message, frozen=True, array_like=True, tag=3, gc=False):
 
     first: Position
     entries: list[Request]
-    life: Life
+    life: ClusterId
 
 
 class StoredChunk(Message, frozen=True, array_like=True, tag=4, gc=False):
@@ -130,7 +130,7 @@ class CheckpointChunk(StoredChunk, frozen=True, array_like=True, tag=4, gc=False
     Replicas have equal checkpoints, so the next piece may come from another replica.
     """
 
-    life: Life = b""
+    life: ClusterId = b""
 
 
 class FetchCheckpoint(Message, frozen=True, array_like=True, tag=5, gc=False):
@@ -487,7 +487,7 @@ class EntriesCompacted(ViewMessage, frozen=True, array_like=True, tag=23, gc=Fal
     hash: bytes
 
 
-class OtherLife(Message, frozen=True, array_like=True, tag=72, gc=False):
+class WrongCluster(Message, frozen=True, array_like=True, tag=72, gc=False):
     """A replica to a client: the cluster was started anew, empty, since the session of this request was opened."""
 
     session: int
@@ -649,7 +649,7 @@ class LateReply(Message, frozen=True, array_like=True, tag=107, gc=False):
     position: Position
     age_ns: Nanoseconds
     result: bytes | None
-    life: Life = b""
+    life: ClusterId = b""
 
 
 COMMON_MESSAGES: tuple[type[Message], ...] = (
@@ -753,7 +753,7 @@ class WrittenReply(Message, frozen=True, array_like=True, tag=80, gc=False):
 
 PEER_MESSAGES: tuple[type[Message], ...] = (
     Fetch, Entries, CheckpointChunk, FetchCheckpoint, Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover,
-    Suspect, StartViewChange, DoViewChange, StartView, GetStartView, ViewEntered, ViewBegins, Commit, OtherLife,
+    Suspect, StartViewChange, DoViewChange, StartView, GetStartView, ViewEntered, ViewBegins, Commit, WrongCluster,
     MemoryLow,
     CompareOutcomes, Outcomes, StateDigest, CodeVersion, GetTicket, TicketReply, Upgrade, UpgradeReply, HandOver, HandOverReply,
     Join, JoinReply, Follow, Origin, Reconfigure, ReconfigureReply, NewEpoch,

@@ -27,7 +27,7 @@ from stretto.replication.admission import Admission
 from stretto.replication.clocks.clock_sync import ClusterClock
 from stretto.replication.gate import Actions, Gate, Rules
 from stretto.replication.group import Group
-from stretto.replication.messages import OPEN_SESSION, OtherLife, Request, ResultReply, Results, StoredChunk
+from stretto.replication.messages import OPEN_SESSION, Request, ResultReply, Results, StoredChunk, WrongCluster
 from stretto.replication.part import Handler, Part, Shared, Timer, Wish
 from stretto.replication.pending import PendingRequests
 from stretto.replication.reads.events import Events
@@ -43,7 +43,7 @@ from stretto.replication.recovery.replay_check import ReplayCheck
 from stretto.replication.recovery.startup import Startup
 from stretto.replication.rsm.checkpoint import Checkpoint
 from stretto.replication.rsm.effects import News
-from stretto.replication.rsm.sessions import is_of_life
+from stretto.replication.rsm.sessions import is_of_cluster
 from stretto.replication.rsm.state import ReplicatedState
 
 P = TypeVar("P", bound=Part)
@@ -407,9 +407,9 @@ class Replica(ABC):
     def tell_of_other_life(self, request: Request) -> bool:
         """If a request is of another life of the cluster, tell its client, and return True. The client believes f+1 replicas."""
         session = request.session
-        if session == OPEN_SESSION or is_of_life(session, self.group.life):
+        if session == OPEN_SESSION or is_of_cluster(session, self.group.life):
             return False
-        self.port.send(request.client, OtherLife(session, request.number))
+        self.port.send(request.client, WrongCluster(session, request.number))
         return True
 
     # Watching; see `stretto.core.node.Replica`

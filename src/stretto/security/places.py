@@ -42,17 +42,17 @@ _OVERLAP_NS = 1_000_000_000
 
 class _Claim(IntEnum):
     NONE = 0
-    NO_LIFE = 1
+    NO_CLUSTER_ID = 1
     LISTED = 2
-    OUR_LIFE = 3
+    OUR_CLUSTER = 3
 
 
 class Verdict(Enum):
     """What becomes of a process that wants to be heard as a member. The value says why it is not heard."""
 
     HEARD = ""
-    OTHER_LIFE = "it belongs to another life of the cluster, such as a restored backup; give that cluster another name and other keys"
-    UNKNOWN_LIFE = "this configuration lists another place, and no member at a listed place vouches for it; write the file anew"
+    OTHER_CLUSTER = "it belongs to another life of the cluster, such as a restored backup; give that cluster another name and other keys"
+    UNKNOWN_CLUSTER = "this configuration lists another place, and no member at a listed place vouches for it; write the file anew"
     EARLIER_EPOCH = "it has not followed the last change of members"
     TAKEN = "the member's former process may still run; if it has ended, this one is heard in some seconds"
     SURPLUS = "it has no state, and has run beside that member. End it; if it is to replace the member, start it after that has ended"
@@ -87,7 +87,7 @@ class _Rival:
 class Places:
     """The members' processes, as one node sees them. `listed(member)` returns the place that the configuration has now, if it is known.
 
-    - `own_life`: this node's life, if it is a replica that knows its life; otherwise empty. `epoch`: the number of its epoch.
+    - `own_cluster_id`: this node's life, if it is a replica that knows its life; otherwise empty. `epoch`: the number of its epoch.
     - `holders`: by member, the process that is heard.
     - `on_stranger(place)` is called when a process with our keys speaks as a member and is not heard: the members may have changed.
     """
@@ -98,7 +98,7 @@ class Places:
         self.epoch = epoch
         self.listed = listed
         self.on_stranger = on_stranger
-        self.own_life = b""
+        self.own_cluster_id = b""
         self.holders: dict[Address, Holder] = {}
         self._named: dict[Address, bytes] = {}  # by member, the last life that was named at its listed place
         self._rivals: dict[int, _Rival] = {}  # by place
@@ -107,8 +107,8 @@ class Places:
     @property
     def life(self) -> bytes:
         """The life of the cluster; empty if it is not known, or if as many members name another one."""
-        if self.own_life or not self._named:
-            return self.own_life or self._former_life
+        if self.own_cluster_id or not self._named:
+            return self.own_cluster_id or self._former_life
         (most, count), *others = Counter(self._named.values()).most_common(2)
         return b"" if others and others[0][1] == count else most
 
@@ -126,14 +126,14 @@ class Places:
         holder, claim = self.holders.get(member), self._claim(member, new)
         is_there = holder is not None and (holder.process == new.process or holder.place == new.place)
         if claim is _Claim.NONE and (self.life or self._named or not is_there):
-            return Verdict.OTHER_LIFE if self.life else Verdict.UNKNOWN_LIFE
+            return Verdict.OTHER_CLUSTER if self.life else Verdict.UNKNOWN_CLUSTER
         if new.epoch < self.epoch and new.place != self.listed(member):
             return Verdict.EARLIER_EPOCH
-        if claim is _Claim.NO_LIFE and self.own_life and not is_there and self._is_surplus(member, new):
+        if claim is _Claim.NO_CLUSTER_ID and self.own_cluster_id and not is_there and self._is_surplus(member, new):
             return Verdict.SURPLUS
         if holder is not None and not is_there and (holder.unanswered < _QUESTIONS or new.heard_ns - holder.heard_ns < _SILENCE_NS):
             held = self._claim(member, holder)
-            if claim < held or claim == held == _Claim.NO_LIFE:
+            if claim < held or claim == held == _Claim.NO_CLUSTER_ID:
                 return Verdict.TAKEN
         new.asked_ns = new.asked_ns if holder is None else holder.asked_ns
         self.holders[member] = new
@@ -145,7 +145,7 @@ class Places:
         if rival is None or rival.process != new.process:
             rival = self._rivals[new.place] = _Rival(member, new.process, new.heard_ns, new.heard_ns)
         rival.heard_ns = new.heard_ns
-        rival.is_surplus |= holder is not None and holder.life == self.own_life and holder.heard_ns - rival.since_ns > _OVERLAP_NS
+        rival.is_surplus |= holder is not None and holder.life == self.own_cluster_id and holder.heard_ns - rival.since_ns > _OVERLAP_NS
         return rival.is_surplus
 
     def surplus(self, now_ns: int) -> list[tuple[Address, int]]:
@@ -160,10 +160,10 @@ class Places:
 
     def _claim(self, member: Address, holder: Holder) -> _Claim:
         if holder.life and holder.life == self.life:
-            return _Claim.OUR_LIFE
+            return _Claim.OUR_CLUSTER
         if holder.place == self.listed(member):
             return _Claim.LISTED
-        return _Claim.NONE if holder.life else _Claim.NO_LIFE
+        return _Claim.NONE if holder.life else _Claim.NO_CLUSTER_ID
 
     def hear(self, member: Address, now_ns: int) -> None:
         """Note that the member's holder has been heard."""

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Concatenate, Never, NoReturn, ParamSpec, TypeVar
 
 from stretto.client.async_cluster import AsyncCluster
-from stretto.client.calls import other_life
+from stretto.client.calls import other_cluster
 from stretto.core.errors import StrettoError
 from stretto.transactions.coordinator import Coordinator, Waiting
 from stretto.transactions.directory import Places
@@ -137,7 +137,7 @@ class AsyncStore:
     async def _outcome(self, ask: Ask) -> Any:
         try:
             if ask.life not in (0, self._groups[ask.group].life):
-                return other_life()
+                return other_cluster()
             return await self._groups[ask.group].call(ask.method, *ask.arguments)
         except StrettoError as error:
             return error

@@ -22,7 +22,7 @@ from stretto.transactions.mending import Mended, mend
 from stretto.transactions.participant import TOO_LATE, Conflict, Decision, Holder, Holdings, NotHere, Participant, Piece, Seen
 from stretto.transactions.ranges import hashed
 from stretto.transactions.resets import GroupReset, check_open, first_number, generation_of, reset
-from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Steps, call, in_lives, unavailable, unknown_group
+from stretto.transactions.steps import Ask, GroupUnavailable, Later, Pause, Steps, call, unavailable, unknown_group, with_cluster_tags
 
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.000_5, 0.25
 _ASKED_AFTER = 2
@@ -239,7 +239,7 @@ class Coordinator:
                 with suppress(GroupReset):
                     yield from self._learn_life(group)
             mending = mend(self._groups, by_hash, self._random, has_splits=self._splits is not None, lost=lost, dry_run=dry_run)
-            return (yield from in_lives(self.lives(), mending))
+            return (yield from with_cluster_tags(self.lives(), mending))
 
         for _ in self._groups:
             try:
@@ -273,7 +273,7 @@ class Coordinator:
         lives = {}
         for group in (self._groups[0], move.source or move.target, move.target):
             lives[group] = yield from self._learn_life(group)
-        return (yield from in_lives(lives, self._hand_over(move)))
+        return (yield from with_cluster_tags(lives, self._hand_over(move)))
 
     def _hand_over(self, move: Move) -> Steps[Piece | None]:
         """The steps of `_complete`. No group may begin again between them: its former life may have answered writes to the piece."""
@@ -403,7 +403,7 @@ class Coordinator:
         with suppress(StrettoError):  # its turn comes again
             for group in decision.groups:
                 lives[group] = yield from self._remembering_life(group)
-            yield from in_lives(lives, self._finish(decision.transaction, decision.groups, decides))
+            yield from with_cluster_tags(lives, self._finish(decision.transaction, decision.groups, decides))
 
     def _overcome(self, group: str, obstacle: Any, waiting: Waiting) -> Steps[None]:
         """Wait for the obstacle to a read, a commit or a move in a group. If it lasts, finish the move or settle the transaction."""
@@ -453,7 +453,7 @@ class Coordinator:
         An empty group does not know that it has, and would answer that it has no such decision, or has no part to finish.
         """
         life = yield from self._learn_life(group)
-        holdings = yield from in_lives({group: life}, _holdings(group))
+        holdings = yield from with_cluster_tags({group: life}, _holdings(group))
         if holdings is not None:
             check_open(holdings.is_restored, is_frozen=False)
             if not holdings.last_move:

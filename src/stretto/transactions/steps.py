@@ -69,7 +69,7 @@ def call(group: str, method: Callable[..., Any], *arguments: Any, life: int = 0)
     return answer
 
 
-def in_lives(lives: Mapping[str, int], steps: Steps[T]) -> Steps[T]:
+def with_cluster_tags(lives: Mapping[str, int], steps: Steps[T]) -> Steps[T]:
     """The same steps, whose calls reach only these lives of groups. Other users of a cluster may find a new life between two calls."""
     answers = None
     while True:

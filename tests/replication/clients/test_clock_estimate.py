@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from test_clock_sync import CLIENT, HOUR, MS, ClockPort, T, clock_of
 from test_cluster_time import FRESH, KEPT, STALE, asked, reply
 
-from stretto.core.membership import short_life
+from stretto.core.membership import cluster_tag_of
 from stretto.replication.clients.clock_estimate import ClientClock
 from stretto.replication.clocks.clock_sync import INTERVAL_NS
 from stretto.replication.messages import GetTime, TimeReply
@@ -63,10 +63,10 @@ def test_a_client_does_not_stamp_with_the_time_of_another_life():
     port, former, present = ClockPort(CLIENT), b"\1" * 16, b"\2" * 16
     clock, late = ClientClock(port, 1, None), replace(reply(port, FRESH), life=former)
     clock.take(0, late)
-    clock.note_life(short_life(former))
+    clock.set_cluster_tag(cluster_tag_of(former))
     assert clock.stamp() == T
     port.advance(MS)
-    clock.note_life(short_life(present))
+    clock.set_cluster_tag(cluster_tag_of(present))
     clock.take(0, late)
     assert clock.stamp() is None
     clock.take(0, replace(reply(port, FRESH, HOUR), life=present))

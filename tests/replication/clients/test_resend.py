@@ -90,7 +90,7 @@ def test_all_calls_fail_if_the_interruption_names_none_of_them(interruption):
     assert skipped(interruption) == ([(b"a", SKIPPED), (b"b", SKIPPED), (b"c", SKIPPED)], [])
 
 
-LIFE, OTHER_LIFE = bytes(16), b"\xff" * 16
+LIFE, OTHER_CLUSTER = bytes(16), b"\xff" * 16
 
 
 @pytest.mark.parametrize(
@@ -100,8 +100,8 @@ LIFE, OTHER_LIFE = bytes(16), b"\xff" * 16
         ([(LIFE, 7)], 8, False),
         ([(LIFE, 7)], 0, False),
         ([(LIFE, 7), (LIFE, 3)], 7, True),
-        ([(OTHER_LIFE, 9)], 7, False),
-        ([(OTHER_LIFE, 9), (LIFE, 7)], 7, True),
+        ([(OTHER_CLUSTER, 9)], 7, False),
+        ([(OTHER_CLUSTER, 9), (LIFE, 7)], 7, True),
     ],
 )
 def test_a_refused_request_goes_again_only_if_it_cannot_have_been_executed(told, oldest_use, goes_again):

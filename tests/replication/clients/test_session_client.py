@@ -20,7 +20,6 @@ from stretto.replication.messages import (
     GetResult,
     GetTime,
     NewEpoch,
-    OtherLife,
     Query,
     QueryReply,
     Reply,
@@ -28,6 +27,7 @@ from stretto.replication.messages import (
     ResultReply,
     Results,
     TimeReply,
+    WrongCluster,
 )
 from stretto.testing import RecordingPort
 
@@ -125,11 +125,11 @@ def test_only_replicas_are_believed(name: str) -> None:
     request = caller.call()
     for stranger in (3, CLIENT + 1):
         caller.hear(stranger, final(name, request, (b"wrong",)))
-        caller.hear(stranger, OtherLife(request.session, request.number))
+        caller.hear(stranger, WrongCluster(request.session, request.number))
         caller.hear(stranger, TimeReply(0, 5))
         caller.hear(stranger, ResultReply(b"?", None))
         caller.hear(stranger, NewEpoch(Membership(1, bytes(8), b"", (), (), 0, 0, b"")))
-    caller.hear(1, OtherLife(request.session, request.number))  # one more, of any replica, would end the call
+    caller.hear(1, WrongCluster(request.session, request.number))  # one more, of any replica, would end the call
     caller.hear(2, GetTime(0))
     assert caller.client.metrics()["ignored_messages"] == {"not for a client": 11}
     assert caller.port.successor is None
@@ -147,7 +147,7 @@ def test_an_answer_to_an_earlier_call_ends_no_later_one(name: str) -> None:
     assert (request.session, request.number) == (earlier.session, earlier.number + 1)
     caller.answer(earlier, (b"late",))
     for replica in (1, 2):
-        caller.hear(replica, OtherLife(earlier.session, earlier.number))
+        caller.hear(replica, WrongCluster(earlier.session, earlier.number))
     assert caller.ended == []
     caller.answer(request)
     caller.answer(request, (b"again",))
@@ -221,7 +221,7 @@ def test_where_to_send_is_learnt_anew_when_the_cluster_was_started_anew(name: st
     request = caller.call()
     assert caller.port.sent[-1][0] == (4 if name == "nopaxos" else 1)
     for replica in (1, 2):
-        caller.hear(replica, OtherLife(request.session, request.number))
+        caller.hear(replica, WrongCluster(request.session, request.number))
     opening = caller.call()
     caller.hear(0, msgspec.structs.replace(cast(Any, spoken(0, opening)), results=OPENED))
     assert caller.port.sent[-1][0] == (3 if name == "nopaxos" else 0)
@@ -233,7 +233,7 @@ def test_a_session_that_a_minority_says_is_of_another_life_is_given_up_with_its_
     caller = with_session("adaptive")
     (request,) = caller.begin(b"", timeout_ns=10 * MS)
     if is_doubted:
-        caller.hear(1, OtherLife(request.session, request.number))
+        caller.hear(1, WrongCluster(request.session, request.number))
     caller.wait(50)
     assert len(caller.ended) == 1
     assert caller.call().session == (0 if is_doubted else request.session)
@@ -320,7 +320,7 @@ def test_what_is_said_of_a_call_that_ends_without_a_result(
     for replica, result in enumerate(results):
         caller.hear(replica, AdaptiveReply(0, 1, b"", request.session, request.number, (result,), 0, False))
     if is_of_other_life:
-        caller.hear(1, OtherLife(request.session, request.number))
+        caller.hear(1, WrongCluster(request.session, request.number))
     caller.wait(6_000)
     assert [(type(error), str(error)) for error in caller.ended] == [(kind, text)]
 
@@ -377,9 +377,9 @@ def test_what_the_former_members_have_answered_counts_no_more() -> None:
         caller.hear(replica, AdaptiveReply(view, 1, b"", request.session, request.number, (b"done",), MATCHED, False))
 
     hear(7, 2)
-    caller.hear(2, OtherLife(request.session, request.number))
+    caller.hear(2, WrongCluster(request.session, request.number))
     caller.client.follow(members(3))
-    caller.hear(1, OtherLife(request.session, request.number))
+    caller.hear(1, WrongCluster(request.session, request.number))
     hear(0, 2)
     assert caller.ended == []
     hear(0, 1)

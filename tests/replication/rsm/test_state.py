@@ -23,7 +23,7 @@ from stretto.replication.rsm.checkpoint import as_record
 from stretto.replication.rsm.checkpoint_policy import LOG_BYTES
 from stretto.replication.rsm.effects import digest_results
 from stretto.replication.rsm.log import chain
-from stretto.replication.rsm.sessions import is_of_life, session_from_results, session_name, share_life
+from stretto.replication.rsm.sessions import is_of_cluster, session_from_results, session_name, share_cluster_tag
 from stretto.replication.rsm.state import ReplicatedState
 
 CLIENT = 1 << 20
@@ -156,11 +156,11 @@ def test_names_of_two_lives_differ() -> None:
         state.begin_life(life)
         names.append(opened(state, 1))
         assert state.replayed_on(Tape()) == state.snapshot()
-        assert is_of_life(names[-1], life)
+        assert is_of_cluster(names[-1], life)
         assert state.log.hash_at(0) == life
         assert 1 << 62 <= names[-1] < 1 << 63
-    assert not share_life(*names)
-    assert not is_of_life(names[0], b"\x56\x78" * 8)
+    assert not share_cluster_tag(*names)
+    assert not is_of_cluster(names[0], b"\x56\x78" * 8)
 
 
 def test_a_name_that_is_taken_is_not_given_again(monkeypatch: pytest.MonkeyPatch) -> None:

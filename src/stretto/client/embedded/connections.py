@@ -12,13 +12,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Self, TypeVar
 
-from stretto.client.calls import other_life
+from stretto.client.calls import other_cluster
 from stretto.client.connection import CLOSED, aborted_error, closed_error
 from stretto.client.embedded.broker import Subscriber
 from stretto.client.embedded.cluster import EmbeddedReplica
 from stretto.client.subscription import AsyncSubscription, Event, Interest, Subscription
 from stretto.core.errors import ClusterReset, StrettoError
-from stretto.core.membership import short_life
+from stretto.core.membership import cluster_tag_of
 from stretto.replication.messages import LateReply
 
 R = TypeVar("R")
@@ -45,7 +45,7 @@ class _BaseConnection:
     def __init__(self, replica: EmbeddedReplica) -> None:
         replica.check_process()
         self.pid = replica.pid
-        self.life = short_life(replica.cluster_id)
+        self.life = cluster_tag_of(replica.cluster_id)
         self.resets = 0
         self._replica = replica
         self._completed = 0
@@ -115,7 +115,7 @@ class EmbeddedConnection(_BaseConnection):
         self._check_open()
         if life not in (0, self.life):
             self.resets += 1
-            raise other_life()
+            raise other_cluster()
         return self._execute(operation)
 
     def start(self, operation: bytes, reads: bool, life: int, decode: Callable[[bytes], R]) -> Future[R]:

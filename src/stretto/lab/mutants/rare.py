@@ -341,7 +341,7 @@ MUTANTS = (
         """\
         if tally is None or view > tally.view:
             sent.answered = True
-            if message.session and not self._clock.is_n_right(life_in(message.session)):
+            if message.session and not self._clock.is_n_right(cluster_tag_in(message.session)):
                 return None
             sent.tally = self.new_tally(message)
         elif view < tally.view:
@@ -351,7 +351,7 @@ MUTANTS = (
         """\
         if tally is None:
             sent.answered = True
-            if message.session and not self._clock.is_n_right(life_in(message.session)):
+            if message.session and not self._clock.is_n_right(cluster_tag_in(message.session)):
                 return None
             sent.tally = self.new_tally(message)
 """,

@@ -169,7 +169,7 @@ class Lifecycle:
         self._gone.discard(machine.address)
         self._lost.discard(machine.address)
 
-    def begin_anew(self, members: Sequence[Machine]) -> None:
+    def recreate(self, members: Sequence[Machine]) -> None:
         """Switch off all replicas, and empty their machines. The caller starts these `members` as a new cluster."""
         for machine in list(self.replicas):
             self.leave(machine)

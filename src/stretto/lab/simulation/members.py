@@ -123,7 +123,7 @@ class Members:
         staying = [replica for replica in self._lifecycle.replicas if not self._lifecycle.is_gone(replica)]
         return all(self._epochs[replica.address] == self.changes and not replica.node.state.is_sealed for replica in staying)
 
-    def begin_anew(self) -> None:
+    def recreate(self) -> None:
         """The first members begin another life of the cluster. No change may be under way."""
         for process in self._waiting:
             process.crash()

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 from stretto.core.config import ClusterConfig
-from stretto.core.membership import short_life
+from stretto.core.membership import cluster_tag_of
 from stretto.core.model import Model
 from stretto.core.node import Address, Node, Port, Replica
 from stretto.core.protocol import BOOTSTRAP, Backup, ObserverDefinition, ProtocolDefinition, Start
@@ -218,9 +218,9 @@ class Simulation:
         if self._renewed is not None and state.configuration.version > 1:
             self._renewed.update(world.group)
         outdated = [host for host in self.clients if host.node.n != spec.replicas or (members and members.epoch_of(host) < members.changes)]
-        lifecycle.begin_anew(self._replicas[: spec.replicas])
+        lifecycle.recreate(self._replicas[: spec.replicas])
         if members is not None:
-            members.begin_anew()
+            members.recreate()
         for host in self._sequencers:
             host.crash()
         self._start_members()
@@ -329,7 +329,7 @@ class Simulation:
 
     def _restored(self, life: bytes, summary: bytes) -> None:
         assert self._backup is not None
-        if short_life(life) == short_life(self._backup.life):
+        if cluster_tag_of(life) == cluster_tag_of(self._backup.life):
             raise _LivesAlike
         self._calls.restored(life, summary)
 

@@ -7,7 +7,7 @@ from typing import Annotated, TypeAlias
 from msgspec import Meta
 
 from stretto.core.node import Message
-from stretto.replication.messages import PEER_MESSAGES, Life, Position, Request, Results, View, ViewMessage
+from stretto.replication.messages import PEER_MESSAGES, ClusterId, Position, Request, Results, View, ViewMessage
 
 NO_OP = Request(client=0, session=1 << 62, number=0, time_ns=0, entropy=0, operations=())
 """The entry in place of a stamped request that was lost. Its session can never exist, so the request is refused at its position."""
@@ -48,7 +48,7 @@ class OpenSession(Message, frozen=True, array_like=True, tag=33, gc=False):
     """The leader of `view` to a sequencer: stamp requests for this view from now on, and for no older one."""
 
     view: View
-    life: Life
+    life: ClusterId
 
 
 class SessionOpened(Message, frozen=True, array_like=True, tag=34, gc=False):

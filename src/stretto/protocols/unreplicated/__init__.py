@@ -10,12 +10,12 @@ from stretto.replication.messages import (
     Fetch,
     FetchCheckpoint,
     GetTicket,
-    OtherLife,
     Reply,
     Request,
     TicketReply,
     Upgrade,
     UpgradeReply,
+    WrongCluster,
 )
 from stretto.replication.records import RECORDS
 
@@ -23,5 +23,5 @@ _OF_OPERATORS = (Fetch, Entries, FetchCheckpoint, CheckpointChunk, GetTicket, Ti
 """The messages of `stretto backup` and `stretto upgrade`."""
 
 UNREPLICATED = ProtocolDefinition(
-    "unreplicated", (Request, Reply, OtherLife, *COMMON_MESSAGES, *_OF_OPERATORS), RECORDS, Server, LeaderClient, max_replicas=1
+    "unreplicated", (Request, Reply, WrongCluster, *COMMON_MESSAGES, *_OF_OPERATORS), RECORDS, Server, LeaderClient, max_replicas=1
 )

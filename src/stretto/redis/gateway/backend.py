@@ -118,12 +118,12 @@ class Backend:
         if isinstance(outcome, bytes) and outcome[:1] == _FAILURE:
             outcome = _codec.failure(outcome)
         elif isinstance(outcome, ClusterReset):
-            self._begin_anew()
+            self._recreate()
         if not reads:  # replicas with full disks still answer queries
             self.liveness.note(size)
         done(outcome)
 
-    def _begin_anew(self) -> None:
+    def _recreate(self) -> None:
         """The cluster was re-created, so its events have new numbers."""
         self.events.close()
         self._on_reset()
@@ -131,7 +131,7 @@ class Backend:
     def _subscribe(self, begun: Callable[[], None], take: Callable[[list[Event]], bool], fail: Callable[[StrettoError], None]) -> Feed:
         def end(error: StrettoError) -> None:
             if isinstance(error, ClusterReset):
-                self._begin_anew()
+                self._recreate()
             else:
                 fail(error)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from stretto.core.leases import STEERING
-from stretto.core.membership import short_life
+from stretto.core.membership import cluster_tag_of
 from stretto.core.node import Address, Port
 from stretto.replication.clients.inflight import Progress
 from stretto.replication.clocks.clock_sync import INTERVAL_NS
@@ -133,7 +133,7 @@ class ClientClock:
             for replica in range(self.n):
                 self._port.send(replica, GetTime(now_ns))
 
-    def note_life(self, life: int) -> None:
+    def set_cluster_tag(self, life: int) -> None:
         """The cluster is in this life, as the names of sessions show it. The time of another life may be far from its time."""
         if self._lives - {life}:
             self._forget()
@@ -150,7 +150,7 @@ class ClientClock:
         self._heard |= bit
         self.told_n = message.replicas or self.told_n or self.n
         if self._n_by_life is not None and (message.life or not message.replicas):
-            self._n_by_life[short_life(message.life) if message.life else 0] = self.told_n
+            self._n_by_life[cluster_tag_of(message.life) if message.life else 0] = self.told_n
         if self.told_n != self.n:
             return
         before_ns = self.samples.offset_ns
@@ -163,7 +163,7 @@ class ClientClock:
         if message.quality is TimeQuality.STALE or message.sent_ns < self._since_ns or not self._has_clock:
             return
         if message.life:
-            self._lives.add(short_life(message.life))
+            self._lives.add(cluster_tag_of(message.life))
         reading = self._readings.setdefault(source, Reading())
         if reading.take(message, now_ns):
             reading.max_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
@@ -196,7 +196,7 @@ class ClientClock:
     def follow(self, n: int, life: bytes) -> None:
         """There are `n` replicas now, in this life."""
         self.n = self.told_n = n
-        self._n_by_life = {short_life(life): n} if self._has_clock else None
+        self._n_by_life = {cluster_tag_of(life): n} if self._has_clock else None
         if self._bound is not None:
             self._bound.follow(n)
 

@@ -10,7 +10,7 @@ import msgspec
 from stretto.core.errors import StrettoError
 from stretto.core.node import Done
 from stretto.replication.messages import Request
-from stretto.replication.rsm.sessions import is_of_life
+from stretto.replication.rsm.sessions import is_of_cluster
 
 OPERATION_BYTES = 3
 """The overhead of an operation or a result in a message, in bytes; more if it is larger than 255 bytes."""
@@ -78,9 +78,9 @@ class SentRequest(msgspec.Struct, eq=False):
 
     `began`, `repeated`, `next_transmission`: the ticks in which it was sent first and last, and will be sent again; `transmissions`: how
     often it was sent; `tally`: the protocol's record of the replies, None before the first; `answered`: whether some replica has answered;
-    `other_life`: the replicas, as bits, that have said that the session is of another life of the cluster; `endless`: the operation in
+    `other_cluster`: the replicas, as bits, that have said that the session is of another life of the cluster; `endless`: the operation in
     which a replica was interrupted, since an operator skips the request; `after`: the committed position that was known before the first
-    transmission; `spans_lives`: whether the life that the client knows has changed since.
+    transmission; `spans_clusters`: whether the life that the client knows has changed since.
     """
 
     request: Request
@@ -91,10 +91,10 @@ class SentRequest(msgspec.Struct, eq=False):
     repeated: int = 0
     tally: Any = None
     answered: bool = False
-    other_life: int = 0
+    other_cluster: int = 0
     endless: bytes | None = None
     after: Progress = Progress()
-    spans_lives: bool = False
+    spans_clusters: bool = False
     sent_ns: int = 0
     """When it was first sent, by the clock; ticks may be late."""
 
@@ -113,11 +113,11 @@ class SentRequest(msgspec.Struct, eq=False):
 
     def was_not_executed(self, oldest_use: int) -> bool:
         """Whether a refusal with this `oldest_use` shows that no copy was executed; see `stretto.replication.rsm.sessions`."""
-        return 0 < oldest_use <= self.after.position and is_of_life(self.request.session, self.after.life)
+        return 0 < oldest_use <= self.after.position and is_of_cluster(self.request.session, self.after.life)
 
     def snapshot(self, tick: int, now_ns: int) -> list[Any]:
         """The fields as canonical plain data, with times relative to this tick."""
         calls = [[call.done is ended, now_ns >= call.deadline_ns] for call in self.calls]
         ticks = [tick - self.began, tick - self.repeated, self.next_transmission - tick]
-        heard = [self.answered, self.other_life, self.endless, self.spans_lives]
+        heard = [self.answered, self.other_cluster, self.endless, self.spans_clusters]
         return [self.request, calls, self.after, *heard, self.transmissions, *ticks, self.tally and self.tally.snapshot()]

@@ -39,7 +39,7 @@ class QueryCalls:
 
     - `completes(votes, has_leader)`: whether `votes` equal answers, with or without the leader's, complete a query;
     - `place(calls)` sends calls as operations, because they need a place in the log;
-    - `note_life(life)` takes the life of the cluster that an answer shows, if the client knows none.
+    - `set_cluster_tag(life)` takes the life of the cluster that an answer shows, if the client knows none.
 
     `on_answered`: for observers; see `stretto.core.node.Client`. `life`: as in `Query`; the client sets it.
     """
@@ -51,7 +51,7 @@ class QueryCalls:
         fanout: Fanout,
         completes: Callable[[int, bool], bool],
         place: Callable[[Sequence[Call]], None],
-        note_life: Callable[[int], None],
+        set_cluster_tag: Callable[[int], None],
     ) -> None:
         limits = config.limits
         self.on_answered: OnAnswered | None = None
@@ -62,7 +62,7 @@ class QueryCalls:
         self._n = config.n
         self._completes = completes
         self._place = place
-        self._note_life = note_life
+        self._note_life = set_cluster_tag
         self._patience_ns = config.timeouts.ns("client_retransmit")
         self._most_sent = limits.client_sessions
         self._most_operations = limits.operations_per_request

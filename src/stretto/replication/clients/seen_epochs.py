@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from stretto.core.membership import Membership, short_life
+from stretto.core.membership import Membership, cluster_tag_of
 
 _ALL_EPOCHS = 1 << 31
 
@@ -21,12 +21,12 @@ class Followed:
 
     def is_news(self, membership: Membership, life: int) -> bool:
         """Whether to follow these members. `life`: the one that the client knows; 0 for none."""
-        theirs = short_life(membership.life)
+        theirs = cluster_tag_of(membership.life)
         return life in (0, theirs) and membership.epoch > self._epochs.get(theirs, 0)
 
     def follow(self, membership: Membership) -> None:
         """The client calls these members from now on."""
-        self._epochs[short_life(membership.life)] = membership.epoch
+        self._epochs[cluster_tag_of(membership.life)] = membership.epoch
 
     def end(self, life: int) -> None:
         """This life is over."""

@@ -50,16 +50,16 @@ from stretto.replication.messages import (
     OPEN_SESSION,
     Delay,
     NewEpoch,
-    OtherLife,
     QueryReply,
     Reply,
     Request,
     ResultReply,
     Results,
     TimeReply,
+    WrongCluster,
 )
 from stretto.replication.quorums import Quorums
-from stretto.replication.rsm.sessions import life_in, session_from_results, share_life
+from stretto.replication.rsm.sessions import cluster_tag_in, session_from_results, share_cluster_tag
 
 _NONCE_BITS = 63
 _ENTROPY_BITS = 32
@@ -261,7 +261,7 @@ class SessionClient(ABC):
         tally, view = sent.tally, message.view
         if tally is None or view > tally.view:
             sent.answered = True
-            if message.session and not self._clock.is_n_right(life_in(message.session)):
+            if message.session and not self._clock.is_n_right(cluster_tag_in(message.session)):
                 return None
             sent.tally = self.new_tally(message)
         elif view < tally.view:
@@ -287,8 +287,10 @@ class SessionClient(ABC):
             self._opening -= 1
             self._batching.note_round_trip(sent, self.port.now_ns)
             if results is not None:
-                self._take_session(session_from_results(results), sent.spans_lives)
-        elif life_in(session) != self.life:  # a late answer: its calls must not be sent again, or go on unwarned, in the present life
+                self._take_session(session_from_results(results), sent.spans_clusters)
+        elif (
+            cluster_tag_in(session) != self.life
+        ):  # a late answer: its calls must not be sent again, or go on unwarned, in the present life
             self._reset(self._sent.pop(session).calls)
         elif results is None and sent.was_not_executed(oldest_use):
             del self._sent[session]
@@ -354,13 +356,13 @@ class SessionClient(ABC):
         """Whether nothing is outstanding."""
         return not self._sent and not self._waiting.count and not self._queries.outstanding and not self._fetcher.fetches
 
-    def _take_session(self, session: int, spans_lives: bool) -> None:
+    def _take_session(self, session: int, spans_clusters: bool) -> None:
         """Take a newly opened session into use, unless it may turn the life back, or would change it while no call waits to be told."""
-        if life_in(session) != self.life and (spans_lives or (self.life and not self._waiting.count)):
+        if cluster_tag_in(session) != self.life and (spans_clusters or (self.life and not self._waiting.count)):
             return
         if session in self._sent:
             self._reset(self._sent.pop(session).calls)  # this name belongs to another session now, so the cluster was started anew
-        self._note_life(life_in(session))
+        self._note_life(cluster_tag_in(session))
         self._idle.append((session, 0))
 
     # Other members
@@ -374,7 +376,7 @@ class SessionClient(ABC):
         self._clock.follow(n, membership.life)
         self._fanout.follow(n)
         for sent in self._sent.values():
-            sent.tally, sent.other_life = None, 0
+            sent.tally, sent.other_cluster = None, 0
             self.transmit(sent)
         self._queries.follow(n)
         self._fetcher.follow(n)
@@ -382,7 +384,7 @@ class SessionClient(ABC):
     # A cluster that was started anew
 
     def on_other_message(self, source: int, message: Any) -> None:
-        """Handle any message but a reply to a request. The client believes `OtherLife` once f+1 replicas have sent it."""
+        """Handle any message but a reply to a request. The client believes `WrongCluster` once f+1 replicas have sent it."""
         if type(message) is NewEpoch and source < self.n and self.followed.is_news(message.membership, self.life):
             return self.port.succeed(message.membership)
         if type(message) is QueryReply and self._clock.is_n_right(message.life or self.life):
@@ -401,23 +403,23 @@ class SessionClient(ABC):
             if message.interrupted is not None and (sent := self.find(*message.interrupted[:2])) is not None:
                 sent.note_interrupted(message.interrupted[2])
             return self._fetcher.on_reply(source, message)
-        if type(message) is not OtherLife or source >= self.n:
+        if type(message) is not WrongCluster or source >= self.n:
             return self.ignore("not for a client")
         sent = self.find(message.session, message.number)
         if sent is None:
             return self.ignore("answer to a finished request")
         sent.answered = True
-        sent.other_life |= 1 << source
-        if sent.other_life.bit_count() > self.n // 2:
+        sent.other_cluster |= 1 << source
+        if sent.other_cluster.bit_count() > self.n // 2:
             self._forget_other_life(sent.request.session)
         return None
 
     def _forget_other_life(self, session: int) -> None:
         """Drop this session, and all idle ones of the same life: the cluster was started anew, empty, since they were opened."""
-        if self.life == life_in(session):
+        if self.life == cluster_tag_in(session):
             self._note_life(0)
         self._reset(self._sent.pop(session).calls)
-        self._idle = [(idle, number) for idle, number in self._idle if not share_life(idle, session)]
+        self._idle = [(idle, number) for idle, number in self._idle if not share_cluster_tag(idle, session)]
         for sent in self._sent.values():
             sent.tally = None  # the views of a new life begin at 0
         self.forget_views()
@@ -428,9 +430,9 @@ class SessionClient(ABC):
     def _note_life(self, life: int) -> None:
         """Note the cluster's life. Calls of a former one end before they reach it: they may be about old leases or values."""
         former, self.life, self._queries.life = self.life, life, life
-        self._clock.note_life(life)
+        self._clock.set_cluster_tag(life)
         for sent in self._sent.values():
-            sent.spans_lives |= former != life
+            sent.spans_clusters |= former != life
         if former not in (0, life):
             self.followed.end(former)
             self._reset([*self._waiting.take_all(), *self._queries.drop(), *self._fetcher.drop()])
@@ -501,7 +503,7 @@ class SessionClient(ABC):
             self._batching.note_timeout(sent)
             if key < 0:
                 self._opening -= 1
-            elif not sent.other_life:  # else a new session shows the cluster's life, even if no majority can tell us
+            elif not sent.other_cluster:  # else a new session shows the cluster's life, even if no majority can tell us
                 self._idle.append((key, sent.request.number))
         for call, answered, certainty in late:
             self._waiting.note_timeout(call)

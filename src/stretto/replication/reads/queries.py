@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from stretto.core.framing import HEADER_BYTES
-from stretto.core.membership import short_life
+from stretto.core.membership import cluster_tag_of
 from stretto.core.node import Address
 from stretto.core.state_machine import Interrupted
 from stretto.replication.admission import Admission
@@ -55,7 +55,7 @@ class Queries(Part):
         A client of another life of the cluster gets no results. It sends the operations in a session then, and so learns of the new life.
         Nor are there results while admission is closed, so that reads wait in the same queue as writes.
         """
-        log, life = self.state.log, short_life(self.group.life)
+        log, life = self.state.log, cluster_tag_of(self.group.life)
         results: tuple[bytes | None, ...] = (None,) * len(message.operations)
         if message.life in (0, life) and self.admission.is_open():
             began_ns = self.admission.read_clock()

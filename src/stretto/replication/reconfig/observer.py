@@ -75,7 +75,7 @@ _MARK_INTERVAL_NS = 1_000_000_000
 _MAX_WAITING = 16_384
 """The stale reads that may wait for a fresher state. Further ones are dropped, and their clients retransmit."""
 
-_STARTED_ANEW = "the cluster was started anew, or has lost what this observer has; start it again"
+_RECREATED = "the cluster was started anew, or has lost what this observer has; start it again"
 
 
 class _Mark(NamedTuple):
@@ -231,7 +231,7 @@ class Observer:
         if self._next is not None and life == self._life:
             return
         if self.state.log.last:
-            self._stop(_STARTED_ANEW)
+            self._stop(_RECREATED)
         elif life != self._life:
             self._life = life
             self._next = self._mark = self.state.arrival = None
@@ -274,7 +274,7 @@ class Observer:
         if self._place in membership.replicas and self._on_joined is not None:
             joined, self._on_joined = self._on_joined, None
             if self._port.durable and self.state.log.last and membership.life != self._life:
-                self._stop(_STARTED_ANEW)  # records name no life, so they would pass for the member's; the next start discards them
+                self._stop(_RECREATED)  # records name no life, so they would pass for the member's; the next start discards them
                 return
             joined(membership, self._incarnation)
         self._say_join()

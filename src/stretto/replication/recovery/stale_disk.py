@@ -28,7 +28,7 @@ from stretto.replication.part import Part, Shared, ignore_event
 INTERVAL_NS = 1_000_000_000
 """The time between two reports of the write counter, in nanoseconds."""
 
-OTHER_LIFE = "it is of another life of the cluster than theirs"
+OTHER_CLUSTER = "it is of another life of the cluster than theirs"
 """The reason for stopping a replica whose data belongs to another life of the cluster."""
 
 _LATER_START = "knows a later start of this replica with new state"
@@ -126,12 +126,12 @@ class Resumption(Part):
             return self._count(source)  # a first start that was interrupted compares the incarnations itself
         if not message.incarnation and (self.strangers or self._ticks < _PATIENT_TICKS):
             return group.ignore("answer of a replica that knows no life")
-        if not group.is_of_this_life([message.incarnation if member == group.index else 0 for member in range(group.n)]):
+        if not group.is_of_this_cluster([message.incarnation if member == group.index else 0 for member in range(group.n)]):
             self.strangers[source] = message.incarnation
             alike = sorted(peer for peer, known in self.strangers.items() if known == message.incarnation)
             if len(alike) >= group.quorums.majority and not group.epoch:  # a stop may start a repair; later epochs just wait
                 advice = "if theirs is the right state, --repair sets this data aside and recovers from them"
-                return self.port.stop(f"replicas {alike} go on without this data: {OTHER_LIFE}; {advice}", distrust=True)
+                return self.port.stop(f"replicas {alike} go on without this data: {OTHER_CLUSTER}; {advice}", distrust=True)
             return group.ignore("answer from another life")
         if message.incarnation > group.incarnation and not have_one_number(message.incarnation, group.incarnation):
             return self._refuse(f"replica {source} {_LATER_START}")

@@ -323,7 +323,7 @@ class Startup(Part):
             self.answered.add(source)
         former = group.first
         self._learn_first(source, message.first)
-        if group.is_of_this_life(message.incarnations):
+        if group.is_of_this_cluster(message.incarnations):
             group.learn(message.incarnations)
         if group.first != former:
             self._ask()  # the others may know more by now, too
@@ -404,7 +404,7 @@ class Startup(Part):
                 "the others are of another life of the cluster, which was started anew since. If theirs is the right state, move this"
                 " replica's identity or data away, and start it again, to recover from them"
             )
-        witnesses = {peer: told for peer, told in witnesses.items() if told.first == first and group.is_of_this_life(told.incarnations)}
+        witnesses = {peer: told for peer, told in witnesses.items() if told.first == first and group.is_of_this_cluster(told.incarnations)}
         if (number := self._last_number(witnesses)) is None:
             return group.ignore("peers know different starts of this replica")
         for told in witnesses.values():

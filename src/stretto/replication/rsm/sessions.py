@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from stretto.core.membership import short_life
+from stretto.core.membership import cluster_tag_of
 from stretto.core.node import Address
 from stretto.replication.messages import OPEN_SESSION, Request, Results
 
@@ -44,22 +44,22 @@ _HASH_BITS = 48
 
 def session_name(life: bytes, summary: bytes) -> int:
     """The name of the session that is opened at the position with this hash, in this life of the cluster. It has 63 bits."""
-    return short_life(life) << _HASH_BITS | int.from_bytes(summary[: _HASH_BITS // 8])
+    return cluster_tag_of(life) << _HASH_BITS | int.from_bytes(summary[: _HASH_BITS // 8])
 
 
-def life_in(session: int) -> int:
+def cluster_tag_in(session: int) -> int:
     """The part of a session's name that shows the life of the cluster. It is never 0."""
     return session >> _HASH_BITS
 
 
-def is_of_life(session: int, life: bytes) -> bool:
+def is_of_cluster(session: int, life: bytes) -> bool:
     """Whether a session, by its name, was opened in this life of the cluster. Names of other lives are mostly recognised, not always."""
-    return life_in(session) == short_life(life)
+    return cluster_tag_in(session) == cluster_tag_of(life)
 
 
-def share_life(session: int, other: int) -> bool:
+def share_cluster_tag(session: int, other: int) -> bool:
     """Whether the names of two sessions show the same life of the cluster."""
-    return life_in(session) == life_in(other)
+    return cluster_tag_in(session) == cluster_tag_in(other)
 
 
 class Opening(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -62,7 +62,7 @@ class ClientState:
     life: int = 0
     followed: Any = None
     """The node's record of membership changes."""
-    members_life: bytes = b""
+    members_cluster_id: bytes = b""
     is_held: bool = False
     """These two are attributes of `NodeHost`."""
     resets: int = 0
@@ -132,7 +132,7 @@ class ClientHost:
 
     def _build(self, state: ClientState, sockets: NodeSockets) -> None:
         host = self._new_host(self.loop, state.config, state.definition.message_types, sockets, keys=state.keys)
-        host.members_life, host.is_held = state.members_life, state.is_held
+        host.members_cluster_id, host.is_held = state.members_cluster_id, state.is_held
         node = state.definition.client(host, state.config)
         if state.followed is not None and isinstance(node, ReplaceableClient):
             node.inherit(state.life, state.followed)
@@ -150,7 +150,7 @@ class ClientHost:
             keys=None if host.transport.sealing is None else host.transport.sealing.keys,
             life=self.life,
             followed=getattr(self.node, "followed", None),
-            members_life=host.members_life,
+            members_cluster_id=host.members_cluster_id,
             is_held=host.is_held,
             resets=self.resets,
             counters=self._counters,

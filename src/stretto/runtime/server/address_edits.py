@@ -15,7 +15,7 @@ import msgspec
 from stretto.core.config import ClusterConfig, is_ipv4
 from stretto.core.errors import ConfigurationError
 from stretto.core.membership import Membership, Place
-from stretto.runtime.admin.discovery import served_life
+from stretto.runtime.admin.discovery import served_cluster_id
 from stretto.runtime.admin.metrics import status_or_silent
 from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.datadir.epoch_file import LastEpoch
@@ -28,19 +28,19 @@ _AGAIN_S = 1.0
 """The time between two questions whether the members know this process's address, in seconds."""
 
 
-def has_left_former_life(config: ClusterConfig, place: Place, known: LastEpoch) -> bool:
+def is_from_previous_cluster(config: ClusterConfig, place: Place, known: LastEpoch) -> bool:
     """Whether the directory is of a removed member, and the replicas of `config` serve another life, as after a restore. Asks them.
 
     The members that the directory names may all be gone then, and only those of `config` can hear that this process waits.
     """
     if place in config.places or place in known.membership.replicas:
         return False
-    return ask_life(config) not in ("", known.membership.life.hex())
+    return fetch_cluster_id(config) not in ("", known.membership.life.hex())
 
 
-def ask_life(config: ClusterConfig) -> str:
-    """The `served_life` of the replicas of `config`."""
-    return served_life(config, statuses_of(ask_members(config)))
+def fetch_cluster_id(config: ClusterConfig) -> str:
+    """The `served_cluster_id` of the replicas of `config`."""
+    return served_cluster_id(config, statuses_of(ask_members(config)))
 
 
 def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: Path | None) -> ClusterConfig:
