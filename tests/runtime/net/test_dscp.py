@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from hosting import local_config
 from stretto.core.config import ClusterConfig, parse
 from stretto.core.errors import ConfigurationError
-from stretto.runtime.net.sockets import open_anew, open_client_sockets, open_member_sockets
+from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets, reopen_sockets
 
 
 def marked(config: ClusterConfig, dscp: int) -> ClusterConfig:
@@ -35,7 +35,7 @@ def test_requests_and_replies_are_marked(dscp: int) -> None:
         assert dscp_and_ecn(client.datagrams, replica.group) == (dscp, 0)
         assert dscp_and_ecn(client.datagrams, replica.datagrams) == (dscp, 0)
         assert dscp_and_ecn(replica.datagrams, client.datagrams) == (dscp, 0)
-        with closing(open_anew(config, replica)) as reopened:
+        with closing(reopen_sockets(config, replica)) as reopened:
             assert dscp_and_ecn(reopened.datagrams, client.datagrams) == (dscp, 0)
 
 

@@ -198,7 +198,7 @@ def test_sockets_that_cannot_be_opened_anew_leave_no_others_open(monkeypatch):
     monkeypatch.setattr(sockets, "_datagram_socket", lambda known: made.append(new(known)) or made[-1])
     monkeypatch.setattr(type(opened), "endpoint", property(failing))
     with pytest.raises(Full):
-        sockets.open_anew(CONFIG, opened)
+        sockets.reopen_sockets(CONFIG, opened)
     assert [sock.fileno() for sock in made] == [-1]
     opened.close()
 

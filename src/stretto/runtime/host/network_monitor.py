@@ -32,7 +32,7 @@ from stretto.runtime.host.peers import logger_of
 from stretto.runtime.host.transport import Transport
 from stretto.runtime.net.addresses import endpoint_of, text_of
 from stretto.runtime.net.message_versions import VersionGuard
-from stretto.runtime.net.sockets import exposures, open_again, open_anew
+from stretto.runtime.net.sockets import exposures, open_again, reopen_sockets
 
 _MS = 1_000_000
 _INTERVAL_NS = 100 * _MS
@@ -137,7 +137,7 @@ class Upkeep:
         self._due_ns = now_ns + _INTERVAL_NS
         self._bursts.serve()
         if self._bursts.is_deaf:
-            self._bursts.move(open_anew(self._config, transport.sockets))
+            self._bursts.move(reopen_sockets(self._config, transport.sockets))
         is_wrong = bool(self._peers.strangers) or wire.datagrams_dropped != self._refused or now_ns - self._heard_ns > _SILENCE_NS
         self._refused = wire.datagrams_dropped
         names = transport.sockets.names

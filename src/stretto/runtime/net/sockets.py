@@ -162,7 +162,7 @@ def open_again(config: ClusterConfig, sockets: NodeSockets, member: int | None) 
     return None
 
 
-def open_anew(config: ClusterConfig, sockets: NodeSockets) -> NodeSockets:
+def reopen_sockets(config: ClusterConfig, sockets: NodeSockets) -> NodeSockets:
     """New datagram sockets at the same endpoint, in place of those of `sockets`, which cannot be read any more.
 
     Raises ConfigurationError or OSError if that cannot be done now.
@@ -185,7 +185,7 @@ def open_anew(config: ClusterConfig, sockets: NodeSockets) -> NodeSockets:
         raise
 
 
-def join_anew(config: ClusterConfig, sockets: NodeSockets) -> None:
+def rejoin_group(config: ClusterConfig, sockets: NodeSockets) -> None:
     """Leave the multicast group and join it, so that the kernel announces the membership and switches learn of it again.
 
     A join that fails is tried again by `open_again`.
