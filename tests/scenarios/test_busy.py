@@ -86,7 +86,7 @@ def test_a_pause_excuses_no_silence_after_it(monkeypatch):
     stage, (_, r1, _) = stage_of()
     late[1] = 10_000 * MS
     stage.now_ns += late[1]
-    r1.detector.hear_leader()
+    r1.detector.on_heartbeat()
     stage.fire(1, "leader")
     late.clear()
     stage.now_ns += 100 * MS

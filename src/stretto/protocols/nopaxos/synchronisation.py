@@ -68,7 +68,7 @@ class Synchronisation(Part):
         """Synchronise at least this often. A leader without a sequencer cannot work: it sends no sign of life, and suspects itself too."""
         self.port.set_timer("sync", self._interval_ns)
         if self.session.is_open:
-            self.detector.show_life(self.begin_round)
+            self.detector.heartbeat_or_step_down(self.begin_round)
         elif self.session.finds_none:
             self.detector.suspect()
 
@@ -109,7 +109,7 @@ class Synchronisation(Part):
     def on_sync(self, source: Address, message: Sync) -> None:
         """Compare the logs, ask for entries that differ or are missing, and answer with the position up to which they are equal."""
         group, log, ordering = self.group, self.state.log, self.ordering
-        self.detector.hear_leader(message.committed)
+        self.detector.on_heartbeat(message.committed)
         self.session.learn(message.sequencer, message.sequencer_incarnation)
         if message.position > ordering.matched:
             if log.matches(message.position, message.hash):

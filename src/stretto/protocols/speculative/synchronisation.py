@@ -164,7 +164,7 @@ class Synchronisation(Part):
         """Synchronise at least this often."""
         self.port.set_timer("sync", self._interval_ns)
         if self.group.accepting:
-            self.detector.show_life(self._synchronise)
+            self.detector.heartbeat_or_step_down(self._synchronise)
 
     def _synchronise(self) -> None:
         """Begin a new round, or send the open one's Sync again; notice if too few replicas answer."""
@@ -247,7 +247,7 @@ class Synchronisation(Part):
     def on_sync(self, source: Address, message: Sync) -> None:
         """Answer with our hash at that position, now or when the log reaches it; learn what is committed."""
         group, log = self.group, self.state.log
-        self.detector.hear_leader(message.committed)
+        self.detector.on_heartbeat(message.committed)
         self._learn_commit(message.committed, message.committed_hash, message.outcome)
         if message.position < log.start:
             return group.ignore("about a position that was compacted")

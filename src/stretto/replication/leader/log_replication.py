@@ -240,7 +240,7 @@ class LeaderLog(Part):
     def on_heartbeat_timer(self) -> None:
         """Send the sign of life, as long as we hear a majority."""
         self.port.set_timer("heartbeat", self._interval_ns)
-        self.detector.show_life(self.send_heartbeat)
+        self.detector.heartbeat_or_step_down(self.send_heartbeat)
 
     def send_heartbeat(self) -> None:
         """Announce to all followers the position that they should have."""
@@ -347,7 +347,7 @@ class LeaderLog(Part):
 
     def on_heartbeat(self, source: Address, message: Heartbeat) -> None:
         """Take the leader's sign of life: acknowledge our matched entries, and notice missing ones."""
-        self.detector.hear_leader(message.committed)
+        self.detector.on_heartbeat(message.committed)
         if message.prepared < self.state.committed_in_view:
             self.view_change.forgetting.tell()  # the message may just be late: the leader checks its present log
         if not self.group.accepting:

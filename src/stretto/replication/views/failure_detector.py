@@ -81,7 +81,7 @@ class FailureDetector(Part):
         if peer not in self.group.ended:
             self.unresponsive.discard(peer)
 
-    def hear_leader(self, committed: int = 0) -> None:
+    def on_heartbeat(self, committed: int = 0) -> None:
         """The leader's sign of life has come, perhaps with the position that it has `committed`.
 
         Its other messages are no signs of life: a leader that suspects itself still sends them.
@@ -103,7 +103,7 @@ class FailureDetector(Part):
             self.hear(source)
             self._busy_ns[source], self._has_little_room[source] = self.port.now_ns, message.has_little_room
         if source == self.group.leader:
-            self.hear_leader()
+            self.on_heartbeat()
         return self._on_busy(source)
 
     def on_notice(self, source: Address, message: Ended) -> None:
@@ -173,7 +173,7 @@ class FailureDetector(Part):
 
     # Suspicion
 
-    def show_life(self, send: Callable[[], None]) -> None:
+    def heartbeat_or_step_down(self, send: Callable[[], None]) -> None:
         """As the leader, call `send`, which sends the sign of life. If we hear no majority, suspect ourselves instead, to be replaced."""
         self._on_look()
         self._excuse()

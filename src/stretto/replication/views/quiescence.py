@@ -112,7 +112,7 @@ class Resting(Part):
             self.wake()
         elif source == group.leader:
             self._wakes = 0
-            self.detector.hear_leader()
+            self.detector.on_heartbeat()
             self.port.send(source, Rest(group.incarnations, group.view, message.position))
             self.port.set_timer("rest", PATIENCE_NS)
             self._rest()
