@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from stretto.checkup.findings import EXCHANGES, HERE, Finding, Link, Place, Spread, exchange_ms, findings
+from stretto.checkup.findings import EXCHANGES, HERE, Finding, HostReport, Link, Spread, exchange_ms, findings
 from stretto.core.config import ClusterConfig, Member, Multicast, Timeouts
 
 CONFIG = ClusterConfig(
@@ -15,11 +15,11 @@ CONFIG = ClusterConfig(
 )
 
 
-def seen(sync_ms: float = 0.5, **changes: Any) -> dict[str, Place]:
+def seen(sync_ms: float = 0.5, **changes: Any) -> dict[str, HostReport]:
     """A quick network and a quick disk, but for one link, which differs by `changes`, and one disk."""
     usual = Link(answered=1.0, multicast=1.0, round_trip_ms=Spread(0.1, 0.2), clock_ms=0.0, datagram_bytes=1472)
     links = {"replicas[0]": usual, "replicas[1]": msgspec.structs.replace(usual, **changes), "replicas[2]": usual}
-    return {HERE: Place(links), "replicas[1]": Place({}, Spread(sync_ms / 2, sync_ms))}
+    return {HERE: HostReport(links), "replicas[1]": HostReport({}, Spread(sync_ms / 2, sync_ms))}
 
 
 def test_what_fits_has_no_findings() -> None:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from stretto.core.config import Limits
 from stretto.core.incarnations import RANDOM_BITS, carried_over
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.node import Address, Client, MembershipListener
 from stretto.core.protocol import ProtocolDefinition, Start
 from stretto.replication.clients.admin import OperatorRequest
@@ -67,9 +67,9 @@ class Epochs:
         limits: Limits = Limits(),  # noqa: B008 (it is frozen)
     ) -> None:
         self.stages: list[Stage] = [Stage(definition, n, machine, durable=durable, limits=limits)]
-        self.incarnations: dict[Place, int] = {}
+        self.incarnations: dict[HostPort, int] = {}
         self.where = {place: (0, index) for index, place in enumerate(self.stages[0].config.places)}
-        self.joining: dict[Place, int] = {}
+        self.joining: dict[HostPort, int] = {}
         self.clients: dict[Address, int] = {}
         self.processes = 0
 
@@ -78,7 +78,7 @@ class Epochs:
         """The stage of the last epoch."""
         return self.stages[-1]
 
-    def replica(self, place: Place) -> Replica:
+    def replica(self, place: HostPort) -> Replica:
         """The replica on a machine."""
         epoch, index = self.where[place]
         return cast(Replica, self.stages[epoch].nodes[index])
@@ -90,7 +90,7 @@ class Epochs:
         self.clients[address] = 0
         return client
 
-    def wait_to_join(self, place: Place) -> None:
+    def wait_to_join(self, place: HostPort) -> None:
         """A process that wants to become a member says so to all in the last epoch. It does not end meanwhile."""
         self.processes += place not in self.joining
         self.joining.setdefault(place, (1 << RANDOM_BITS + 16) + self.processes)
@@ -98,7 +98,7 @@ class Epochs:
             if index < self.last.config.n:
                 join(node, place, self.joining[place])
 
-    def reconfigure(self, *places: Place) -> str:
+    def reconfigure(self, *places: HostPort) -> str:
         """An operator wants these members. Returns why the leader refuses; empty if it does not."""
         stage, answers = self.last, list[ReconfigureReply]()
         port = stage._port(OPERATOR)
@@ -141,7 +141,7 @@ class Epochs:
         stage.now_ns = max(stage.now_ns, *(other.now_ns for other in self.stages))
         return stage
 
-    def _move(self, place: Place, membership: Membership) -> None:
+    def _move(self, place: HostPort, membership: Membership) -> None:
         if place not in membership.replicas:
             return
         epoch, index = self.where[place]
@@ -156,7 +156,7 @@ class Epochs:
         stage.ports[index] = port  # its disk goes with it
         stage.enter(index, Start(membership=membership, incarnation=incarnation, former=former if incarnation else None))
 
-    def restart(self, place: Place) -> None:
+    def restart(self, place: HostPort) -> None:
         """End the replica on a machine, and start it again with its disk."""
         epoch, index = self.where[place]
         stage = self.stages[epoch]
@@ -167,7 +167,7 @@ class Epochs:
         if index in stage.nodes:
             stage._end_burst(index)
 
-    def join(self, place: Place, membership: Membership) -> None:
+    def join(self, place: HostPort, membership: Membership) -> None:
         """A process that has waited to become a member has learned that it is one; or it was started again, and has not."""
         index = membership.replicas.index(place)
         self.where[place] = (membership.epoch, index)

@@ -13,7 +13,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.catalog import protocol
 from stretto.core.config import Limits
 from stretto.core.incarnations import RANDOM_BITS, carried_over, new_incarnation, start_number
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.protocol import Start
 from stretto.core.roles import Role, address_for
 from stretto.protocols.adaptive.messages import AdaptiveReply
@@ -53,7 +53,7 @@ def machine() -> ServiceMachine:
     return newest(KeyValueStore)
 
 
-def places(*numbers: int) -> list[Place]:
+def places(*numbers: int) -> list[HostPort]:
     return [("127.0.0.1", 7_000 + number) for number in numbers]
 
 

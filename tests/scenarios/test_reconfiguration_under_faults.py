@@ -17,7 +17,7 @@ from kinds import all_if_thorough
 from stretto import Cell, Service, operation, query
 from stretto.catalog import protocol
 from stretto.core.errors import StrettoError
-from stretto.core.membership import Place
+from stretto.core.membership import HostPort
 from stretto.core.node import Client
 from stretto.core.protocol import Start
 from stretto.replication.messages import NewEpoch, Reconfigure
@@ -51,7 +51,7 @@ CODEC = ServiceCodec(Sum)
 ADD = CODEC.encode("add", ())
 
 
-def places(numbers: Sequence[int]) -> tuple[Place, ...]:
+def places(numbers: Sequence[int]) -> tuple[HostPort, ...]:
     return tuple(("127.0.0.1", 7_000 + number) for number in numbers)
 
 
@@ -67,7 +67,7 @@ class Walk:
         self.open: dict[Client, tuple[int, int]] = {}
         self.least = 0
         self.seen: set[int] = set()
-        self.lost: Place | None = None
+        self.lost: HostPort | None = None
         for client in self.clients:
             self.epochs.last.call(client, ADD)
             self.least += 1
@@ -135,7 +135,7 @@ class Walk:
         if index in stage.nodes:
             stage._end_burst(index)
 
-    def replica(self, place: Place) -> Replica | None:
+    def replica(self, place: HostPort) -> Replica | None:
         epoch, index = self.epochs.where[place]
         return cast("Replica | None", self.epochs.stages[epoch].nodes.get(index))
 
@@ -193,7 +193,7 @@ class Walk:
             self.call()
         self.look()
 
-    def ask(self, wanted: tuple[Place, ...]) -> None:
+    def ask(self, wanted: tuple[HostPort, ...]) -> None:
         """An operator asks all members of the last epoch, once."""
         stage, epoch = self.epochs.last, len(self.epochs.stages) - 1
         for index, node in list(stage.nodes.items()):

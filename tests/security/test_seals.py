@@ -16,7 +16,7 @@ from stretto.core.roles import FIRST_READER, Role, role_of
 from stretto.security.frames import HEADER_BYTES, OVERHEAD_BYTES
 from stretto.security.keys import ClientKey, Keys, Ring, apart, client_key, new_ring, revoked, rotated
 from stretto.security.layout import ALL, BY_STREAM, CHALLENGE, INTRODUCTION, START_BYTES, TO_ONE
-from stretto.security.places import Places
+from stretto.security.member_table import MemberTable
 from stretto.security.seals import Seals
 
 RING = new_ring()
@@ -73,7 +73,7 @@ class Process:
         self.heard: list[tuple[int, bytes]] = []
         self.refused: list[str] = []
         self.warnings: list[str] = []
-        self.seals = Seals(keys, member, 3, self, wire.random.randbytes, lambda: wire.now_ns, places=Places(dict(self.endpoints).get))
+        self.seals = Seals(keys, member, 3, self, wire.random.randbytes, lambda: wire.now_ns, places=MemberTable(dict(self.endpoints).get))
         wire.processes[place] = self
 
     def say(self, node: Address, frame: bytes) -> None:

@@ -14,7 +14,7 @@ from typing import TypeVar
 
 import msgspec
 
-from stretto.checkup.findings import HERE, Finding, Link, Place, Spread, findings
+from stretto.checkup.findings import HERE, Finding, HostReport, Link, Spread, findings
 from stretto.checkup.measuring import measure_links, measure_sync
 from stretto.checkup.responder import answering
 from stretto.core.config import ClusterConfig
@@ -57,13 +57,13 @@ async def serve(config: ClusterConfig, directory: Path | None, tell: Callable[[s
         tell(f"answering for {', '.join(responders)} until Ctrl-C; now run stretto check on another machine")
         sync_ms = None if directory is None else await _measure(measure_sync, directory)
         for times in count(1):
-            place = Place(await _measure(measure_links, config), sync_ms, times)
+            place = HostReport(await _measure(measure_links, config), sync_ms, times)
             for responder in responders.values():
                 responder.place = place
             await asyncio.sleep(_PAUSE_S)
 
 
-async def check(config: ClusterConfig, directory: Path | None) -> tuple[dict[str, Place], list[Finding]]:
+async def check(config: ClusterConfig, directory: Path | None) -> tuple[dict[str, HostReport], list[Finding]]:
     """Measure from here, and ask the members what they have measured. Returns all of it by place, and what must be changed.
 
     If no replica runs, the members of this machine are answered for meanwhile. `directory` is as in `serve`.
@@ -73,7 +73,7 @@ async def check(config: ClusterConfig, directory: Path | None) -> tuple[dict[str
     is_running = any(place is not None and place.times is None for place in before.values())
     with answering(config, [] if is_running else members.values()) as responders:
         sync_ms = None if directory is None else await _measure(measure_sync, directory)
-        here = Place(await _measure(measure_links, config), sync_ms)
+        here = HostReport(await _measure(measure_links, config), sync_ms)
         places, silent = {HERE: here}, []
         for name in [name for name in members if name not in responders]:
             is_heard, known = bool(here.links[name].answered), before[name]
@@ -88,14 +88,14 @@ async def check(config: ClusterConfig, directory: Path | None) -> tuple[dict[str
     return places, silent + findings(config, places)
 
 
-async def _place_or_none(config: ClusterConfig, address: int) -> Place | None:
+async def _place_or_none(config: ClusterConfig, address: int) -> HostReport | None:
     try:
         return await _place_of(config, address)
     except ClusterUnavailable:
         return None
 
 
-async def _place_after(config: ClusterConfig, address: int, before: int) -> Place:
+async def _place_after(config: ClusterConfig, address: int, before: int) -> HostReport:
     """What a member has measured. Of a responder, only what began after it had measured its links `before` times.
 
     Its next measurement had begun by then, perhaps when members did not answer that do now. So the one after that counts.
@@ -103,18 +103,18 @@ async def _place_after(config: ClusterConfig, address: int, before: int) -> Plac
     until = monotonic() + _PATIENCE_S
     while (place := await _place_of(config, address)).times is not None and place.times < before + 2:
         if monotonic() > until:
-            return Place(sync_ms=place.sync_ms)
+            return HostReport(sync_ms=place.sync_ms)
         await asyncio.sleep(_PAUSE_S)
     return place
 
 
-async def _place_of(config: ClusterConfig, address: int) -> Place:
+async def _place_of(config: ClusterConfig, address: int) -> HostReport:
     """What a member has measured until now. Raises ClusterUnavailable if it does not answer."""
     status = await asyncio.to_thread(fetch_status, config, address)
     if status.checkup is not None:
         with suppress(msgspec.ValidationError):  # a user's protocol may use the key otherwise
-            return msgspec.convert(status.checkup, Place)
+            return msgspec.convert(status.checkup, HostReport)
     links = {config.name_of(peer): Link(round_trip_ms=Spread(times.p50, times.p99)) for peer, times in status.round_trips_ms.items()}
     syncs_us = status.fsync_us
     sync_ms = None if syncs_us.p50 is None or syncs_us.p99 is None else Spread(syncs_us.p50 / 1e3, syncs_us.p99 / 1e3)
-    return Place(links, sync_ms, status=None if status.is_up else status.status)
+    return HostReport(links, sync_ms, status=None if status.is_up else status.status)

@@ -34,7 +34,7 @@ class Link(msgspec.Struct, frozen=True, kw_only=True):
     datagram_bytes: int | None = None
 
 
-class Place(msgspec.Struct, frozen=True):
+class HostReport(msgspec.Struct, frozen=True):
     """What was measured on one machine: the links to members, by their names, and how long a sync of its disk takes.
 
     - `times`: how often the links have been measured, where that is repeated until someone asks;
@@ -75,18 +75,18 @@ _MOSTLY = 0.9
 """The smallest share of messages that may arrive, from 0 to 1."""
 
 
-def exchange_ms(places: Mapping[str, Place]) -> float:
+def exchange_ms(places: Mapping[str, HostReport]) -> float:
     """How long an exchange may take: the longest round trip, and a sync of the slowest disk at each end (all p99)."""
     round_trips = [link.round_trip_ms.p99 for place in places.values() for link in place.links.values() if link.round_trip_ms is not None]
     return max(round_trips, default=0.0) + 2 * longest_sync_ms(places)
 
 
-def longest_sync_ms(places: Mapping[str, Place]) -> float:
+def longest_sync_ms(places: Mapping[str, HostReport]) -> float:
     """How long a sync of the slowest disk takes (p99); 0 if none was measured."""
     return max((place.sync_ms.p99 for place in places.values() if place.sync_ms is not None), default=0.0)
 
 
-def findings(config: ClusterConfig, places: Mapping[str, Place]) -> list[Finding]:
+def findings(config: ClusterConfig, places: Mapping[str, HostReport]) -> list[Finding]:
     """What must be changed so that this configuration fits what was measured."""
     links = [(f"from {place} to {name}", link) for place, seen in places.items() for name, link in seen.links.items()]
     return [
@@ -121,7 +121,7 @@ def _datagrams(config: ClusterConfig, links: list[tuple[str, Link]]) -> Iterator
         yield Finding(text, "limits.max_datagram_bytes", least)
 
 
-def _clocks(config: ClusterConfig, here: Place) -> Iterator[Finding]:
+def _clocks(config: ClusterConfig, here: HostReport) -> Iterator[Finding]:
     clocks = {name: link.clock_ms for name, link in here.links.items() if link.clock_ms is not None}
     median = sorted(clocks.values())[(len(clocks) - 1) // 2] if clocks else 0.0
     for name, clock_ms in clocks.items():

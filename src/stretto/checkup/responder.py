@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from stretto.checkup.findings import Place
+from stretto.checkup.findings import HostReport
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address, Message, Port
@@ -25,7 +25,7 @@ class Responder:
     """
 
     def __init__(self, port: Port) -> None:
-        self.place = Place(times=0)
+        self.place = HostReport(times=0)
         self._port = port
 
     def on_message(self, source: Address, message: Message) -> None:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from stretto.core.config import ClusterConfig
-    from stretto.core.membership import Place
+    from stretto.core.membership import HostPort
     from stretto.core.node import Message
     from stretto.core.protocol import Backup
 
@@ -47,7 +47,7 @@ def command() -> None:
 @click.option("--from", "observer", type=MemberPlace(), help="Copy from the observer at HOST:PORT, so that no member has any work.")
 @source_option
 @json_option
-def make(file: Path, observer: Place | None, source: ConfigSource, as_json: bool) -> None:
+def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: bool) -> None:
     """Write the state of a running cluster into FILE: everything that calls had returned before this command was started."""
     from stretto.catalog import protocol_for
     from stretto.storage.backup import BackupWriter

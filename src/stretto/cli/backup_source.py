@@ -11,7 +11,7 @@ from stretto.core.errors import ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
-    from stretto.core.membership import Place
+    from stretto.core.membership import HostPort
     from stretto.runtime.admin.member_status import MemberStatus
 
 _Answers: TypeAlias = "dict[int, MemberStatus]"
@@ -27,7 +27,7 @@ class _MembersChanged(ClusterUnavailable):
     """The replicas that were asked are not the members any more."""
 
 
-def choose_source(source: ConfigSource, observer: Place | None) -> tuple[ClusterConfig, int, int, bytes]:
+def choose_source(source: ConfigSource, observer: HostPort | None) -> tuple[ClusterConfig, int, int, bytes]:
     """The configuration with the present members, and what `_wait_until_committed` returns for them. Raises StrettoError."""
     from stretto.runtime.admin.metrics import require_admin
 
@@ -40,7 +40,7 @@ def choose_source(source: ConfigSource, observer: Place | None) -> tuple[Cluster
         return config, *_wait_until_committed(config, observer)
 
 
-def _wait_until_committed(config: ClusterConfig, observer: Place | None) -> tuple[int, int, bytes]:
+def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> tuple[int, int, bytes]:
     """A replica that has committed all that any has now, the position, and the life of the cluster. A follower, if there is one.
 
     With an `observer`, that has it too. Only the latest epoch counts: replicas that have missed the end of an earlier one know nothing of

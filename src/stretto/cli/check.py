@@ -14,7 +14,7 @@ from stretto.cli.output import echo, print_json, print_table
 from stretto.core.cluster_url import ConfigSource
 
 if TYPE_CHECKING:
-    from stretto.checkup.findings import Finding, Link, Place
+    from stretto.checkup.findings import Finding, HostReport, Link
 
 
 @click.command()
@@ -65,7 +65,7 @@ def command(source: ConfigSource, data: Path | None, serve: bool, as_json: bool)
     return 1 if findings else 0
 
 
-def _print(durability: str, places: dict[str, Place], exchange_ms: float, findings: list[Finding]) -> None:
+def _print(durability: str, places: dict[str, HostReport], exchange_ms: float, findings: list[Finding]) -> None:
     print_table([_row(place, name, link) for place, seen in places.items() for name, link in seen.links.items()])
     for name, place in places.items():
         if place.sync_ms is not None:

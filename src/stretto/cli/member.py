@@ -20,7 +20,7 @@ from stretto.core.errors import IN_TURN, ClusterUnavailable, StrettoError
 
 if TYPE_CHECKING:
     from stretto.core.config import ClusterConfig
-    from stretto.core.membership import Place
+    from stretto.core.membership import HostPort
     from stretto.runtime.admin.member_status import MemberStatus
 
 _PAUSE_SECONDS = 0.02
@@ -110,7 +110,7 @@ def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]
 @source_option
 @timeout_option
 @json_option
-def add(places: tuple[Place, ...], source: ConfigSource, timeout: float, as_json: bool) -> None:
+def add(places: tuple[HostPort, ...], source: ConfigSource, timeout: float, as_json: bool) -> None:
     """Make the replicas that wait at these PLACES members. There must be an odd number of members afterwards."""
     config, _ = _present(source)
     _change(source, config, [*config.places, *places], places, timeout, as_json)
@@ -121,7 +121,7 @@ def add(places: tuple[Place, ...], source: ConfigSource, timeout: float, as_json
 @source_option
 @timeout_option
 @json_option
-def remove(places: tuple[Place, ...], source: ConfigSource, timeout: float, as_json: bool) -> None:
+def remove(places: tuple[HostPort, ...], source: ConfigSource, timeout: float, as_json: bool) -> None:
     """Let the replicas at these PLACES leave. Their processes end by themselves; they need not run."""
     from stretto.runtime.admin.seeds import load_source
 
@@ -138,7 +138,7 @@ def remove(places: tuple[Place, ...], source: ConfigSource, timeout: float, as_j
 @source_option
 @timeout_option
 @json_option
-def replace(former: Place, new: Place, source: ConfigSource, timeout: float, as_json: bool) -> None:
+def replace(former: HostPort, new: HostPort, source: ConfigSource, timeout: float, as_json: bool) -> None:
     """Let the replica that waits at NEW take the place of the one at FORMER, which need not run."""
     config, joining = _present(source)
     if new not in config.places:  # else that has been done
@@ -151,7 +151,7 @@ def replace(former: Place, new: Place, source: ConfigSource, timeout: float, as_
     _change(source, config, [new if place == former else place for place in config.places], (new,), timeout, as_json)
 
 
-def _require_member(config: ClusterConfig, place: Place) -> None:
+def _require_member(config: ClusterConfig, place: HostPort) -> None:
     if place not in config.places:
         raise click.UsageError(f"{_text(place)} is no member; the members are {', '.join(map(_text, config.places))}")
 
@@ -168,7 +168,7 @@ def _present(source: ConfigSource) -> tuple[ClusterConfig, list[str]]:
 
 
 def _change(
-    source: ConfigSource, config: ClusterConfig, wanted: Sequence[Place], new: Sequence[Place], timeout_s: float, as_json: bool
+    source: ConfigSource, config: ClusterConfig, wanted: Sequence[HostPort], new: Sequence[HostPort], timeout_s: float, as_json: bool
 ) -> None:
     """Let these be the members, wait until the state is safe among them, and write them into the file.
 
@@ -238,7 +238,7 @@ class _Patience:
             self._since, self._furthest = time.monotonic(), progress
 
 
-def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _Patience) -> None:
+def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], patience: _Patience) -> None:
     """Ask the leader until it begins the change, and show meanwhile how much the new members have fetched.
 
     Raises StrettoError; that is ClusterUnavailable if a leader may have obeyed, or obey yet.
@@ -276,7 +276,7 @@ def _begin_change(config: ClusterConfig, places: tuple[Place, ...], patience: _P
     raise failure(f"the change has made no progress for {patience.timeout_s:g} seconds; {reason}")
 
 
-def _refuse_moved_members(config: ClusterConfig, members: Sequence[dict[str, Any]], wanted: Sequence[Place]) -> None:
+def _refuse_moved_members(config: ClusterConfig, members: Sequence[dict[str, Any]], wanted: Sequence[HostPort]) -> None:
     """Raise StrettoError if a member that is to stay runs at an unlisted address. It would believe that it was removed."""
     from stretto.runtime.admin.status import heard_elsewhere
 
@@ -300,7 +300,7 @@ def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[MemberStatus]
         )
 
 
-def _of_other_lives(config: ClusterConfig, new: Sequence[Place], lives: set[str]) -> list[str]:
+def _of_other_lives(config: ClusterConfig, new: Sequence[HostPort], lives: set[str]) -> list[str]:
     """The new members that have observed none of the members' `lives`. They would end as soon as they noticed."""
     from stretto.runtime.admin.metrics import status_or_silent
     from stretto.runtime.system.threads import side_by_side
@@ -309,7 +309,7 @@ def _of_other_lives(config: ClusterConfig, new: Sequence[Place], lives: set[str]
     return [_text(place) for place, status in zip(new, said, strict=True) if status.life not in {"", *lives}]
 
 
-def _held_up(config: ClusterConfig, places: Sequence[Place]) -> str:
+def _held_up(config: ClusterConfig, places: Sequence[HostPort]) -> str:
     """What the new members among `places` say that they wait for. The leader does not hear one whose disk is full."""
     from stretto.runtime.admin.metrics import status_or_silent
 

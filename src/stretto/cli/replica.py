@@ -9,7 +9,7 @@ import click
 
 from stretto.cli.options import MemberPlace, config_option
 from stretto.core.errors import ConfigurationError, StrettoError
-from stretto.core.membership import Place
+from stretto.core.membership import HostPort
 from stretto.runtime.system.sighup import surviving_hangups
 
 
@@ -26,7 +26,7 @@ from stretto.runtime.system.sighup import surviving_hangups
 def command(
     config_file: Path,
     index: int | None,
-    at: Place | None,
+    at: HostPort | None,
     bootstrap: bool,
     data: Path | None,
     repair: bool,

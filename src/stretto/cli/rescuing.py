@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from stretto.core.config import ClusterConfig
-    from stretto.core.membership import Place
+    from stretto.core.membership import HostPort
     from stretto.core.node import Message
     from stretto.replication.recovery.rescue import Survivor
     from stretto.runtime.datadir.epoch_file import LastEpoch
@@ -74,7 +74,7 @@ def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -
     raise ConfigurationError("these survivors are of different lives, as before and after a restore; name only those of the last one")
 
 
-def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
+def _reaching(config: ClusterConfig, place: HostPort) -> ClusterConfig:
     """The configuration of the observer at `place`, or of the replica in its own epoch. Raises ConfigurationError if there is neither."""
     from contextlib import suppress
 
@@ -100,7 +100,7 @@ def _reaching(config: ClusterConfig, place: Place) -> ClusterConfig:
     raise ConfigurationError(f"{place[0]}:{place[1]} is no directory, and none of the replicas answers there; the members are {members}")
 
 
-def rescue_running(config: ClusterConfig, place: Place, file: Path) -> Rescued:
+def rescue_running(config: ClusterConfig, place: HostPort, file: Path) -> Rescued:
     """Copy all that the replica at `place` has into `file`."""
     from stretto.catalog import protocol_for
     from stretto.runtime.admin.metrics import fetch_status, require_admin

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TypeVar
 
 from stretto.core.errors import ClusterClosed, ClusterUnavailable, StrettoError
-from stretto.core.membership import Place, cluster_tag_of
+from stretto.core.membership import HostPort, cluster_tag_of
 from stretto.core.protocol import ProtocolDefinition
 from stretto.replication.clients.stale_reader import LateReader
 from stretto.replication.messages import LateReply
@@ -44,11 +44,11 @@ class Observers:
         self._client = client
         self._before_call = before_call
         self._looking = asyncio.Lock()
-        self._silent: set[Place] = set()
+        self._silent: set[HostPort] = set()
         self._patience_s = _PATIENCE_S
         self._checks: set[asyncio.Future[bytes | StrettoError]] = set()
         self._is_closed = False
-        self._asked: tuple[Place, NodeHost, LateReader] | None = None
+        self._asked: tuple[HostPort, NodeHost, LateReader] | None = None
 
     async def read(self, operation: bytes, max_age_s: float, timeout_ns: int | None = None) -> LateReply:
         """Ask for the result of an encoded operation, in the life of the cluster that the client knows.
@@ -98,7 +98,7 @@ class Observers:
             self._check_open()
             raise outcome
 
-    async def _find(self) -> tuple[Place, NodeHost, LateReader]:
+    async def _find(self) -> tuple[HostPort, NodeHost, LateReader]:
         async with self._looking:
             if self._asked is None:
                 place, sockets = await _in_thread(self._look_up)
@@ -113,7 +113,7 @@ class Observers:
                 self._asked = place, host, reader
             return self._asked
 
-    def _look_up(self) -> tuple[Place, NodeSockets]:
+    def _look_up(self) -> tuple[HostPort, NodeSockets]:
         """Return an observer's address, and sockets to reach it. Raises ClusterUnavailable if there is no observer."""
         places = present_members(self._client.config, self._client.tell)[1]
         if not places:

@@ -39,7 +39,7 @@ from stretto.core.config_http import Http
 from stretto.core.config_rules import fitted
 from stretto.core.errors import ConfigurationError
 from stretto.core.framing import CLUSTER_BYTES
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.text_files import read_text
 from stretto.moved import SETTINGS, functions_of
 
@@ -261,7 +261,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.limits.pipeline or (2 if self.durability == "disk" else 32)
 
     @property
-    def places(self) -> tuple[Place, ...]:
+    def places(self) -> tuple[HostPort, ...]:
         """The host and port of each replica."""
         return tuple((replica.host, replica.port) for replica in self.replicas)
 
@@ -319,7 +319,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Whether this is a configuration of a `BootstrapEpoch`."""
         return isinstance(self.epoch, BootstrapEpoch)
 
-    def observed_at(self, place: Place) -> ClusterConfig:
+    def observed_at(self, place: HostPort) -> ClusterConfig:
         """Return the configuration that reaches the observer at `place`: a separate cluster with that observer as its only member."""
         alone = (Member(*place),)
         return msgspec.structs.replace(self, protocol=OBSERVER, replicas=alone, sequencers=(), multicast=None, epoch=None)

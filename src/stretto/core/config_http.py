@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from stretto.core.errors import ConfigurationError
-from stretto.core.membership import Place
+from stretto.core.membership import HostPort
 
 
 class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -34,7 +34,7 @@ class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             return host_and_port(f"{host}:{own_port + int(distance)}", "http.listen")
         return host_and_port(self.listen, "http.listen")
 
-    def check(self, members: Sequence[Place]) -> None:
+    def check(self, members: Sequence[HostPort]) -> None:
         """Raise ConfigurationError if this does not fit members at these places."""
         places = [(host, self.place(port)[1]) for host, port in members]
         if len(set(places)) < len(places):

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 
 RANDOM_BITS = 24
 """The number of random bits in an incarnation, in case two starts take the same number."""
@@ -47,7 +47,7 @@ def merged(known: int, heard: int) -> int:
     return heard | _TIED if is_tie else max(known, heard)
 
 
-def carried_over(remembered: int, epoch: int, membership: Membership, place: Place) -> int:
+def carried_over(remembered: int, epoch: int, membership: Membership, place: HostPort) -> int:
     """The incarnation with which the member at `place` comes to a later epoch, if it has `remembered` all its promises of `epoch`.
 
     The next epoch may name it by a start that took its number, and never served. Beyond that, only random bits tell starts apart: former

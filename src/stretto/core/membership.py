@@ -6,7 +6,7 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 
-Place: TypeAlias = tuple[str, Annotated[int, msgspec.Meta(ge=1, le=65_535)]]
+HostPort: TypeAlias = tuple[str, Annotated[int, msgspec.Meta(ge=1, le=65_535)]]
 """Where a member listens: host and port."""
 
 _CLUSTER_TAG_BITS = 14
@@ -28,7 +28,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     epoch: Annotated[int, msgspec.Meta(ge=1, lt=1 << 31)]
     cluster: Annotated[bytes, msgspec.Meta(min_length=8, max_length=8)]
     life: bytes
-    replicas: tuple[Place, ...]
+    replicas: tuple[HostPort, ...]
     incarnations: tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)], ...]
     view: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
     position: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]

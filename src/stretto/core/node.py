@@ -18,7 +18,7 @@ from typing import Any, ClassVar, NamedTuple, Protocol, TypeAlias, runtime_check
 import msgspec
 
 from stretto.core.errors import StrettoError
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.state_machine import StateMachine
 
 Address: TypeAlias = int
@@ -301,7 +301,7 @@ class SucceedingReplica(Replica, Protocol):
     def remembered(self) -> int:
         """The incarnation in which the replica remembers all its promises; 0 if it has lost its state."""
 
-    def change_members(self, epoch: int, wanted: tuple[Place, ...]) -> str:
+    def change_members(self, epoch: int, wanted: tuple[HostPort, ...]) -> str:
         """Ask the leader to replace the members of `epoch` by `wanted`. Returns the reason for a refusal; empty if it accepts."""
 
 

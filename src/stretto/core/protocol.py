@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from stretto.core.config import ClusterConfig
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.node import Client, ExecutedLog, Message, Node, Port, Replica
 from stretto.core.state_machine import StateMachine
 
@@ -72,7 +72,7 @@ SequencerFactory = Callable[[Port, ClusterConfig, int], Node]
 ReplicaFactory = Callable[[Port, ClusterConfig, int, StateMachine, Start], Replica]
 ClientFactory = Callable[[Port, ClusterConfig], Client]
 Joined = Callable[[Membership, int], None]
-ObserverFactory = Callable[[Port, Port, ClusterConfig, Place, StateMachine, Client, Joined, int | None], tuple[ObservingNode, Node]]
+ObserverFactory = Callable[[Port, Port, ClusterConfig, HostPort, StateMachine, Client, Joined, int | None], tuple[ObservingNode, Node]]
 
 
 class ObserverDefinition(NamedTuple):

@@ -11,7 +11,7 @@ from typing import Annotated, ClassVar, TypeAlias
 from msgspec import Meta, Struct
 
 from stretto.core.bootstrap import Begin, BeginReply
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.node import Address, Busy, Ended, Message
 
 OPEN_SESSION = 0
@@ -326,7 +326,7 @@ class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
     - `ticket`: from the receiver's last JoinReply; empty before the first.
     """
 
-    place: Place
+    place: HostPort
     incarnation: Incarnation
     position: Position = 0
     fetched_bytes: Position = 0
@@ -346,7 +346,7 @@ class Reconfigure(Message, frozen=True, array_like=True, tag=93, gc=False):
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     epoch: int
-    replicas: tuple[Place, ...]
+    replicas: tuple[HostPort, ...]
     ticket: Ticket = b""
 
 

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from stretto.core.membership import Place
+from stretto.core.membership import HostPort
 from stretto.core.node import Address, Message
 from stretto.core.protocol import Start
 from stretto.core.state_machine import InterruptibleMachine, Undo
@@ -173,7 +173,7 @@ class SpeculatingReplica(PeerReplica):
         self.normal_case.terms = None
         super().skip(session, number)
 
-    def change_members(self, epoch: int, wanted: tuple[Place, ...]) -> str:
+    def change_members(self, epoch: int, wanted: tuple[HostPort, ...]) -> str:
         self.normal_case.terms = None
         return super().change_members(epoch, wanted)
 

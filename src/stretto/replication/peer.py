@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from stretto.core.config import ClusterConfig
-from stretto.core.membership import Place
+from stretto.core.membership import HostPort
 from stretto.core.node import Address, Message, Port
 from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
@@ -246,7 +246,7 @@ class PeerReplica(Replica):
         has_kept_state = self.view_change.has_entered or self._remembered == group.incarnation  # else it recovers after resuming
         return group.incarnation if group.in_service or (group.status is Status.RESUMING and has_kept_state) else 0
 
-    def change_members(self, epoch: int, wanted: tuple[Place, ...]) -> str:
+    def change_members(self, epoch: int, wanted: tuple[HostPort, ...]) -> str:
         reason, _ = self.reconfiguration.change(epoch, wanted)
         if self.state.has_news:
             self.advance()

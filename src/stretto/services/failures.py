@@ -36,7 +36,7 @@ logger = logging.getLogger("stretto.replica.service")
 """A child of the replica's logger, so its lines go to the replica's log. Other programs see them only if they configure logging."""
 
 
-def place_of(error: BaseException, method: CodeType | None = None) -> str:
+def location_of(error: BaseException, method: CodeType | None = None) -> str:
     """The file and line where a service has made this mistake.
 
     That is the last line of the service's own file that was running, not one of a container or a library that it has called. If the

@@ -19,7 +19,7 @@ from stretto.services.chunks import ServicePast
 from stretto.services.codec import ServiceCodec, call_decoder, refusal_of
 from stretto.services.deep_stack import on_own_stack, with_reserve
 from stretto.services.definition import Service, ServiceContext, checked_methods, operation, query
-from stretto.services.failures import TOO_DEEP, MistakeLog, failure_of, may_hide_overflow, place_of, release_locals
+from stretto.services.failures import TOO_DEEP, MistakeLog, failure_of, location_of, may_hide_overflow, release_locals
 from stretto.services.growth import growth_of
 from stretto.services.instance import ServiceInstance, VersionedRefill, split_version
 from stretto.services.interruption import is_interrupt, keep_whole, raise_interrupted
@@ -226,7 +226,7 @@ class ServiceMachine:
             if isinstance(error, ApplicationError):
                 declared = self.service.errors  # a container may have that name
                 return failure_of(error, declared if isinstance(declared, tuple) else type(self.service).errors)
-            place = place_of(error, method)
+            place = location_of(error, method)
             result = failure_of(error, (), place)
             if context.time_ns is not None or not context.asked_for_more:  # else the query goes through the log, and succeeds there
                 self.on_mistake(error, place)
@@ -295,7 +295,7 @@ class ServiceMachine:
         try:
             self._variables.run(lambda: on_own_stack(with_reserve, context.copies.run_hook, method, self.service))
         except Exception as error:
-            raise msgspec.DecodeError(f"restored() has raised {error!r} at {place_of(error, method.__code__)}") from error
+            raise msgspec.DecodeError(f"restored() has raised {error!r} at {location_of(error, method.__code__)}") from error
         finally:
             self._journal.clear()
             self.events.clear()  # there are no subscribers yet

@@ -39,7 +39,7 @@ def test_the_nearest_are_the_first_of_all(monkeypatch, centre, spread):
 
 
 def test_far_places_are_not_looked_at(monkeypatch):
-    store, seen, place_of = filled(Random(1), CENTRES[0], 3, 2_000), [], geo.place_of
-    monkeypatch.setattr(geo, "place_of", lambda score: seen.append(score) or place_of(score))
+    store, seen, coordinates_of = filled(Random(1), CENTRES[0], 3, 2_000), [], geo.coordinates_of
+    monkeypatch.setattr(geo, "coordinates_of", lambda score: seen.append(score) or coordinates_of(score))
     assert len(ask(store, "GEOSEARCH", "places", "FROMLONLAT", *CENTRES[0], "BYRADIUS", 500, "km", "COUNT", 10)) == 10
     assert len(seen) < 300

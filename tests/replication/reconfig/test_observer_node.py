@@ -11,7 +11,7 @@ import pytest
 from stretto.batteries import Counters
 from stretto.core.config import ClusterConfig, Limits, Member
 from stretto.core.errors import RequestTimeout, StrettoError
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.node import Client
 from stretto.core.roles import Role, address_for
 from stretto.replication.clients.session_client import LeaderClient
@@ -35,7 +35,7 @@ from stretto.replication.reconfig.observer import Observer
 from stretto.services.service import newest
 from stretto.testing import RecordingPort
 
-PLACES: list[Place] = [("127.0.0.1", 7_000 + number) for number in range(6)]
+PLACES: list[HostPort] = [("127.0.0.1", 7_000 + number) for number in range(6)]
 CONFIG = ClusterConfig(tuple(Member(*place) for place in PLACES[:3]))
 OWN = 1 << 41
 

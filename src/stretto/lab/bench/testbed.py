@@ -36,7 +36,7 @@ hosts under every protocol."""
 
 
 @dataclass(frozen=True)
-class Places:
+class Placement:
     """The hosts of a cluster. All of them may send to the `group`."""
 
     replicas: tuple[str, ...]
@@ -50,7 +50,7 @@ class Places:
         return (*self.replicas, *self.sequencers)
 
 
-def place_cluster(topology: Topology, protocol_name: str, replicas: int, client_processes: int, seed: int) -> Places:
+def place_cluster(topology: Topology, protocol_name: str, replicas: int, client_processes: int, seed: int) -> Placement:
     """Hosts drawn from the seed, for `replicas` replicas or the limit of the protocol if that is less.
 
     Replicas and clients are on the same hosts under every protocol. Raises ConfigurationError if there are too few hosts.
@@ -59,10 +59,10 @@ def place_cluster(topology: Topology, protocol_name: str, replicas: int, client_
     drawn = place(topology, client_processes + _SEQUENCERS, replicas, seed)
     members = drawn.members[: definition.max_replicas or replicas]
     sequencers, clients = drawn.senders[: definition.usual_sequencers], drawn.senders[_SEQUENCERS:]
-    return Places(members, sequencers, clients, Group(drawn.address, members, (*sequencers, *clients, *members)))
+    return Placement(members, sequencers, clients, Group(drawn.address, members, (*sequencers, *clients, *members)))
 
 
-def config_at(places: Places, names: testbed_plan.Plan, protocol_name: str, operation: str) -> ClusterConfig:
+def config_at(places: Placement, names: testbed_plan.Plan, protocol_name: str, operation: str) -> ClusterConfig:
     """The configuration of a cluster on these hosts. Raises ConfigurationError if it is invalid."""
     members = tuple(Member(names.address(host), _PORT) for host in places.members)
     n = len(places.replicas)

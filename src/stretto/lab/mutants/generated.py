@@ -47,7 +47,7 @@ _OPPOSITE_CALLS = {"min": "max", "max": "min", "any": "all", "all": "any"}
 Key: TypeAlias = tuple[str, str, str, str, int]
 """Names a change, also after the lines have moved: its module, function, old and new text, and how often the same comes before it there."""
 
-Place: TypeAlias = tuple[str, str, int]
+Location: TypeAlias = tuple[str, str, int]
 """Names a function's code: its file, its qualified name, and its first line."""
 
 
@@ -84,7 +84,7 @@ class Change(NamedTuple):
         return PACKAGE.joinpath(*self.module.split(".")[1:]).with_suffix(".py")
 
     @property
-    def place(self) -> Place:
+    def place(self) -> Location:
         """Where the function is."""
         return str(self.file), self.function, self.first_line
 
@@ -93,7 +93,7 @@ class Change(NamedTuple):
         return codes(source[: self.start] + self.new.encode() + source[self.end :], self.file)[self.place]
 
 
-def codes(source: bytes, file: Path) -> dict[Place, CodeType]:
+def codes(source: bytes, file: Path) -> dict[Location, CodeType]:
     """The code of each function and method in a module's source."""
     return {(str(file), code.co_qualname, code.co_firstlineno): code for code in _codes_in(compile(source, str(file), "exec"))}
 

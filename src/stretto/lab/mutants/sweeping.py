@@ -29,7 +29,7 @@ from typing import Any
 import pytest
 
 from stretto.core.errors import ConfigurationError, StrettoError
-from stretto.lab.mutants.generated import Change, Place, codes
+from stretto.lab.mutants.generated import Change, Location, codes
 from stretto.lab.mutants.probes import Probes, with_probes
 from stretto.lab.mutants.trials import Noticed, Trial
 
@@ -98,7 +98,7 @@ class Sweep:
         self._deadline = deadline
         self._on_noticed = on_noticed
         self._on_trial = on_trial
-        self._functions: dict[Place, FunctionType] = {}
+        self._functions: dict[Location, FunctionType] = {}
         self._numbered: dict[Path, list[tuple[int, Change]]] = {}
         for number, change in enumerate(made):
             self._numbered.setdefault(change.file, []).append((number, change))
@@ -302,5 +302,5 @@ def _with_following(items: list[Any]) -> Iterable[tuple[Any, Any]]:
     return zip_longest(items, items[1:])
 
 
-def _place(code: CodeType) -> Place:
+def _place(code: CodeType) -> Location:
     return code.co_filename, code.co_qualname, code.co_firstlineno

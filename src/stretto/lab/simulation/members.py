@@ -19,7 +19,7 @@ from typing import Any, cast
 
 from stretto.core.config import ClusterConfig
 from stretto.core.incarnations import carried_over
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.node import Address, Client, Message, Node, Port
 from stretto.core.protocol import ObserverDefinition, Start
 from stretto.core.state_machine import StateMachine
@@ -71,7 +71,7 @@ class Members:
         self._lifecycle = lifecycle
         self._config = config
         self._replicas = list(replicas)
-        self._places: list[Place] = [(f"replica-{replica.address}", 1) for replica in replicas]
+        self._places: list[HostPort] = [(f"replica-{replica.address}", 1) for replica in replicas]
         self._waiting = list(waiting)
         self._observer = observer
         self._install = install
@@ -82,7 +82,7 @@ class Members:
         """By address, the last epoch that the host of a machine knows."""
         self._incarnations: dict[Address, int] = {}
         """By address, the incarnation in which a member came to its epoch, as a file says beside its data."""
-        self._asked: tuple[int, tuple[Place, ...]] | None = None
+        self._asked: tuple[int, tuple[HostPort, ...]] | None = None
         """The change that an operator wants: the epoch that it is to end, and the next members."""
         self._over: set[Address] = set()
         """The members that know that the cluster goes on without them."""
@@ -276,7 +276,7 @@ class Members:
         self._asked = self.changes, tuple(self._places[address] for address in wanted)
         self._ask_all(self._asked, _ATTEMPTS)
 
-    def _ask_all(self, asked: tuple[int, tuple[Place, ...]], attempts: int) -> None:
+    def _ask_all(self, asked: tuple[int, tuple[HostPort, ...]], attempts: int) -> None:
         if not attempts or asked[0] != self.changes:
             self._asked = None
             return
@@ -284,7 +284,7 @@ class Members:
             replica.submit(self._ask, replica, asked)
         self._world.at(self._world.now_ns + _AGAIN_NS, self._ask_all, asked, attempts - 1)
 
-    def _ask(self, replica: Machine, asked: tuple[int, tuple[Place, ...]]) -> None:
+    def _ask(self, replica: Machine, asked: tuple[int, tuple[HostPort, ...]]) -> None:
         epoch, wanted = asked
         is_present = self._epochs[replica.address] == epoch
         if is_present and status_of(replica) == "normal" and self.address_of(replica, replica.node.leader) == replica.address:

@@ -10,7 +10,18 @@ from typing import Final, NamedTuple
 from stretto.redis.commands.arguments import fail, floating, integer
 from stretto.redis.commands.sorted_sets import store_scores, zadd
 from stretto.redis.commands.table import SyntaxFailure, command
-from stretto.redis.data.geohash import ESTIMATE_M, LIMITS, Area, Place, cover, distance, estimates_from, geohash, place_of, score_of
+from stretto.redis.data.geohash import (
+    ESTIMATE_M,
+    LIMITS,
+    Area,
+    Coordinates,
+    coordinates_of,
+    cover,
+    distance,
+    estimates_from,
+    geohash,
+    score_of,
+)
 from stretto.redis.data.keyspace import Database
 from stretto.redis.data.values import SortedSet
 from stretto.redis.resp.replies import NO_LIST, Decimal, Reply
@@ -24,8 +35,8 @@ _MAX_IN_SQUARE: Final = 32
 """The most members of a square that a search for the nearest ones reads. A square with more is divided."""
 
 
-def _place(longitude: bytes, latitude: bytes) -> Place:
-    place = Place(floating(longitude), floating(latitude))
+def _place(longitude: bytes, latitude: bytes) -> Coordinates:
+    place = Coordinates(floating(longitude), floating(latitude))
     if any(abs(degrees) > limit for degrees, limit in zip(place, LIMITS, strict=True)):
         fail(f"ERR invalid longitude,latitude pair {place.longitude:f},{place.latitude:f}")
     return place
@@ -37,7 +48,7 @@ def _unit(name: bytes) -> float:
     return _UNITS[name.upper()]
 
 
-def _coordinates(place: Place) -> Reply:
+def _coordinates(place: Coordinates) -> Reply:
     return [Decimal(f"{degrees:.17f}".rstrip("0").rstrip(".").encode()) for degrees in place]
 
 
@@ -63,7 +74,7 @@ def geodist(database: Database, key: bytes, first: bytes, second: bytes, unit: b
     scores = database.read(key, SortedSet).items
     if first not in scores or second not in scores:
         return None
-    return _length(distance(place_of(scores[first]), place_of(scores[second])) / metres)
+    return _length(distance(coordinates_of(scores[first]), coordinates_of(scores[second])) / metres)
 
 
 def _length(value: float) -> bytes:
@@ -74,14 +85,14 @@ def _length(value: float) -> bytes:
 def geohash_(database: Database, key: bytes, *members: bytes) -> Reply:
     """Returns the places of members as geohashes, which are short names that other programs know too."""
     scores = database.read(key, SortedSet).items
-    return [geohash(place_of(scores[member])) if member in scores else None for member in members]
+    return [geohash(coordinates_of(scores[member])) if member in scores else None for member in members]
 
 
 @command("GEOPOS key [member [member ...]]", _GROUP, "readonly")
 def geopos(database: Database, key: bytes, *members: bytes) -> Reply:
     """Returns the longitudes and latitudes of members."""
     scores = database.read(key, SortedSet).items
-    return [_coordinates(place_of(scores[member])) if member in scores else NO_LIST for member in members]
+    return [_coordinates(coordinates_of(scores[member])) if member in scores else NO_LIST for member in members]
 
 
 class _Search:
@@ -93,7 +104,7 @@ class _Search:
     def __init__(self, table: SortedSet, name: str = "", target: bytes | None = None, may_store: bool = False) -> None:
         self._table = table
         self._name, self._target, self._may_store = name, target, may_store
-        self._centre: Place | None = None
+        self._centre: Coordinates | None = None
         self._extent: tuple[float, float | None] | None = None  # see Area
         self._metres = 1.0  # of the unit
         self._additions: set[bytes] = set()
@@ -111,7 +122,7 @@ class _Search:
         if self._table:
             if member not in self._table.items:
                 fail("ERR could not decode requested zset member")
-            self._centre = place_of(self._table.items[member])
+            self._centre = coordinates_of(self._table.items[member])
         self._origin = "member"
 
     def within_circle(self, radius: bytes, unit: bytes) -> None:
@@ -244,10 +255,10 @@ class _Search:
                 (heappush if len(best) < count else heappushpop)(best, -item.estimate)
         return [item for square in sorted(read) for item in read[square]]
 
-    def _within(self, estimate: Callable[[Place], float | None], first: int, behind: int) -> Iterator[_Found]:
+    def _within(self, estimate: Callable[[Coordinates], float | None], first: int, behind: int) -> Iterator[_Found]:
         """The members of a square, given by its scores, that are within the area."""
         for score, member in self._table.order.span((first, b""), (behind, b"")):
-            place = place_of(score)
+            place = coordinates_of(score)
             about = estimate(place)
             if about is not None:
                 yield _Found(about, place, score, member)
@@ -267,7 +278,7 @@ class _Found(NamedTuple):
     """A member within the area, and about how far it is from the centre, in metres."""
 
     estimate: float
-    place: Place
+    place: Coordinates
     score: float
     member: bytes
 

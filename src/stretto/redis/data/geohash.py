@@ -24,16 +24,16 @@ _RADIAN = pi / 180
 _ALPHABET = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
 
-class Place(NamedTuple):
+class Coordinates(NamedTuple):
     """In degrees."""
 
     longitude: float
     latitude: float
 
 
-LIMITS: Final = Place(180.0, 85.05112878)
+LIMITS: Final = Coordinates(180.0, 85.05112878)
 """Places have coordinates between these and their negatives."""
-_WHOLE_EARTH = Place(180.0, 90.0)
+_WHOLE_EARTH = Coordinates(180.0, 90.0)
 
 
 class Square(NamedTuple):
@@ -70,7 +70,7 @@ def _edges(number: int, bits: int, limit: float) -> tuple[float, float]:
     return number / size * (limit + limit) - limit, (number + 1) / size * (limit + limit) - limit
 
 
-def square_of(place: Place, bits: int, limits: Place = LIMITS) -> Square:
+def square_of(place: Coordinates, bits: int, limits: Coordinates = LIMITS) -> Square:
     """The square in which a place is."""
     column, row = (int((degrees + limit) / (limit + limit) * (1 << bits)) for degrees, limit in zip(place, limits, strict=True))
     return Square(column, row, bits)
@@ -81,16 +81,16 @@ def _interleaved(column: int, row: int) -> int:
     return 2 * int(f"{column:b}", 4) + int(f"{row:b}", 4)
 
 
-def score_of(place: Place) -> int:
+def score_of(place: Coordinates) -> int:
     """The score that a place gets."""
     return square_of(place, FINEST).scores[0]
 
 
 @lru_cache(maxsize=1 << 15)
-def place_of(score: float) -> Place:
+def coordinates_of(score: float) -> Coordinates:
     """The middle of the square that a score stands for. Any score stands for some place, as in Redis."""
     digits = f"{int(score) % _LARGEST_SCORE if isfinite(score) else 0:064b}"
-    return Place(_middle(int(digits[::2], 2), LIMITS.longitude), _middle(int(digits[1::2], 2), LIMITS.latitude))
+    return Coordinates(_middle(int(digits[::2], 2), LIMITS.longitude), _middle(int(digits[1::2], 2), LIMITS.latitude))
 
 
 def _middle(number: int, limit: float) -> float:
@@ -98,14 +98,14 @@ def _middle(number: int, limit: float) -> float:
     return max(-limit, min((low + high) / 2, limit))
 
 
-def geohash(place: Place) -> bytes:
+def geohash(place: Coordinates) -> bytes:
     """The name of a place that is usual elsewhere, of 11 characters. The last one is always 0, as 52 bits are enough for 10."""
     column, row, _ = square_of(place, FINEST, _WHOLE_EARTH)
     number = _interleaved(column, row)
     return bytes(_ALPHABET[number >> shift & 31] for shift in range(47, 0, -5)) + b"0"
 
 
-def distance(a: Place, b: Place) -> float:
+def distance(a: Coordinates, b: Coordinates) -> float:
     """The way from one place to another on a sphere, in metres, by the haversine formula."""
     across = sin((b.longitude * _RADIAN - a.longitude * _RADIAN) / 2)
     if across == 0:
@@ -115,7 +115,7 @@ def distance(a: Place, b: Place) -> float:
     return 2 * _RADIUS_M * asin(sqrt(up * up + cos(south) * cos(north) * across * across))
 
 
-def _distance_north(a: Place, b: Place) -> float:
+def _distance_north(a: Coordinates, b: Coordinates) -> float:
     return _RADIUS_M * abs(b.latitude * _RADIAN - a.latitude * _RADIAN)
 
 
@@ -123,13 +123,13 @@ ESTIMATE_M: Final = 1.0
 """The most that an estimate differs from the distance, in metres. It does so between opposite ends of the earth."""
 
 
-def estimates_from(centre: Place) -> Callable[[Place], float]:
+def estimates_from(centre: Coordinates) -> Callable[[Coordinates], float]:
     """What tells about how far a place is from the centre. Replicas may differ in its last digits, so nothing may depend on them."""
     sin, cos, asin = math.sin, math.cos, math.asin
     centre_longitude, centre_latitude = centre.longitude, centre.latitude
     half, around, across_centre = _RADIAN / 2, 2 * _RADIUS_M, math.cos(centre.latitude * _RADIAN)
 
-    def estimate(place: Place) -> float:
+    def estimate(place: Coordinates) -> float:
         longitude, latitude = place
         across, up = sin((longitude - centre_longitude) * half), sin((latitude - centre_latitude) * half)
         return around * asin(min(sqrt(up * up + across_centre * cos(latitude * _RADIAN) * across * across), 1.0))
@@ -137,14 +137,14 @@ def estimates_from(centre: Place) -> Callable[[Place], float]:
     return estimate
 
 
-def cover(first: int, behind: int) -> tuple[Place, float]:
+def cover(first: int, behind: int) -> tuple[Coordinates, float]:
     """The middle of the square with these scores, and a distance from it, in metres, that no place of the square exceeds."""
     size = behind - first
     degrees = (LIMITS.longitude + LIMITS.latitude) * (sqrt(size) + 2) / (1 << FINEST)  # along a meridian, then along a parallel
-    return place_of(first + size // 4 * 3), degrees * _RADIAN * _RADIUS_M
+    return coordinates_of(first + size // 4 * 3), degrees * _RADIAN * _RADIUS_M
 
 
-def _is_farther(estimated: float, limit: float, a: Place, b: Place) -> bool:
+def _is_farther(estimated: float, limit: float, a: Coordinates, b: Coordinates) -> bool:
     """Whether two places are farther from each other than `limit`. Only near that the estimate does not decide."""
     return estimated > limit if abs(estimated - limit) > ESTIMATE_M else distance(a, b) > limit
 
@@ -152,21 +152,21 @@ def _is_farther(estimated: float, limit: float, a: Place, b: Place) -> bool:
 class Area(NamedTuple):
     """A circle around a place, or a box if it has a `width`. `height`: the radius, or half the height of the box; all in metres."""
 
-    centre: Place
+    centre: Coordinates
     height: float
     width: float | None = None  # half of it
 
-    def estimates(self) -> Callable[[Place], float | None]:
+    def estimates(self) -> Callable[[Coordinates], float | None]:
         """What tells about how far a place is from the centre; None if it is outside, which is exact."""
         centre, reach, width = self
         estimate = estimates_from(centre)
 
-        def within_circle(place: Place) -> float | None:
+        def within_circle(place: Coordinates) -> float | None:
             found = estimate(place)
             return None if found > reach - ESTIMATE_M and _is_farther(found, reach, centre, place) else found
 
-        def within_box(place: Place) -> float | None:
-            beside = Place(centre.longitude, place.latitude)
+        def within_box(place: Coordinates) -> float | None:
+            beside = Coordinates(centre.longitude, place.latitude)
             if _distance_north(centre, place) > reach or _is_farther(estimates_from(beside)(place), width or 0.0, place, beside):
                 return None
             return estimate(place)

@@ -39,7 +39,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from stretto.core.config import BootstrapEpoch
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
 from stretto.replication.clocks.clock_sync import ClusterClock
@@ -120,7 +120,7 @@ class Reconfiguration(Part):
         self._subscribers = subscribers
         self._heard_since = heard_since
         self._on_observer = on_observer
-        self.joining: dict[Place, Joining] = {}
+        self.joining: dict[HostPort, Joining] = {}
         self._tickets = Tickets(self.port)  # by place
         self._is_leaving = False
         self._unsynced: int | None = None  # `Port.written` when the end of the epoch was persisted
@@ -171,7 +171,7 @@ class Reconfiguration(Part):
         reason, progress = self.change(message.epoch, wanted) if role_of(source) is Role.ADMIN else (_NO_ADMIN, None)
         self.port.send(source, ReconfigureReply(message.nonce, reason, progress))
 
-    def change(self, epoch: int, wanted: tuple[Place, ...]) -> tuple[str, int | None]:
+    def change(self, epoch: int, wanted: tuple[HostPort, ...]) -> tuple[str, int | None]:
         """As the leader, begin to change the members to these. Returns `reason` and `progress` of a ReconfigureReply."""
         if wanted == self._config.places:
             return "", None  # the answer to an earlier question was lost
@@ -192,7 +192,7 @@ class Reconfiguration(Part):
             if self.group.accepting:
                 self._propose(self.group.epoch, self._config.places)
 
-    def _propose(self, epoch: int, wanted: tuple[Place, ...]) -> tuple[str, int | None]:
+    def _propose(self, epoch: int, wanted: tuple[HostPort, ...]) -> tuple[str, int | None]:
         if reason := self._why_not(epoch, wanted):
             return reason, None
         new = [self.joining[place] for place in wanted if place not in self._config.places]
@@ -206,7 +206,7 @@ class Reconfiguration(Part):
         self.shared.want_view("configuration", configuration=configuration)
         return "", None
 
-    def _why_not(self, epoch: int, wanted: Sequence[Place]) -> str:
+    def _why_not(self, epoch: int, wanted: Sequence[HostPort]) -> str:
         """Why these cannot be the members; empty if they can."""
         group, n = self.group, len(wanted)
         if epoch != group.epoch:
@@ -247,13 +247,13 @@ class Reconfiguration(Part):
     def _is_heard(self, member: Address) -> bool:
         return member == self.group.index or self._heard_since(member, self.port.now_ns - _LATE_NS)
 
-    def _is_joining(self, place: Place) -> bool:
+    def _is_joining(self, place: HostPort) -> bool:
         return place in self.joining and self.port.now_ns - self.joining[place].heard_ns <= _LATE_NS
 
     def _is_ready(self, process: Joining) -> bool:
         return process.is_close and process.alive_ns is not None and self.port.now_ns - process.alive_ns <= _ALIVE_NS
 
-    def _membership(self, wanted: tuple[Place, ...]) -> Membership:
+    def _membership(self, wanted: tuple[HostPort, ...]) -> Membership:
         group, places = self.group, self._config.places
         known = [group.incarnations[places.index(place)] if place in places else self.joining[place].join.incarnation for place in wanted]
         leader = next((place for place in (places[group.index], *places) if place in wanted), wanted[0])
@@ -327,5 +327,5 @@ class Reconfiguration(Part):
         return [joining, self._tickets.snapshot()]
 
 
-def _text(place: Place) -> str:
+def _text(place: HostPort) -> str:
     return f"{place[0]}:{place[1]}"

@@ -27,7 +27,7 @@ import msgspec
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import StrettoError
 from stretto.core.incarnations import FIRST, RANDOM_BITS, new_incarnation
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.node import COMPACT_NOW, Address, Client, Message, Port
 from stretto.core.protocol import ObserverDefinition
 from stretto.core.results import too_large
@@ -102,7 +102,7 @@ class Observer:
         port: Port,
         own_port: Port,
         config: ClusterConfig,
-        place: Place,
+        place: HostPort,
         machine: StateMachine,
         client: Client,
         on_joined: Callable[[Membership, int], None],

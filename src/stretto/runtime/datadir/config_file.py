@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from stretto.core.config import ClusterConfig, Epoch
-from stretto.core.membership import Place
+from stretto.core.membership import HostPort
 
 LAST_CONFIG = "last-config"
 """The name of the file."""
@@ -21,12 +21,12 @@ class LastConfig(msgspec.Struct, frozen=True):
 
     service: str
     epoch: Epoch | None
-    replicas: tuple[Place, ...]
-    address: Place
+    replicas: tuple[HostPort, ...]
+    address: HostPort
     """The replica's own address, one of `replicas`."""
 
 
-def encode_last_config(config: ClusterConfig, address: Place) -> bytes:
+def encode_last_config(config: ClusterConfig, address: HostPort) -> bytes:
     """Return the file's content for the replica at `address`."""
     epoch = config.epoch and Epoch(config.epoch.number, config.epoch.cluster)
     return msgspec.json.encode(LastConfig(config.service, epoch, config.places, address)) + b"\n"

@@ -10,7 +10,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.moved import names_of
 from stretto.runtime.datadir.files import DirectoryFiles
 from stretto.storage.store import MOVED_SERVICE
@@ -33,9 +33,9 @@ class LastEpoch(msgspec.Struct, frozen=True):
     membership: Membership
     incarnation: int
     owner: tuple[bytes, int] | None = None
-    place: Place | None = None
+    place: HostPort | None = None
 
-    def check_dispensable(self, place: Place, life: str, directory: Path | None) -> None:
+    def check_dispensable(self, place: HostPort, life: str, directory: Path | None) -> None:
         """Raise ConfigurationError if the replica at `place` would join this `life` over the data of a member of another."""
         host, port = self.place or place
         if life not in ("", self.membership.life.hex()) and (host, port) in self.membership.replicas:

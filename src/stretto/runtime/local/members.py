@@ -9,7 +9,7 @@ from pathlib import Path
 
 from stretto.core.config import ClusterConfig
 from stretto.core.errors import ConfigurationError
-from stretto.core.membership import Place
+from stretto.core.membership import HostPort
 from stretto.runtime.admin.discovery import later_members
 from stretto.runtime.admin.member_status import MemberStatus
 from stretto.runtime.admin.metrics import metrics_or_none
@@ -20,7 +20,7 @@ from stretto.runtime.net.ports import user_of
 
 def file_names(directory: Path, config: ClusterConfig) -> list[str]:
     """The stem of each member's files. A replica keeps its files when a change of members gives it another index, or when it leaves."""
-    kept: dict[Place | None, str] = {}
+    kept: dict[HostPort | None, str] = {}
     for data in directory.glob("replica-*.data") if config.epoch is not None else ():
         with suppress(ConfigurationError):  # it is damaged: the replica says so
             if (epoch := read_epoch(data)) is not None:

@@ -14,7 +14,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig, is_ipv4
 from stretto.core.errors import ConfigurationError
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.runtime.admin.discovery import served_cluster_id
 from stretto.runtime.admin.metrics import status_or_silent
 from stretto.runtime.admin.status import ask_members, statuses_of
@@ -28,7 +28,7 @@ _AGAIN_S = 1.0
 """The time between two questions whether the members know this process's address, in seconds."""
 
 
-def is_from_previous_cluster(config: ClusterConfig, place: Place, known: LastEpoch) -> bool:
+def is_from_previous_cluster(config: ClusterConfig, place: HostPort, known: LastEpoch) -> bool:
     """Whether the directory is of a removed member, and the replicas of `config` serve another life, as after a restore. Asks them.
 
     The members that the directory names may all be gone then, and only those of `config` can hear that this process waits.
@@ -43,7 +43,7 @@ def fetch_cluster_id(config: ClusterConfig) -> str:
     return served_cluster_id(config, statuses_of(ask_members(config)))
 
 
-def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: Path | None) -> ClusterConfig:
+def present_config(config: ClusterConfig, place: HostPort, known: LastEpoch, data: Path | None) -> ClusterConfig:
     """The configuration of the replica at `place` in the epoch that its directory knows.
 
     Edited addresses count, unless they leave out this member. Raises ConfigurationError if the directory is that of another member.
@@ -57,7 +57,7 @@ def present_config(config: ClusterConfig, place: Place, known: LastEpoch, data: 
     return config
 
 
-def refuse_former_address(config: ClusterConfig, place: Place, membership: Membership) -> None:
+def refuse_former_address(config: ClusterConfig, place: HostPort, membership: Membership) -> None:
     """Raise ConfigurationError if the log names a member at `place`, and another member's file has moved it elsewhere. Asks them.
 
     With keys, a process that starts empty there would be heard as that member, and take its vote.
@@ -79,7 +79,7 @@ def refuse_former_address(config: ClusterConfig, place: Place, membership: Membe
             )
 
 
-async def confirmed(config: ClusterConfig, place: Place, endpoint: str) -> Membership:
+async def confirmed(config: ClusterConfig, place: HostPort, endpoint: str) -> Membership:
     """Wait until the files of a majority of the members list `endpoint` as the new address of the member that `config` has at `place`.
 
     A process without data learns only so that it is that member, and no stranger whom somebody has written into one file. The members may

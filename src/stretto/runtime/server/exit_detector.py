@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 
 from stretto.core.config import Member
-from stretto.core.membership import Place
+from stretto.core.membership import HostPort
 from stretto.core.node import Address, Ended
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.addresses import endpoint_of
@@ -84,11 +84,11 @@ class Tripwire:
 class Tripwires:
     """The tripwires of the process at `place`. They end with its event loop."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: HostPort) -> None:
         self._place = place
         self._host: NodeHost | None = None
-        self._addresses: dict[Place, Address] = {}
-        self._held: dict[Place, tuple[Tripwire, asyncio.Task[None]]] = {}
+        self._addresses: dict[HostPort, Address] = {}
+        self._held: dict[HostPort, tuple[Tripwire, asyncio.Task[None]]] = {}
 
     def follow(self, host: NodeHost) -> None:
         """Watch the other members of this host's configuration from now on, and give the notices to its node."""
@@ -104,14 +104,14 @@ class Tripwires:
             elif self._held[place][0].has_ended:
                 self._tell(place)
 
-    def _endpoint(self, place: Place) -> int | None:
+    def _endpoint(self, place: HostPort) -> int | None:
         assert self._host is not None
         return self._host.peers.endpoints.get(self._addresses[place])
 
-    def _tell(self, place: Place) -> None:
+    def _tell(self, place: HostPort) -> None:
         assert self._host is not None
         self._host.tell(self._addresses[place], Ended())
 
 
-def _place_of(member: Member) -> Place:
+def _place_of(member: Member) -> HostPort:
     return member.host, member.port

@@ -14,7 +14,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig, Epoch, Member
 from stretto.core.errors import ConfigurationError
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.core.protocol import ObservingNode, ProtocolDefinition, Start
 from stretto.core.state_machine import StateMachine
 from stretto.runtime.admin.discovery import Inquiry
@@ -47,7 +47,7 @@ class Observer:
 
     definition: ProtocolDefinition
     machine_factory: Callable[[], StateMachine]
-    place: Place
+    place: HostPort
     failures: Failures
     tripwires: Tripwires
     show: Show
@@ -143,7 +143,7 @@ class Observer:
         return node, host, answering
 
 
-async def _announce_to_empty_members(host: NodeHost, place: Place) -> None:
+async def _announce_to_empty_members(host: NodeHost, place: HostPort) -> None:
     """Follow the members into a `BootstrapEpoch`, so that `stretto begin` hears of this observer, which may have the last copy."""
     while True:
         received = host.wire.messages_received
@@ -158,7 +158,7 @@ async def _announce_to_empty_members(host: NodeHost, place: Place) -> None:
                 host.follow(Membership(0, config.cluster_digest(), b"", config.places, (), view=0, position=0, hash=b""))
 
 
-def _check_member(config: ClusterConfig, place: Place) -> None:
+def _check_member(config: ClusterConfig, place: HostPort) -> None:
     """Raise ConfigurationError if no replica could run here. This must be known before the process becomes a member."""
     if config.keys:
         read_ring(Path(config.keys))

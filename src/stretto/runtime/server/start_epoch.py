@@ -21,7 +21,7 @@ import msgspec
 
 from stretto.core.config import ClusterConfig, Epoch, Member
 from stretto.core.errors import ConfigurationError
-from stretto.core.membership import Membership, Place
+from stretto.core.membership import HostPort, Membership
 from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.datadir.config_file import read_last_config
 from stretto.runtime.datadir.disk import is_blank, stored_identity
@@ -30,7 +30,7 @@ from stretto.runtime.datadir.epoch_file import LastEpoch, first_config
 _POLL_INTERVAL_S = 0.5
 
 
-def earlier_config(listed: ClusterConfig, place: Place, data: Path | None, known: LastEpoch | None) -> ClusterConfig | None:
+def earlier_config(listed: ClusterConfig, place: HostPort, data: Path | None, known: LastEpoch | None) -> ClusterConfig | None:
     """Return the configuration of the earlier epoch in which the replica at `place` starts; None if it joins the `listed` one directly.
 
     May ask the members for their status.
@@ -45,7 +45,7 @@ def earlier_config(listed: ClusterConfig, place: Place, data: Path | None, known
     return stored
 
 
-def _stored_config(listed: ClusterConfig, place: Place, data: Path, known: LastEpoch | None) -> ClusterConfig | None:
+def _stored_config(listed: ClusterConfig, place: HostPort, data: Path, known: LastEpoch | None) -> ClusterConfig | None:
     """The configuration with which the data was written; None unless it is the data of this cluster's member at `place`."""
     last, cluster = read_last_config(data), listed.cluster_digest()
     if known is not None:
@@ -70,7 +70,7 @@ def _stored_config(listed: ClusterConfig, place: Place, data: Path, known: LastE
     return _with_addresses(first, peers) if place in listed.places and len(peers) == first.n else None
 
 
-def _with_addresses(config: ClusterConfig, addresses: Sequence[Place]) -> ClusterConfig:
+def _with_addresses(config: ClusterConfig, addresses: Sequence[HostPort]) -> ClusterConfig:
     return msgspec.structs.replace(config, replicas=tuple(Member(*address) for address in addresses))
 
 
@@ -84,7 +84,7 @@ async def follow_members(listed: ClusterConfig, succeed: Callable[[Membership], 
         await asyncio.sleep(_POLL_INTERVAL_S)
 
 
-def check_owner(incarnation: int, membership: Membership, place: Place, data: Path | None) -> None:
+def check_owner(incarnation: int, membership: Membership, place: HostPort, data: Path | None) -> None:
     """Raise ConfigurationError unless the member at `place` has this incarnation. For data that does not record its own address."""
     if membership.incarnations[membership.replicas.index(place)] != incarnation:
         raise ConfigurationError(

@@ -14,7 +14,7 @@ from stretto.cli.output import echo, print_json, print_rows, writing
 from stretto.core.errors import ConfigurationError
 from stretto.lab.bench import network as bench
 from stretto.lab.cli.bars import Bars
-from stretto.lab.cli.network.options import designs_option, members_options, merge_option, places_seed_option, topology_option
+from stretto.lab.cli.network.options import designs_option, members_options, merge_option, placement_seed_option, topology_option
 from stretto.lab.cli.options import CommaSeparated, dask_option, plot_option, workers_option
 from stretto.lab.packets import experiment
 from stretto.lab.packets.experiment import Outcome, Setting
@@ -26,7 +26,7 @@ from stretto.multicast.topologies import named
 @click.command()
 @topology_option
 @members_options(5)
-@places_seed_option
+@placement_seed_option
 @merge_option
 @json_option
 @designs_option

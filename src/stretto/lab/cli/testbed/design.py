@@ -10,7 +10,7 @@ import click
 from stretto.cli.options import json_option
 from stretto.cli.output import echo, print_json
 from stretto.core.errors import ConfigurationError
-from stretto.lab.cli.network.options import merge_option, places_seed_option
+from stretto.lab.cli.network.options import merge_option, placement_seed_option
 from stretto.lab.cli.testbed.options import controller_of
 from stretto.multicast.designs import DESIGNS
 
@@ -28,7 +28,7 @@ _MEMBERS = 3
 @click.option("--groups", "groups_file", type=click.Path(path_type=Path), help="A TOML file of groups.  [default: the present groups]")
 @click.option("--senders", type=int, help=f"Instead, place one group at random: how many hosts send.  [default: {_MEMBERS}]")
 @click.option("--receivers", type=int, help=f"Likewise: how many hosts receive.  [default: {_MEMBERS}]")
-@places_seed_option
+@placement_seed_option
 @json_option
 def command(
     name: str,

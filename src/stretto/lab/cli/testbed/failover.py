@@ -8,7 +8,7 @@ import click
 
 from stretto.cli.options import json_option
 from stretto.cli.output import echo, print_json
-from stretto.lab.cli.network.options import design_option, members_options, merge_option, places_seed_option
+from stretto.lab.cli.network.options import design_option, members_options, merge_option, placement_seed_option
 from stretto.lab.cli.testbed.options import ready, testbed_options
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 @merge_option
 @members_options(3)
 @click.option("--rate", default=1_000.0, show_default=True, help="Messages a second, of all senders together.")
-@places_seed_option
+@placement_seed_option
 @json_option
 def command(name: str, topology: str | None, scale: float | None, as_json: bool, **trial: Any) -> None:
     """Kill a root or a link that a group's multicasts pass, and bring it back: what receivers miss, and when the controller acted.

@@ -11,7 +11,7 @@ import click
 from stretto.cli.options import json_option
 from stretto.cli.output import echo, print_json, print_table, writing
 from stretto.core.errors import ConfigurationError
-from stretto.lab.cli.network.options import designs_option, members_options, merge_option, places_seed_option
+from stretto.lab.cli.network.options import designs_option, members_options, merge_option, placement_seed_option
 from stretto.lab.cli.options import CommaSeparated, plot_option
 from stretto.lab.cli.testbed.options import ready, testbed_options
 
@@ -33,7 +33,7 @@ Print = Callable[[dict[str, Any]], None]
 )
 @click.option("--messages", default=3_000, show_default=True, help="Messages of all senders together, in each run.")
 @click.option("--message-bytes", default=128, show_default=True, help="Size of a message, frame included.")
-@places_seed_option
+@placement_seed_option
 @click.option("--seeds", type=click.IntRange(1), default=1, show_default=True, help="Runs a row: this many seeds, counted from --seed.")
 @click.option(
     "--background", "loads", type=CommaSeparated(float), default="0", show_default=True, help="Load of a link above each receiver's rack."

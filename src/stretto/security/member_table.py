@@ -84,7 +84,7 @@ class _Rival:
     is_surplus: bool = False
 
 
-class Places:
+class MemberTable:
     """The members' processes, as one node sees them. `listed(member)` returns the place that the configuration has now, if it is known.
 
     - `own_cluster_id`: this node's life, if it is a replica that knows its life; otherwise empty. `epoch`: the number of its epoch.
