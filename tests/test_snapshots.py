@@ -120,7 +120,7 @@ NOT_IN_SNAPSHOT = {
     "Deadlines._arrivals": "only tells copies of one request apart",
     "Deadlines._most": CONSTANT,
     "Deadlines.late": STATISTIC,
-    "adaptive.Mending.entries": STATISTIC,
+    "adaptive.LogRepair.entries": STATISTIC,
     **{f"adaptive.RoundTripCounter.{field}": STATISTIC for field in ("_counted", "_delayed", "_last", "_samples")},
     "adaptive.ReorderingMonitor._mended": "the snapshot has it while a window is open, and a new window resets it",
     "Queries.answered": STATISTIC,

@@ -160,8 +160,8 @@ def test_a_follower_asks_only_for_what_may_differ_from_the_leaders_log() -> None
         """Where requests belong that came late in one burst; where the follower asks the leader to begin."""
         stage.lose()
         for position in late:
-            follower.mending.mend(position)
-        follower.mending.on_timer()
+            follower.log_repair.mend(position)
+        follower.log_repair.on_timer()
         return [cast(Late, flight.message).first for flight in stage.waiting(Late)]
 
     assert asked_for(matched - 1) == [matched + 1]
@@ -178,8 +178,8 @@ def test_nothing_is_mended_on_the_slow_path() -> None:
     leader = cast(AdaptiveReplica, stage.replicas[0])
     leader.slow_path.need()
     stage.settle()
-    leader.mending.mend(leader.state.log.last)
-    leader.mending.on_timer()
+    leader.log_repair.mend(leader.state.log.last)
+    leader.log_repair.on_timer()
     assert not stage.in_flight
 
 

@@ -24,7 +24,7 @@ def hand(stage, source, message):
 
 def test_a_follower_asks_for_no_order_that_it_has_matched():
     stage, _, _ = cluster()
-    stage.replicas[1].mending.mend(1)
+    stage.replicas[1].log_repair.mend(1)
     stage.fire(1, "mend")
     assert stage.waiting(Late) == []
 

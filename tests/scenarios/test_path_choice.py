@@ -58,8 +58,8 @@ def test_a_difference_found_by_a_heartbeat_does_not_count_completed_requests():
 @pytest.mark.parametrize(("distance", "is_slow"), [(WINDOW - 1, True), (WINDOW, False)])
 def test_mended_requests_add_up_only_within_a_window(distance, is_slow):
     monitor = ReorderingMonitor()
-    monitor.on_mended(TOLERATED, last=500, now_ns=0)
-    monitor.on_mended(1, last=500 + distance, now_ns=0)
+    monitor.on_order_repaired(TOLERATED, last=500, now_ns=0)
+    monitor.on_order_repaired(1, last=500 + distance, now_ns=0)
     assert monitor.needs_slow_path(500 + distance) == is_slow
 
 
@@ -67,7 +67,7 @@ def test_fast_path_is_tried_again_after_a_number_of_requests(monkeypatch):
     monkeypatch.setattr(reordering, "SLOW_REQUESTS", 200)
     stage, clients, leader = cluster()
     for activations in (1, 2, 3):  # without back-off
-        leader.slow_path.on_mended(TOLERATED + 1)
+        leader.slow_path.on_order_repaired(TOLERATED + 1)
         load(stage, [clients], 1_000)
         assert (leader.slow_path.leader_only, leader.slow_path.activations) == (True, activations)
         load(stage, [clients], 50)
@@ -77,7 +77,7 @@ def test_fast_path_is_tried_again_after_a_number_of_requests(monkeypatch):
 @pytest.mark.parametrize("rounds", [[], [[0]] * 3, [[0, 0, 0]], [[0], [1]]], ids=["idle", "one caller", "one client", "no overlap"])
 def test_slow_path_ends_within_a_second_after_the_load_falls(rounds):
     stage, clients, leader = cluster()
-    leader.slow_path.on_mended(TOLERATED + 1)
+    leader.slow_path.on_order_repaired(TOLERATED + 1)
     load(stage, [clients], 700)
     assert leader.slow_path.leader_only
     load(stage, [[clients[index] for index in callers] for callers in rounds], 1_000)
@@ -86,7 +86,7 @@ def test_slow_path_ends_within_a_second_after_the_load_falls(rounds):
 
 def test_a_new_view_starts_on_the_fast_path():
     stage, clients, leader = cluster()
-    leader.slow_path.on_mended(TOLERATED + 1)
+    leader.slow_path.on_order_repaired(TOLERATED + 1)
     leader.view_change.start_next("scenario")
     stage.settle()
     load(stage, [clients], 30)

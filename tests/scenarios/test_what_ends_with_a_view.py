@@ -221,7 +221,7 @@ FORGOTTEN = {
     "nopaxos Synchronisation": {"acknowledged"},
     "SequencerSession": {"incarnation", "suspects", "resumed"},
     "Ordering": {"out_of_order", "known", "asked", "_waiting"},
-    "Mending": {"first", "sent"},
+    "LogRepair": {"first", "sent"},
 }
 
 

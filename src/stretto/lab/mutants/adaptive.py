@@ -99,8 +99,8 @@ MUTANTS = (
     Mutant(
         "adaptive-mended-at-any-cost",
         "The leader enters the slow path when more than a fifth of the requests need mending",
-        "stretto.protocols.adaptive.mending",
-        "        self.slow_path.on_mended(mended)\n",
+        "stretto.protocols.adaptive.log_repair",
+        "        self.slow_path.on_order_repaired(mended)\n",
         "        pass\n",
         scenario("test_path_choice.py::test_slow_path_starts_above_a_fifth_of_a_window"),
     ),

@@ -6,7 +6,7 @@ from stretto.lab.mutants.hunters import Hunter, deadlines, scenario
 from stretto.lab.mutants.mutant import Mutant
 
 _DEADLINES = "stretto.replication.clocks.deadline_order"
-_MENDING = "stretto.protocols.adaptive.mending"
+_MENDING = "stretto.protocols.adaptive.log_repair"
 _SLOW_PATH = "stretto.protocols.adaptive.slow_path"
 
 
@@ -102,7 +102,7 @@ MUTANTS = (
         "deadlines-another-order-left",
         "A follower whose log has another order than the leader's asks for that at once, though no request was late",
         "stretto.protocols.adaptive.replica",
-        "        self.mending.on_difference()\n",
+        "        self.log_repair.on_difference()\n",
         "        pass\n",
         _shown_by("test_another_order_is_mended_though_no_request_was_late"),
     ),

@@ -41,7 +41,7 @@ class ReorderingMonitor:
         """Whether the leader should order the next request."""
         return last < self._slow_until
 
-    def on_mended(self, count: int, last: int, now_ns: int) -> None:
+    def on_order_repaired(self, count: int, last: int, now_ns: int) -> None:
         """Count requests that were mended on the fast path."""
         if last >= self._window_end:
             self._window_end, self._mended = last + WINDOW, 0

@@ -29,7 +29,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.node import Port
 from stretto.core.protocol import Start
 from stretto.core.state_machine import StateMachine
-from stretto.protocols.adaptive.mending import Mending
+from stretto.protocols.adaptive.log_repair import LogRepair
 from stretto.protocols.adaptive.messages import COMMITTED, MATCHED, SPECULATIVE, AdaptiveReply, Conflict, Late
 from stretto.protocols.adaptive.slow_path import SlowPath
 from stretto.replication.clocks.deadline_order import Deadlines
@@ -73,7 +73,7 @@ class AdaptiveReplica(SpeculatingReplica):
         self.slow_path = self.add(
             SlowPath(self.shared, self.detector, self.view_change, self.leader_log, pipeline, deadlines, self.answer_range)
         )
-        self.mending = self.add(Mending(self.shared, self.leader_log, self.slow_path))
+        self.log_repair = self.add(LogRepair(self.shared, self.leader_log, self.slow_path))
         self.announcing = self.add(Announcing(self.shared, self._announcement))
         self.begin(start)
 
@@ -137,7 +137,7 @@ class AdaptiveReplica(SpeculatingReplica):
 
     def on_late(self, first: int) -> None:
         """A request came too late for its deadline. It is at the end of our log, and belongs to position `first`."""
-        self.mending.mend(first)
+        self.log_repair.mend(first)
 
     def on_backlog(self) -> None:
         """Let the leader order the backlog: followers would execute it in their own order, and roll it back."""
@@ -145,7 +145,7 @@ class AdaptiveReplica(SpeculatingReplica):
 
     def on_differs(self) -> None:
         """Our log has another order than the leader's."""
-        self.mending.on_difference()
+        self.log_repair.on_difference()
 
     def on_log_requested(self) -> None:
         """A follower's log differs from ours, or lacks entries."""

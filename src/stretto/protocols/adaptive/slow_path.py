@@ -200,9 +200,9 @@ class SlowPath(Part):
         if not (self.active and self.deadlines.in_use):
             self.need()
 
-    def on_mended(self, count: int) -> None:
+    def on_order_repaired(self, count: int) -> None:
         """The leader has mended the order of `count` more requests."""
-        self._reordering.on_mended(count, self.state.log.last, self.port.now_ns)
+        self._reordering.on_order_repaired(count, self.state.log.last, self.port.now_ns)
         self._need_if_reordered()
 
     def _need_if_reordered(self) -> None:

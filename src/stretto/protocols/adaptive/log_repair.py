@@ -23,7 +23,7 @@ _SOON_NS = 200_000
 """The nanoseconds that a leader waits for requests that a follower has already, and a follower for an order that is on its way."""
 
 
-class Mending(Part):
+class LogRepair(Part):
     """The part of a replica that keeps logs from differing for long.
 
     - `first`: the position from which the order is to be mended when the timer fires; None if there is nothing to mend;
@@ -100,7 +100,7 @@ class Mending(Part):
         self.sent = last
         for follower in followers:
             self.leader_log.send_log(follower, first)
-        self.slow_path.on_mended(mended)
+        self.slow_path.on_order_repaired(mended)
 
     # Watching
 
