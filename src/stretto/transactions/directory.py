@@ -11,7 +11,7 @@ import msgspec
 from stretto.services.containers import Cell, SortedMap
 from stretto.services.service import Service, operation, query
 from stretto.transactions.ranges import assign, owner
-from stretto.transactions.resets import GroupReset, check_mending, check_open, first_number
+from stretto.transactions.resets import GroupReset, check_open, check_repair, first_number
 
 
 class Move(msgspec.Struct, frozen=True):
@@ -128,4 +128,4 @@ class Directory(Service):
             check_open(self.places_restored.value or self.moves_begun.value < 0, self.places_frozen.value)
 
     def __check_mending(self, generation: int) -> None:
-        check_mending(generation, self.places_generation.value if self.places_frozen.value else -1)
+        check_repair(generation, self.places_generation.value if self.places_frozen.value else -1)

@@ -22,7 +22,7 @@ from stretto.core.errors import ApplicationError
 from stretto.services.containers import Cell, SortedMap, SortedSet
 from stretto.services.service import Service, operation, query
 from stretto.transactions.ranges import assign, is_within, owner
-from stretto.transactions.resets import GroupReset, check_mending, check_open, first_number, reset
+from stretto.transactions.resets import GroupReset, check_open, check_repair, first_number, reset
 
 LASTS_NS = 60_000_000_000
 """The time after its prepare within which a transaction can be committed, in nanoseconds."""
@@ -310,7 +310,7 @@ class Participant(Service):
     def freeze_items(self, generation: int) -> Holdings:
         """Refuse all calls but those that mend the store for this generation, or end transactions. Returns what the group has."""
         self.allow_growth()
-        check_mending(generation, max(generation, self.items_generation.value + 1))
+        check_repair(generation, max(generation, self.items_generation.value + 1))
         self.items_generation.value, self.items_frozen.value = generation, True
         piece = self.piece_given.value
         if piece is not None and piece.items is None:  # its keys have not left
@@ -372,7 +372,7 @@ class Participant(Service):
         return self.items_restored.value or self.piece_taken.value < 0
 
     def __check_mending(self, generation: int) -> None:
-        check_mending(generation, self.items_generation.value if self.items_frozen.value else -1)
+        check_repair(generation, self.items_generation.value if self.items_frozen.value else -1)
 
     # Helpers
 

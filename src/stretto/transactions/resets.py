@@ -25,7 +25,7 @@ def check_open(is_restored: bool, is_frozen: bool) -> None:
         raise reset("a group has begun again with a backup")
 
 
-def check_mending(generation: int, frozen_for: int) -> None:
+def check_repair(generation: int, frozen_for: int) -> None:
     """Raise GroupReset unless a group is frozen for this generation. So only the last client that began to mend changes anything."""
     if generation != frozen_for:
         raise reset("another client has begun to mend the store, or a group has begun again meanwhile")
