@@ -34,7 +34,7 @@ def test_the_first_wish_of_a_call_counts():
     leader.shared.want_view("first", leader=2)
     leader.shared.want_view("second", configuration=Configuration(1, 7))
     leader.advance()
-    assert (leader.view, leader.view_change.sealing.wanted, leader.shared.wish) == (2, None, None)
+    assert (leader.view, leader.view_change.barrier.wanted, leader.shared.wish) == (2, None, None)
 
 
 def test_a_wish_is_dropped_if_its_view_has_been_left_in_the_same_call():

@@ -493,9 +493,9 @@ def test_a_change_of_members_is_given_up_if_nobody_can_have_committed_it(
     _, (_, r1, _), _ = begin()
     wanted = msgspec.structs.replace(members(3), replicas=(("127.0.0.1", 7_001), ("127.0.0.1", 7_000 + stays), ("127.0.0.1", 7_009)))
     encoded = msgspec.msgpack.encode(Configuration(1, 5, membership=wanted))
-    known, sealing = r1.group.incarnations, r1.view_change.sealing
+    known, barrier = r1.group.incarnations, r1.view_change.barrier
     votes = {index: DoViewChange(known, 7, last, 0, b"", 0, ()) for index, last in zip((1, 2), last_views, strict=True)}
-    assert sealing.is_given_up([Request(1, CONFIGURATION, brought_by, 0, 0, (encoded,))], votes, [1, 2]) == is_given_up
+    assert barrier.is_given_up([Request(1, CONFIGURATION, brought_by, 0, 0, (encoded,))], votes, [1, 2]) == is_given_up
 
 
 def test_who_has_led_with_the_end_of_an_epoch_has_it_and_with_no_other_one() -> None:
@@ -504,7 +504,7 @@ def test_who_has_led_with_the_end_of_an_epoch_has_it_and_with_no_other_one() -> 
     stage, replicas, _ = begin()
     r0, r1, r2 = replicas
     for replica in replicas:
-        replica.view_change.sealing.ending = (members(5), {2: replica.group.incarnations[2]})
+        replica.view_change.barrier.ending = (members(5), {2: replica.group.incarnations[2]})
     r0.view_change.configure(msgspec.structs.replace(r0.state.configuration, membership=members(3)))
     for leader in (r0, r1):
         if leader is r1:
@@ -514,10 +514,10 @@ def test_who_has_led_with_the_end_of_an_epoch_has_it_and_with_no_other_one() -> 
         stage.lose(StartView, source=0, to=2)
         stage.deliver(StartView)
         stage.lose()
-        membership, leaders = leader.view_change.sealing.ending
+        membership, leaders = leader.view_change.barrier.ending
         assert membership == leader.state.proposed_membership() is not None
         assert leaders == {index: leader.group.incarnations[index] for index in range(leader.group.index + 1)}
-    assert r2.view_change.sealing.ending == r1.view_change.sealing.ending
+    assert r2.view_change.barrier.ending == r1.view_change.barrier.ending
 
 
 def test_votes_for_a_view_that_was_left_start_no_later_one() -> None:

@@ -45,7 +45,7 @@ class PeerReplica(Replica):
         former = start.former.group if isinstance(start.former, Replica) else None
         has_ended_last_epoch = former is not None and former.is_leader and former.successor is not None  # before its state is passed on
         if isinstance(start.former, PeerReplica) and start.membership is not None:
-            start.former.view_change.sealing.take_up_end(start.membership)
+            start.former.view_change.barrier.take_up_end(start.membership)
         super().__init__(port, config, index, machine, start)
         shared = self.shared
         self.forgetting = self.add(Forgetting(shared))
@@ -120,7 +120,7 @@ class PeerReplica(Replica):
         self._membership, self._remembered = start.membership, start.incarnation
         self._is_copy = self.state is start.observed and self.state.log.start > 0
         if start.membership is not None and not self.view_change.has_entered:
-            self.view_change.sealing.take_up_end(start.membership, start.records)
+            self.view_change.barrier.take_up_end(start.membership, start.records)
         if start.membership is None and not self.view_change.has_entered:
             go_on, keeps_incarnation = partial(self.startup.begin, start), self.startup.bootstrapping
         else:

@@ -21,7 +21,7 @@ from stretto.replication.views.merge import hash_after
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Sealing:
+class ConfigBarrier:
     """The configurations that a view change has to handle.
 
     - `wanted`: at the leader, a configuration, and the view that is to start with it.
@@ -166,6 +166,6 @@ def needed_to_end(n: int, next_n: int) -> int:
 def needed_to_stay(n: int, next_n: int) -> int:
     """How many members must stay, so that enough can end the epoch after the most failures tolerated, the leader's included.
 
-    The leader counts, since it has the end of the log (`Sealing.ending`).
+    The leader counts, since it has the end of the log (`ConfigBarrier.ending`).
     """
     return max(1, min(n, next_n) - 1)

@@ -42,7 +42,7 @@ from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.rsm.config_entries import is_sealed
 from stretto.replication.rsm.log import EMPTY_HASH
 from stretto.replication.rto import Backoff, transfer_ns
-from stretto.replication.views.config_barrier import Sealing
+from stretto.replication.views.config_barrier import ConfigBarrier
 from stretto.replication.views.merge import admitted_incarnations, commit_base
 
 MAX_BACKOFF_DOUBLINGS = 6
@@ -78,7 +78,7 @@ class ViewChange(Part):
     - `votes`, `merging`: at the new leader, all DoViewChanges, and the f+1 that are merged.
     - `installing`: a StartView that waits for committed entries to arrive.
     - `attempts`: how many views in a row did not start, or ended before anything was committed since `committed_before`.
-    - `sealing`: the configuration with which a view's log is to end.
+    - `barrier`: the configuration with which a view's log is to end.
     - `has_ended_last_epoch`: whether we led when the epoch before ended. If so, any other leader of the first view was silent then.
 
     `entered` and `joined` map a member to the incarnation in which it spoke; see `Group.current_voters`.
@@ -105,7 +105,7 @@ class ViewChange(Part):
         self.start_last, self.start_hash = 0, EMPTY_HASH
         self.entered: dict[int, int] = {}
         self.joined: dict[int, int] = {}
-        self.sealing = Sealing(shared)
+        self.barrier = ConfigBarrier(shared)
         self.vote: DoViewChange | None = None
         self.votes: dict[int, DoViewChange] = {}
         self.merging: dict[int, DoViewChange] | None = None
@@ -172,7 +172,7 @@ class ViewChange(Part):
 
     def configure(self, configuration: Configuration) -> None:
         """As the leader, start our next view with this configuration at the end of its log."""
-        self.sealing.wanted = (self.group.view + self.group.n, configuration)
+        self.barrier.wanted = (self.group.view + self.group.n, configuration)
         self.start_next("configuration")
 
     def suspect_leader(self) -> None:
@@ -358,7 +358,7 @@ class ViewChange(Part):
             return self.transfer.fetch(base, base_hash, voter)
         self._commit(base)
         merged, admitted = self.hooks.merge(self.merging), admitted_incarnations(self.merging)
-        entries = self.sealing.sealed(merged, base, base_hash, self.merging, self._current_votes(self.votes))
+        entries = self.barrier.sealed(merged, base, base_hash, self.merging, self._current_votes(self.votes))
         start_view = StartView(group.incarnations, group.view, base, base_hash, entries, admitted)
         group.send_to_peers(start_view)
         return self._enter(start_view)
@@ -379,7 +379,7 @@ class ViewChange(Part):
         group = self.group
         assert group.is_leader
         self.entered[member] = incarnation
-        if self.start_last > self.state.committed and group.has_majority(self.entered) and self.sealing.may_commit(self.entered):
+        if self.start_last > self.state.committed and group.has_majority(self.entered) and self.barrier.may_commit(self.entered):
             first = self.state.committed + 1
             if group.status is Status.SEALED:
                 group.send_to_peers(ViewBegins(group.incarnations, group.view))
@@ -461,7 +461,7 @@ class ViewChange(Part):
             self.reconciliations += 1
         self.start_view = start_view
         self._note_offered(group.peers)  # by the leader
-        self.sealing.remember(start_view)
+        self.barrier.remember(start_view)
         self.votes = {}
         self.merging = None
         self.installing = None
@@ -482,7 +482,7 @@ class ViewChange(Part):
         self.start_last = max(self.state.committed, start_view.commit_base + len(start_view.entries))
         self.start_hash = log.hash_at(self.start_last)
         self.entered = {group.index: group.incarnation}
-        self.sealing.note_start(start_view.incarnations[group.leader])
+        self.barrier.note_start(start_view.incarnations[group.leader])
         self.port.report("view entered", view=group.view, leader=group.leader, commit_base=start_view.commit_base, last=log.last)
         if group.successor is not None:
             self._rest()
@@ -543,13 +543,13 @@ class ViewChange(Part):
             self.group.restore_view(record.view, was_entered=False)
         elif isinstance(record, StartView) and record.commit_base >= self.group.begins_after:  # earlier releases stored others too
             self.start_view = record
-            self.sealing.remember(record)
+            self.barrier.remember(record)
             self.group.restore_view(record.view, was_entered=True)
 
     def records(self) -> list[Message]:
         """See `Part`. After `enter_late`, `start_view` lacks the epoch's state, and a restart must not serve with it."""
         group = self.group
-        entered = [*self.sealing.ends_before(self.start_view), self.start_view] if self.start_view.commit_base >= group.begins_after else []
+        entered = [*self.barrier.ends_before(self.start_view), self.start_view] if self.start_view.commit_base >= group.begins_after else []
         return [*entered, StartViewChange(group.incarnations, group.view)] if group.in_service else []
 
     @property
@@ -590,11 +590,11 @@ class ViewChange(Part):
         return {
             "may_ask": self.port.now_ns - self._last_asked_ns >= self._retransmit_ns,
             "start_view": [self.start_view, self.start_last, self.start_hash],
-            "sets": [sorted(spoken.items()) for spoken in (self.entered, self.joined, self.sealing.ending[1])],
+            "sets": [sorted(spoken.items()) for spoken in (self.entered, self.joined, self.barrier.ending[1])],
             "votes": [self.vote, sorted(self.votes.items()), self.merging and sorted(self.merging.items())],
             "installing": self.installing,
             "attempts": [self.attempts, self.committed_before, self._is_leaderless],
-            "sealing": [self.sealing.wanted, *self.sealing.ends.values()],
+            "sealing": [self.barrier.wanted, *self.barrier.ends.values()],
         }
 
     def check_invariants(self) -> None:
