@@ -319,8 +319,8 @@ def test_members_that_are_replaced_or_get_other_keys_lose_no_call(processes, tmp
         call(50)
         ring, _ = rotated(read_ring(tmp_path / "ring"))
         write_keys(tmp_path / "ring", ring)
-        former = client._connection._client.host.transport.sealing.keys
-        while client._connection._client.host.transport.sealing.keys == former:
+        former = client._connection._client.host.transport.encryption.keys
+        while client._connection._client.host.transport.encryption.keys == former:
             call(20)
         call_until_driven(client)
         call(50)

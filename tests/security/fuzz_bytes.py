@@ -21,8 +21,8 @@ with atheris.instrument_imports(include=["stretto"]):
     from stretto.core.protocol import BOOTSTRAP
     from stretto.core.roles import Role
     from stretto.replication.messages import GetTime, Query, Request
+    from stretto.security.channels import SecureChannels
     from stretto.security.keys import Keys, Ring, client_key
-    from stretto.security.seals import Seals
     from stretto.testing import RecordingPort
 
     PROTOCOL, SERVICE = protocol("adaptive"), service("stretto.apps.kv:KeyValueStore")  # imports more
@@ -39,7 +39,7 @@ class Process:
         self.here = place
         self.endpoints: dict[Address, int] = {index: index for index in range(3)}
         self.sent: list[tuple[int, bytes]] = []
-        self.seals = Seals(keys, member, 3, self, Random(place).randbytes, lambda: 0)
+        self.channels = SecureChannels(keys, member, 3, self, Random(place).randbytes, lambda: 0)
 
     def send_control(self, endpoint: int, frame: bytes) -> None:
         self.sent.append((endpoint, frame))
@@ -85,10 +85,10 @@ def one_input(data: bytes) -> None:
         arrived = [(STRANGER, data[1:])]
     else:
         introduce(sender, replica)
-        header = Framing(CONFIG.digest(), sender.seals.node, PROTOCOL.message_types, 65_000).pack([GetTime(1)])[0][0][: HEADER_BYTES - 3]
-        arrived = [(place, sealed) for sealed in sender.seals.seal(0, [header + data[1:]])]
+        header = Framing(CONFIG.digest(), sender.channels.node, PROTOCOL.message_types, 65_000).pack([GetTime(1)])[0][0][: HEADER_BYTES - 3]
+        arrived = [(place, sealed) for sealed in sender.channels.seal(0, [header + data[1:]])]
     framing = Framing(CONFIG.digest(), 0, PROTOCOL.message_types, 65_000)
-    for _, frame in replica.seals.open(arrived, lambda reason: None):
+    for _, frame in replica.channels.open(arrived, lambda reason: None):
         try:
             source, messages = framing.unpack(frame)
         except Refused:
@@ -102,15 +102,15 @@ def one_input(data: bytes) -> None:
 
 def introduce(sender: Process, replica: Process) -> None:
     """Let the replica get to know the sender."""
-    replica.seals.open([(sender.here, sealed) for sealed in sender.seals.seal(0, [b""])], lambda reason: None)
-    sender.seals.open([(0, frame) for _, frame in replica.sent], lambda reason: None)
-    replica.seals.open([(sender.here, frame) for _, frame in sender.sent], lambda reason: None)
+    replica.channels.open([(sender.here, sealed) for sealed in sender.channels.seal(0, [b""])], lambda reason: None)
+    sender.channels.open([(0, frame) for _, frame in replica.sent], lambda reason: None)
+    replica.channels.open([(sender.here, frame) for _, frame in sender.sent], lambda reason: None)
 
 
 def write_first_corpus(directory: Path) -> None:
     """Real messages, to begin with."""
     framing = Framing(CONFIG.digest(), 0, PROTOCOL.message_types, 65_000)
-    client = Process(client_key(RING, Role.WRITER, "fuzz"), None, CLIENT).seals.node
+    client = Process(client_key(RING, Role.WRITER, "fuzz"), None, CLIENT).channels.node
     operation = b"\x93\xa3put\xc4\x01a\xc4\x01b"
     messages: list[Any] = [Request(client, 0, 7, 1, 1, ()), Request(client, 1 << 62, 1, 1, 1, (operation,)), Query(1, (operation,))]
     for number, (sender, message) in enumerate([(0, message) for message in messages] + [(1, message) for _, message in PRELUDE]):

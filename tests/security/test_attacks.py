@@ -263,9 +263,9 @@ def test_keys_are_replaced_and_revoked_while_clients_call(sealed: Sealed, monkey
 
 
 def generation_of(cluster: stretto.Cluster) -> int:
-    sealing = cluster._connection._client.host.transport.sealing
-    assert sealing is not None
-    return sealing.keys.generation
+    encryption = cluster._connection._client.host.transport.encryption
+    assert encryption is not None
+    return encryption.keys.generation
 
 
 @pytest.mark.thorough

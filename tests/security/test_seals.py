@@ -13,11 +13,11 @@ import pytest
 from stretto.core.framing import Framing, Refused
 from stretto.core.node import Address, Busy
 from stretto.core.roles import FIRST_READER, Role, role_of
+from stretto.security.channels import SecureChannels
 from stretto.security.frames import HEADER_BYTES, OVERHEAD_BYTES
 from stretto.security.keys import ClientKey, Keys, Ring, apart, client_key, new_ring, revoked, rotated
 from stretto.security.layout import ALL, BY_STREAM, CHALLENGE, INTRODUCTION, START_BYTES, TO_ONE
 from stretto.security.member_table import MemberTable
-from stretto.security.seals import Seals
 
 RING = new_ring()
 ALICE = client_key(RING, Role.WRITER, "alice")
@@ -73,22 +73,24 @@ class Process:
         self.heard: list[tuple[int, bytes]] = []
         self.refused: list[str] = []
         self.warnings: list[str] = []
-        self.seals = Seals(keys, member, 3, self, wire.random.randbytes, lambda: wire.now_ns, places=MemberTable(dict(self.endpoints).get))
+        self.channels = SecureChannels(
+            keys, member, 3, self, wire.random.randbytes, lambda: wire.now_ns, places=MemberTable(dict(self.endpoints).get)
+        )
         wire.processes[place] = self
 
     def say(self, node: Address, frame: bytes) -> None:
         """Send a frame, and let everything that follows happen."""
-        self.seals.begin_burst()
+        self.channels.begin_burst()
         self._send(node, frame)
         self.wire.run()
 
     def _send(self, node: Address, frame: bytes) -> None:
-        for sealed in self.seals.seal(node, [frame]):
+        for sealed in self.channels.seal(node, [frame]):
             for to in (100, 101, 102) if node == ALL else (self.endpoints[node],):
                 self.wire.send(self.here, to, sealed)
 
     def receive(self, place: int, data: bytes) -> None:
-        self.heard += self.seals.open([(place, data)], self.refused.append)
+        self.heard += self.channels.open([(place, data)], self.refused.append)
 
     def send_control(self, endpoint: int, frame: bytes) -> None:
         self.wire.send(self.here, endpoint, frame)
@@ -109,7 +111,7 @@ def acquainted(wire: Wire) -> tuple[Process, Process]:
     """A member and a client that know each other."""
     member, client = wire.member(0), wire.client()
     client.say(0, b"hello")
-    member.say(client.seals.node, b"answer")
+    member.say(client.channels.node, b"answer")
     assert (member.heard, client.heard) == ([(1_000, b"hello")], [(100, b"answer")])
     return member, client
 
@@ -154,7 +156,7 @@ def test_everybody_hears_what_is_said_to_all(wire: Wire) -> None:
 
 def test_a_frame_counts_once_in_any_order(wire: Wire) -> None:
     member, client = acquainted(wire)
-    sealed = [data for number in range(50) for data in client.seals.seal(0, [b"%d" % number])]
+    sealed = [data for number in range(50) for data in client.channels.seal(0, [b"%d" % number])]
     wire.random.shuffle(sealed)
     for data in sealed * 2:
         member.receive(1_000, data)
@@ -164,7 +166,7 @@ def test_a_frame_counts_once_in_any_order(wire: Wire) -> None:
 
 def test_of_very_many_late_frames_the_oldest_are_lost(wire: Wire) -> None:
     member, client = acquainted(wire)
-    sealed = client.seals.seal(0, [b"%d" % number for number in range(3_000)])
+    sealed = client.channels.seal(0, [b"%d" % number for number in range(3_000)])
     for data in sealed[1::2] + sealed[::2]:
         member.receive(1_000, data)
     late = [int(frame) for _, frame in member.heard[1 + 1_500 :]]
@@ -173,7 +175,7 @@ def test_of_very_many_late_frames_the_oldest_are_lost(wire: Wire) -> None:
 
 def test_no_changed_byte_is_heard(wire: Wire) -> None:
     member, client = acquainted(wire)
-    (sealed,) = client.seals.seal(0, [b"to be changed"])
+    (sealed,) = client.channels.seal(0, [b"to be changed"])
     for place in range(len(sealed)):
         member.receive(1_000, sealed[:place] + bytes((sealed[place] ^ 1,)) + sealed[place + 1 :])
         member.receive(1_000, sealed[:place])
@@ -210,7 +212,7 @@ def test_a_client_is_heard_again_after_the_member_began_anew(wire: Wire) -> None
     again = wire.member(0)
     client.say(0, b"still there")
     assert again.heard == [(1_000, b"still there")]
-    again.say(client.seals.node, b"yes")
+    again.say(client.channels.node, b"yes")
     assert client.heard[-1] == (100, b"yes")
 
 
@@ -218,7 +220,7 @@ def test_what_one_member_said_to_another_is_not_heard_by_a_third(wire: Wire) -> 
     one, other, third = (wire.member(index) for index in range(3))
     for receiver in (1, 2):
         one.say(receiver, b"hello")
-    (sealed,) = one.seals.seal(1, [b"you have lost your state"])
+    (sealed,) = one.channels.seal(1, [b"you have lost your state"])
     third.receive(100, sealed)
     assert len(third.heard) == 1
     other.receive(100, sealed)
@@ -231,12 +233,12 @@ def test_a_client_cannot_pass_for_another_or_for_a_member(wire: Wire) -> None:
     eve.say(0, b"eve")
     assert member.heard[-1] == (2_000, b"eve")
     # What eve seals, in the name of alice's process or of member 1's.
-    (sealed,) = eve.seals.seal(0, [b"I am alice"])
+    (sealed,) = eve.channels.seal(0, [b"I am alice"])
     other = wire.member(1)
     other.say(0, b"hello")
     known = len(member.heard)
     for process in (alice, other):
-        (theirs,) = process.seals.seal(0, [b"x"])
+        (theirs,) = process.channels.seal(0, [b"x"])
         member.receive(2_000, sealed[:8] + theirs[8:START_BYTES] + sealed[START_BYTES:])
     assert len(member.heard) == known
     # An introduction of eve's, with the name of alice: the secret does not fit.
@@ -256,27 +258,27 @@ def test_a_frame_names_the_sender_whose_key_it_has(wire: Wire) -> None:
     def frame(sender: Address) -> bytes:
         return Framing(config, sender, (Busy,), 1_400).pack([Busy(1)])[0][0]
 
-    for sender in (reader.here, 1, reader.seals.node ^ 1):
+    for sender in (reader.here, 1, reader.channels.node ^ 1):
         reader.say(0, frame(sender))
-        [by_stream] = reader.seals.seal(0, [frame(sender)], BY_STREAM)
+        [by_stream] = reader.channels.seal(0, [frame(sender)], BY_STREAM)
         with pytest.raises(Refused, match="sender does not match its key"):
-            member.seals.open_from_stream(by_stream)
+            member.channels.open_from_stream(by_stream)
     assert member.heard == []
-    reader.say(0, frame(reader.seals.node))
+    reader.say(0, frame(reader.channels.node))
     assert len(member.heard) == 1
 
 
 def test_a_key_never_seals_two_frames_with_one_number(wire: Wire) -> None:
     """Not even if a client comes back that was forgotten, or that had another key meanwhile."""
     member, client = acquainted(wire)
-    [before] = member.seals.seal(client.seals.node, [b"before"])
-    member.seals._clients.pop(client.seals.node)
-    member.seals._peers.clear()
-    for sealers in member.seals._sealers:
-        sealers.pop(client.seals.node, None)
+    [before] = member.channels.seal(client.channels.node, [b"before"])
+    member.channels._clients.pop(client.channels.node)
+    member.channels._peers.clear()
+    for sealers in member.channels._sealers:
+        sealers.pop(client.channels.node, None)
     wire.now_ns += 1_000
     client.say(0, b"again")
-    [after] = member.seals.seal(client.seals.node, [b"after!"])
+    [after] = member.channels.seal(client.channels.node, [b"after!"])
     assert before[:START_BYTES] == after[:START_BYTES]
     assert after[START_BYTES:HEADER_BYTES] > before[START_BYTES:HEADER_BYTES]
 
@@ -285,7 +287,7 @@ def test_introductions_make_no_sense(wire: Wire) -> None:
     """Whatever an unknown process says of itself, it is not heard, and nothing raises."""
     member, liar = wire.member(0), wire.client()
     for name in ("9" * 5_000, "-1", "01", "3", ""):
-        liar.seals._role, liar.seals._name = 3, name
+        liar.channels._role, liar.channels._name = 3, name
         liar.say(0, b"I am a member")
     assert member.heard == []
 
@@ -303,7 +305,7 @@ def test_what_a_client_said_is_not_reflected_to_it(wire: Wire) -> None:
 def test_the_role_is_part_of_the_address() -> None:
     wire = Wire()
     for role in Role:
-        node = wire.client(client_key(RING, role, "somebody")).seals.node
+        node = wire.client(client_key(RING, role, "somebody")).channels.node
         assert role_of(node) is role
         assert (node >= FIRST_READER) == (role is Role.READER)
         assert node < 1 << 62
@@ -311,19 +313,19 @@ def test_the_role_is_part_of_the_address() -> None:
 
 def test_a_new_place_counts_after_an_answer_from_there(wire: Wire) -> None:
     member, client = acquainted(wire)
-    (sealed,) = client.seals.seal(0, [b"caught"])
+    (sealed,) = client.channels.seal(0, [b"caught"])
     wire.processes[6_666] = eve = wire.client(client_key(RING, Role.WRITER, "eve"), 6_666)
     member.receive(6_666, sealed)  # eve was faster with it than the client
     wire.run()
     assert member.heard[-1] == (1_000, b"caught")
-    assert member.endpoints[client.seals.node] == 1_000
+    assert member.endpoints[client.channels.node] == 1_000
     assert eve.heard == []
     del wire.processes[1_000]
     client.here = 5_000
     wire.processes[5_000] = client
     client.say(0, b"I have moved")
-    assert member.endpoints[client.seals.node] == 5_000
-    member.say(client.seals.node, b"there you are")
+    assert member.endpoints[client.channels.node] == 5_000
+    member.say(client.channels.node, b"there you are")
     assert client.heard[-1] == (100, b"there you are")
 
 
@@ -366,7 +368,7 @@ def test_revoked_names_and_replaced_keys(wire: Wire) -> None:
 
 def test_a_member_whose_index_is_gone_is_not_told_to_change_its_key(wire: Wire) -> None:
     staying, leaving = wire.member(0), wire.member(2)
-    staying.seals.follow(1, 1)
+    staying.channels.follow(1, 1)
     leaving.say(0, b"hello")
     assert not staying.heard
     for process in (staying, leaving):
@@ -382,7 +384,7 @@ def test_members_with_neighbouring_steps_of_a_rotation_hear_each_other() -> None
         wire = Wire()
         members = wire.member(0, one), wire.member(1, next_one)
         for member, other in (members, members[::-1]):
-            other.say(member.seals.node, b"hello")
+            other.say(member.channels.node, b"hello")
             assert member.heard == [(other.here, b"hello")]
 
 
@@ -390,7 +392,7 @@ def test_a_second_process_of_a_member_takes_its_place(wire: Wire) -> None:
     other, member = wire.member(1), wire.member(0)
     member.say(1, b"first")
     again = of_life(wire, b"ours", 0, 200)
-    other.seals.set_cluster_id(b"ours")
+    other.channels.set_cluster_id(b"ours")
     again.say(1, b"second")
     assert other.heard == [(100, b"first"), (200, b"second")]
     assert "is not heard as member 0 any more" in other.warnings[0]
@@ -399,8 +401,8 @@ def test_a_second_process_of_a_member_takes_its_place(wire: Wire) -> None:
 def test_when_the_members_change_another_process_is_expected_once(wire):
     other, member = wire.member(1), wire.member(0)
     member.say(1, b"first")
-    other.seals.follow(3, 0)
-    other.seals.set_cluster_id(b"ours")
+    other.channels.follow(3, 0)
+    other.channels.set_cluster_id(b"ours")
     wire.member(0, place=200).say(1, b"second")
     assert other.warnings == []
     of_life(wire, b"ours", 0, 300).say(1, b"third")
@@ -411,13 +413,13 @@ def test_junk_is_bounded(wire: Wire) -> None:
     """Unknown names get no more answers than the budget allows, and leave nothing behind."""
     member, client = acquainted(wire)
     sent = len(wire.recorded)
-    (sealed,) = client.seals.seal(0, [bytes(100)])
+    (sealed,) = client.channels.seal(0, [bytes(100)])
     for _ in range(5_000):
         member.receive(7, sealed[:8] + wire.random.randbytes(8) + sealed[START_BYTES:])
     wire.run()
     assert len(wire.recorded) - sent <= 400
     assert all(len(answer.data) <= OVERHEAD_BYTES < len(sealed) for answer in wire.recorded[sent:])
-    assert member.seals.clients == 1
+    assert member.channels.clients == 1
     wire.now_ns += SECOND_NS
     newcomer = wire.client(place=1_001)
     newcomer.say(0, b"hello")
@@ -429,7 +431,7 @@ def test_a_thread_beside_the_node_never_repeats_a_number(wire: Wire) -> None:
 
     member = wire.member(0)
     with ThreadPoolExecutor(4) as pool:
-        sealed = [data for part in pool.map(lambda _: member.seals.seal(1, [b"x"] * 500), range(8)) for data in part]
+        sealed = [data for part in pool.map(lambda _: member.channels.seal(1, [b"x"] * 500), range(8)) for data in part]
     assert len({data[START_BYTES:HEADER_BYTES] for data in sealed}) == 4_000
 
 
@@ -446,17 +448,17 @@ def test_key_files_show_no_secret(tmp_path: Path) -> None:
 
 def of_life(wire, life, index, place=None):
     member = wire.member(index, place=place)
-    member.seals.set_cluster_id(life)
+    member.channels.set_cluster_id(life)
     return member
 
 
 def says_to(member, client, frame):
     """The client's multicast has reached the member, which answers."""
-    client.seals.begin_burst()
-    for sealed in client.seals.seal(ALL, [b"a request"]):
+    client.channels.begin_burst()
+    for sealed in client.channels.seal(ALL, [b"a request"]):
         member.wire.send(client.here, member.here, sealed)
     member.wire.run()
-    member.say(client.seals.node, frame)
+    member.say(client.channels.node, frame)
     return frame in [heard for _, heard in client.heard]
 
 
@@ -526,7 +528,7 @@ def test_a_member_without_state_moves_when_its_former_process_has_been_silent(wi
 def test_an_empty_process_that_has_run_beside_a_member_does_not_take_over_at_its_next_pause(wire, way_in):
     member, present = of_life(wire, b"running", 0), of_life(wire, b"running", 1)
     present.say(0, b"here")
-    places, listed = member.seals.places, {1: 101}
+    places, listed = member.channels.places, {1: 101}
     places.listed = listed.get
     empty = wire.member(1, place=201)
     knock(wire, empty, 0, seconds=10)
@@ -556,9 +558,9 @@ def test_a_restart_at_the_same_place_is_heard_at_once(wire):
 def test_a_first_start_goes_on_at_places_that_are_not_listed(wire):
     first, second = wire.member(0), wire.member(1, place=201)
     second.say(0, b"blank")
-    second.seals.set_cluster_id(b"new")
+    second.channels.set_cluster_id(b"new")
     second.say(0, b"in service")
-    first.seals.set_cluster_id(b"new")
+    first.channels.set_cluster_id(b"new")
     second.say(0, b"both")
     assert first.heard == [(201, b"blank"), (201, b"in service"), (201, b"both")]
 
@@ -566,19 +568,21 @@ def test_a_first_start_goes_on_at_places_that_are_not_listed(wire):
 def test_the_life_outlasts_a_change_of_the_members_and_of_the_keys(wire):
     client = wire.client()
     assert says_to(of_life(wire, b"running", 0), client, b"listed")
-    client.seals.follow(3, 0)
-    client.seals = Seals(ALICE, None, 3, client, wire.random.randbytes, lambda: wire.now_ns, client.seals.instance, client.seals.places)
+    client.channels.follow(3, 0)
+    client.channels = SecureChannels(
+        ALICE, None, 3, client, wire.random.randbytes, lambda: wire.now_ns, client.channels.instance, client.channels.places
+    )
     assert not says_to(of_life(wire, b"trial", 0, 200), client, b"trial")
     assert says_to(of_life(wire, b"running", 0, 300), client, b"moved")
 
 
 def test_a_removed_member_does_not_take_the_place_of_the_one_that_has_its_index_now(wire):
     member, heir, removed = of_life(wire, b"running", 0), of_life(wire, b"running", 1), of_life(wire, b"running", 1, 201)
-    member.seals.follow(3, 1)
+    member.channels.follow(3, 1)
     heir.say(0, b"behind, but listed")
     removed.say(0, b"removed")
     assert (member.heard, member.endpoints[1]) == ([(101, b"behind, but listed")], 101)
     moved = of_life(wire, b"running", 1, 301)
-    moved.seals.follow(3, 1)
+    moved.channels.follow(3, 1)
     moved.say(0, b"moved")
     assert member.endpoints[1] == 301

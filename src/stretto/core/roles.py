@@ -1,7 +1,7 @@
 """The roles of clients. A client's address, which is in every request, holds its role: so replicas decide alike, whatever their keys.
 
 In a cluster without keys, a client's address is a random number below 2^61, and every client may do everything. With keys, the address is
-made of the client's role and of a digest that is bound to its key (`stretto.security.seals`):
+made of the client's role and of a digest that is bound to its key (`stretto.security.channels`):
 
     bit 61      1
     bits 59-60  the role

@@ -1,4 +1,4 @@
-"""Sealing and opening single frames: the cipher, and the sequence numbers that reject replays. `stretto.security.seals` has the layout.
+"""Sealing and opening single frames: the cipher, and the sequence numbers that reject replays. `stretto.security.channels` has the layout.
 
 The C extension has the same classes as the ones here, with the cipher of libcrypto. Both give and take the same bytes. `IN_C` says which
 are in use.

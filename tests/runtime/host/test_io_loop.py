@@ -23,9 +23,9 @@ from stretto.runtime.host.io_loop import PlainWire, Wire
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.key_file import keys_of
 from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets
+from stretto.security.channels import SecureChannels
 from stretto.security.keys import new_ring, write_keys
 from stretto.security.layout import ALL, BY_STREAM
-from stretto.security.seals import Seals
 
 pytestmark = pytest.mark.skipif(Wire is PlainWire, reason="the C extension is not built")
 
@@ -153,7 +153,7 @@ class Peer:
 
     def __init__(self, config, member, place, rig):
         self.endpoints, self.at, self.rig, self.heard = dict(rig.host.peers.endpoints), place, rig, []
-        self.seals = Seals(keys_of(config), member, 3, self, os.urandom, lambda: 1)
+        self.channels = SecureChannels(keys_of(config), member, 3, self, os.urandom, lambda: 1)
 
     def send_control(self, endpoint, frame):
         self.rig.turn((self.at, frame))
@@ -164,7 +164,7 @@ class Peer:
     def listen(self):
         while mine := [datagram for datagram in self.rig.sent if datagram[0] == self.at]:
             self.rig.sent[:] = [datagram for datagram in self.rig.sent if datagram[0] != self.at]
-            opened = self.seals.open([(self.endpoints[0], frame) for _, frame in mine], lambda reason: None)
+            opened = self.channels.open([(self.endpoints[0], frame) for _, frame in mine], lambda reason: None)
             self.heard += [frame for _, frame in opened if frame.startswith(b"St")]
 
 
@@ -179,8 +179,8 @@ def test_sealed_frames_are_heard_refused_and_answered_alike(tmp_path):
         for number in range(600):
             frame = frame_of(config, rng.choice((1, 1, 1, 2, CLIENT)), Note(number))
             frame = rng.choice((frame, frame, frame, frame[:21], b"", frame[:4] + bytes(8) + frame[12:]))
-            peer.seals.begin_burst()
-            [sealed] = peer.seals.seal(rng.choice((0, ALL)), [frame])
+            peer.channels.begin_burst()
+            [sealed] = peer.channels.seal(rng.choice((0, ALL)), [frame])
             at = rng.randrange(len(sealed))
             changed = sealed[:at] + bytes((sealed[at] ^ 0x80,)) + sealed[at + 1 :]
             for data in rng.choice(([sealed], [sealed], [sealed, sealed], [changed, sealed], [sealed[:at]], [frame])):
@@ -209,7 +209,7 @@ def test_a_message_arrives_only_if_the_departures_have_changed(tmp_path, kind, f
             rig.wire.pass_on = Mock(side_effect=[{"lost": 1, "refused": 0, "failed": OSError()}[fate]])
             rig.turn()
         rig.wire.pass_on, may_leave = pass_on, rig.host.departures != before
-        rig.sent[:] = [(peer.at, *rig.host.transport.sealing.seals.seal(1, [b"a probe"], again=False))]
+        rig.sent[:] = [(peer.at, *rig.host.transport.encryption.channels.seal(1, [b"a probe"], again=False))]
         peer.listen()
     assert bool(peer.heard) == may_leave == (fate != "refused")
 
@@ -219,13 +219,13 @@ def test_only_a_frame_that_was_sealed_for_a_stream_names_its_connection(tmp_path
     config = local_config(3, keys=str(tmp_path / "ring"))
     with rigged(Wire, config) as rig:
         client, transport = Peer(config, None, ENDPOINT, rig), rig.host.transport
-        frames = [frame_of(config, client.seals.node, Note(1))]
-        rig.turn((ENDPOINT, *client.seals.seal(0, frames)))
+        frames = [frame_of(config, client.channels.node, Note(1))]
+        rig.turn((ENDPOINT, *client.channels.seal(0, frames)))
         client.listen()
         transport.streams.identify, own = Mock(), Mock()
-        transport.on_frame(Mock(), *client.seals.seal(ALL, frames))
-        transport.on_frame(own, *client.seals.seal(0, frames, BY_STREAM))
-        transport.streams.identify.assert_called_once_with(own, client.seals.node)
+        transport.on_frame(Mock(), *client.channels.seal(ALL, frames))
+        transport.on_frame(own, *client.channels.seal(0, frames, BY_STREAM))
+        transport.streams.identify.assert_called_once_with(own, client.channels.node)
 
 
 def test_the_usual_case_runs_no_python_but_the_node(tmp_path):
@@ -235,7 +235,7 @@ def test_the_usual_case_runs_no_python_but_the_node(tmp_path):
         rig.node.on_message = rig.host.send
         peer, called = Peer(config, 1, rig.host.peers.endpoints[1], rig), []
         for number in range(4):
-            [sealed] = peer.seals.seal(0, [frame_of(config, 1, Note(number))])
+            [sealed] = peer.channels.seal(0, [frame_of(config, 1, Note(number))])
             called.clear()
             sys.setprofile(lambda frame, event, argument: event == "call" and called.append(frame.f_code.co_filename))
             rig.turn((peer.at, sealed))

@@ -19,7 +19,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.framing import VERSION
 from stretto.core.roles import Role
 from stretto.runtime.host.client_host import ClientHost
-from stretto.runtime.host.encryption import Sealing
+from stretto.runtime.host.encryption import Encryption
 from stretto.runtime.host.network_monitor import Upkeep
 from stretto.runtime.host.path_probes import Probe, frame_of
 from stretto.runtime.host.peers import Peers
@@ -58,7 +58,7 @@ def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeyp
         monkeypatch.setattr(f"stretto.runtime.host.{module}.monotonic_ns", lambda: now_ns)
     peers = Peers(config, 0, Mock())
     peers.place(known)
-    transport = Mock(address=0, peers=peers, sealing=None, largest_datagram=1_400, overhead_bytes=0)
+    transport = Mock(address=0, peers=peers, encryption=None, largest_datagram=1_400, overhead_bytes=0)
     transport.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], answers=0)
     monkeypatch.setattr("stretto.runtime.host.network_monitor.open_again", lambda *_: None)
     upkeep, former = Upkeep(transport, Mock(is_deaf=False), version_guard=Mock(), inquiry=Mock()), known[1]
@@ -78,7 +78,7 @@ def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeyp
 
 
 def client_encryption(config, keys):
-    return Sealing(keys, Peers(config, None, Mock()), Mock(), send=Mock(), listed=Mock(), report=Mock())
+    return Encryption(keys, Peers(config, None, Mock()), Mock(), send=Mock(), listed=Mock(), report=Mock())
 
 
 def test_a_serving_process_keeps_its_keys_until_the_file_has_newer_ones(tmp_path):
@@ -107,19 +107,19 @@ def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
     for history in (rings, [client_key(ring, Role.WRITER, "shop") for ring in rings[:2]]):
         write_keys(file, history[0])
         with holding_keys():
-            sealing = client_encryption(config, keys_of(config))
+            encryption = client_encryption(config, keys_of(config))
             for count, keys in enumerate(history):
                 write_keys(file, keys)
-                sealing.problems = ["read the file, even if its time is the same"]
-                sealing.read_again()
-                assert (sealing.keys, sealing.problems) == (keys, [])
+                encryption.problems = ["read the file, even if its time is the same"]
+                encryption.read_again()
+                assert (encryption.keys, encryption.problems) == (keys, [])
                 for older in history[:count]:
                     write_keys(file, older)
                     assert keys_of(config) == keys
-                    sealing.problems = ["read the file"]
-                    sealing.read_again()
-                    assert sealing.keys == keys
-                    assert "older" in sealing.problems[0]
+                    encryption.problems = ["read the file"]
+                    encryption.read_again()
+                    assert encryption.keys == keys
+                    assert "older" in encryption.problems[0]
 
 
 def test_rings_that_differ_in_anything_that_members_use_have_other_fingerprints():
@@ -173,19 +173,19 @@ def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp
 def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch):
     write_keys(file := tmp_path / "ring", ring := new_ring())
     config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
-    sealing, renewed = client_encryption(config, ring), file_reload.Renewed([file], file.read_text, Mock())
+    encryption, renewed = client_encryption(config, ring), file_reload.Renewed([file], file.read_text, Mock())
     former, answers, looks, mark = renewed.value, Event(), [], file_reload._mark
     write_keys(file, newer := rotated(ring)[0])
     monkeypatch.setattr(file_reload, "_mark", lambda file: (looks.append(file), answers.wait(60), mark(file))[-1])
     with monkeypatch.context() as impatient:
         impatient.setattr(file_reload, "_PATIENCE_S", 0.01)
         for _ in range(5):
-            sealing.read_again()
-            assert (sealing.keys, renewed.value) == (ring, former)
-    assert "does not answer" in sealing.problems[0]
+            encryption.read_again()
+            assert (encryption.keys, renewed.value) == (ring, former)
+    assert "does not answer" in encryption.problems[0]
     assert len(looks) <= 2
     answers.set()
-    wait_for(lambda: sealing.read_again() or (sealing.keys, sealing.problems) == (newer, []), "the new keys count")
+    wait_for(lambda: encryption.read_again() or (encryption.keys, encryption.problems) == (newer, []), "the new keys count")
     wait_for(lambda: renewed.value != former, "the new text counts")
 
 

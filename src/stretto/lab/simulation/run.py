@@ -84,9 +84,9 @@ def _world_of(
     codec = Codec(protocol.message_types) if spec.checks or fabric or ATTACKER in spec.faults else None
     world = World(network if spec.faults or spec.weather else plain, group, codec, trace)
     if ATTACKER in spec.faults:
-        from stretto.lab.simulation.sealed import SealedPost  # needs the library `cryptography`
+        from stretto.lab.simulation.encrypted import EncryptedDelivery  # needs the library `cryptography`
 
-        world.post = SealedPost(world, spec.replicas + spec.sequencers, Random(f"{spec.seed}/keys"))
+        world.post = EncryptedDelivery(world, spec.replicas + spec.sequencers, Random(f"{spec.seed}/keys"))
     world.has_multicast = cloud is None
     world.watchdog_ns = spec.timeouts.ns("leader_timeout") // 4
     if fabric is not None:

@@ -27,8 +27,8 @@ from stretto.lab.simulation.network import GROUP, Deliver, Network
 from stretto.lab.verify.violation import Violation
 
 if TYPE_CHECKING:
+    from stretto.lab.simulation.encrypted import EncryptedDelivery
     from stretto.lab.simulation.members import Members
-    from stretto.lab.simulation.sealed import SealedPost
 
 Action: TypeAlias = Callable[[Any, Any], Any]
 Step: TypeAlias = Callable[[Any, Any], int]
@@ -95,7 +95,7 @@ class World:
         self.tap: Callable[[Address, Address, list[Message]], None] | None = None
         self.watchdog_ns = 0
         self.has_multicast = True  # if not, a machine sends a copy to each replica, and pays for each
-        self.post: SealedPost | None = None
+        self.post: EncryptedDelivery | None = None
         self.members: Members | None = None
         self._network = network
         self.group = group

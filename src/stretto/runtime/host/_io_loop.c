@@ -1,14 +1,14 @@
 /* The turn of a node: the class PlainWire of stretto.runtime.host.io_loop, method by method.
  *
  * The difference is in `take_datagram` and `pack`. They do what is the same for every protocol and every message, and leave all else to the
- * wire's owner, untouched. C decides nothing about who is heard, and keeps no keys: it asks the present Seals in each burst.
+ * wire's owner, untouched. C decides nothing about who is heard, and keeps no keys: it asks the present SecureChannels in each burst.
  */
 #include "_io_loop.h"
 
 #define EXPECTED 12 /* bytes that the frames of all nodes of a cluster begin with; then comes the sender (stretto.core.framing) */
 #define BODY 20     /* where the array of messages begins */
 #define HEADER 23   /* where its first message begins */
-#define WAY_AT 3    /* in a sealed frame: its way, and the process that it comes from (stretto.security.seals) */
+#define WAY_AT 3    /* in a sealed frame: its way, and the process that it comes from (stretto.security.channels) */
 #define PROCESS_AT 8
 #define PROCESS_BYTES 8
 #define MESSAGES_A_BURST 1024
@@ -60,9 +60,9 @@ unusual(void)
     return 0;
 }
 
-/* What the usual case needs for one call of a receiver, or for one flush: `Framing.parts`, and `Seals.parts` if there are keys. */
+/* What the usual case needs for one call of a receiver, or for one flush: `Framing.parts`, and `SecureChannels.parts` if there are keys. */
 typedef struct {
-    PyObject *of_framing, *of_seals;                                      /* these own the others */
+    PyObject *of_framing, *of_channels;                                      /* these own the others */
     PyObject *header, *decode, *encode, *peers, *sealers, *recent, *repeated;
 } Parts;
 
@@ -70,7 +70,7 @@ static int
 wrong_parts(void)
 {
     if (!PyErr_Occurred())
-        PyErr_SetString(PyExc_TypeError, "these are not the parts of a Framing, or of Seals");
+        PyErr_SetString(PyExc_TypeError, "these are not the parts of a Framing, or of SecureChannels");
     return -1;
 }
 
@@ -87,20 +87,20 @@ unpack(PyObject *tuple, Py_ssize_t count, PyObject ***items)
 static int
 get_parts(Wire *self, Parts *parts)
 {
-    PyObject *seals;
+    PyObject *channels;
 
     *parts = (Parts){.of_framing = PyObject_GetAttr(self->framing, NAME(parts))};
     if (!unpack(parts->of_framing, 3, (PyObject **[]){&parts->header, &parts->decode, &parts->encode}))
         return -1;
     if (!PyBytes_Check(parts->header) || PyBytes_GET_SIZE(parts->header) != HEADER)
         return wrong_parts();
-    if (self->sealing == Py_None)
+    if (self->encryption == Py_None)
         return 0;
-    if ((seals = PyObject_GetAttr(self->sealing, NAME(seals))) == NULL)
+    if ((channels = PyObject_GetAttr(self->encryption, NAME(channels))) == NULL)
         return -1;
-    parts->of_seals = PyObject_GetAttr(seals, NAME(parts));
-    Py_DECREF(seals);
-    if (!unpack(parts->of_seals, 4, (PyObject **[]){&parts->peers, &parts->sealers, &parts->recent, &parts->repeated}))
+    parts->of_channels = PyObject_GetAttr(channels, NAME(parts));
+    Py_DECREF(channels);
+    if (!unpack(parts->of_channels, 4, (PyObject **[]){&parts->peers, &parts->sealers, &parts->recent, &parts->repeated}))
         return -1;
     return PyDict_Check(parts->peers) && PyDict_Check(parts->sealers) && PyList_Check(parts->recent) ? 0 : wrong_parts();
 }
@@ -109,7 +109,7 @@ static void
 release_parts(Parts *parts)
 {
     Py_XDECREF(parts->of_framing);
-    Py_XDECREF(parts->of_seals);
+    Py_XDECREF(parts->of_channels);
 }
 
 /* Input */
@@ -211,7 +211,7 @@ take_datagram(Wire *self, const Parts *parts, PyObject *datagram)
     }
     source = PyTuple_GET_ITEM(datagram, 0);
     data = PyTuple_GET_ITEM(datagram, 1);
-    if (parts->of_seals == NULL)
+    if (parts->of_channels == NULL)
         status = take_frame(self, parts, data, source, NULL);
     else
         status = (frame = open_sealed(parts, source, data, &peer)) == NULL ? unusual() : take_frame(self, parts, frame, source, peer);
@@ -321,7 +321,7 @@ frames_of(Wire *self, const Parts *parts, PyObject *messages, Py_ssize_t max_byt
     return frames;
 }
 
-/* As `Seals.seal`. */
+/* As `SecureChannels.seal`. */
 static PyObject *
 seal(const Parts *parts, PyObject *sealer, PyObject *destination, PyObject *frames)
 {
@@ -368,7 +368,7 @@ pack_usual(Wire *self, const Parts *parts, PyObject *destination, PyObject *mess
     int is_for_all = messages == self->group_outbox, status = 0;
 
     if ((is_for_all ? !self->needs_copy : PyList_Check(messages) && (endpoint = endpoint_of(self, destination)) != NULL) &&
-        (parts->of_seals == NULL || (sealer = Py_XNewRef(PyDict_GetItemWithError(parts->sealers, destination))) != NULL))
+        (parts->of_channels == NULL || (sealer = Py_XNewRef(PyDict_GetItemWithError(parts->sealers, destination))) != NULL))
         frames = frames_of(self, parts, messages, max_bytes);
     if (frames == NULL)
         status = unusual();
@@ -409,7 +409,7 @@ pack_all(Wire *self, PyObject *datagrams)
     Parts parts = {0};
     int status = PyErr_Occurred() ? -1 : get_parts(self, &parts);
 
-    if (status == 0 && parts.of_seals != NULL) /* `Seals.begin_burst` */
+    if (status == 0 && parts.of_channels != NULL) /* `SecureChannels.begin_burst` */
         status = PySet_Clear(parts.repeated) < 0 ? -1 : PyList_SetSlice(parts.recent, 0, PY_SSIZE_T_MAX, NULL);
     if (status == 0 && PyList_GET_SIZE(self->group_outbox))
         status = pack(self, &parts, all_replicas, self->group_outbox, max_bytes, datagrams);
@@ -423,10 +423,10 @@ pack_all(Wire *self, PyObject *datagrams)
 static int
 forget_sealed(Wire *self)
 {
-    PyObject *seals = PyObject_GetAttr(self->sealing, NAME(seals));
-    int status = seals == NULL ? -1 : forget(PyObject_CallMethodNoArgs(seals, NAME(begin_burst)));
+    PyObject *channels = PyObject_GetAttr(self->encryption, NAME(channels));
+    int status = channels == NULL ? -1 : forget(PyObject_CallMethodNoArgs(channels, NAME(begin_burst)));
 
-    Py_XDECREF(seals);
+    Py_XDECREF(channels);
     return status;
 }
 
@@ -450,7 +450,7 @@ flush(Wire *self)
             self->datagrams_dropped += PyList_GET_SIZE(datagrams) - count;
         }
         status = PyErr_Occurred() ? -1 : 0;
-        if (count == 0 && self->sealing != Py_None)
+        if (count == 0 && self->encryption != Py_None)
             status = forget_sealed(self);
         Py_XDECREF(taken);
         Py_DECREF(arguments[0]);

@@ -9,7 +9,7 @@
 #include <time.h>
 
 /* These are never NULL. The first ones stay as the constructor has made them, so their types need no check; Python sets the others. */
-#define FIXED(X) X(owner) X(address) X(endpoints) X(sealing) X(group) X(outbox) X(group_outbox) X(to_self) X(at_end) X(turn_counts)
+#define FIXED(X) X(owner) X(address) X(endpoints) X(encryption) X(group) X(outbox) X(group_outbox) X(to_self) X(at_end) X(turn_counts)
 #define SETTABLE(X) X(node) X(framing) X(socket) X(pass_on) X(receivers)
 #define NUMBERS(X)                                                                                                                        \
     X(datagrams_a_call) X(begun) X(bursts) X(unreadable) X(turns_ns) X(datagrams_received) X(datagrams_sent) X(datagrams_dropped)          \
@@ -32,7 +32,7 @@ typedef struct {
 
 #define NAMES(X)                                                                                                                          \
     X(ask_for_turn) X(end_burst) X(fail) X(max_datagram_bytes) X(node) X(on_datagram) X(on_message) X(on_opened) X(on_receive_error)       \
-    X(on_send_error) X(open) X(openers) X(pack) X(parts) X(place) X(seal) X(seals) X(sync) X(begin_burst)
+    X(on_send_error) X(open) X(openers) X(pack) X(parts) X(place) X(seal) X(channels) X(sync) X(begin_burst)
 #define NAME(name) names.name
 #define MAX_BOUNDS 32
 
@@ -83,13 +83,13 @@ monotonic_ns(void)
 static PyObject *
 Wire_new(PyTypeObject *type, PyObject *args, PyObject *kwargs)
 {
-    static char *keywords[] = {"owner", "address", "endpoints", "sealing", "group", "has_disk", "max_messages", "needs_copy", NULL};
-    PyObject *owner, *address, *endpoints, *sealing, *group, *zero;
+    static char *keywords[] = {"owner", "address", "endpoints", "encryption", "group", "has_disk", "max_messages", "needs_copy", NULL};
+    PyObject *owner, *address, *endpoints, *encryption, *group, *zero;
     Py_ssize_t max_messages;
     int has_disk, needs_copy;
     Wire *self;
 
-    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "OO!O!OO!pnp", keywords, &owner, &PyLong_Type, &address, &PyDict_Type, &endpoints, &sealing,
+    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "OO!O!OO!pnp", keywords, &owner, &PyLong_Type, &address, &PyDict_Type, &endpoints, &encryption,
                                      &PyList_Type, &group, &has_disk, &max_messages, &needs_copy))
         return NULL;
     if (max_messages < 1 || max_messages > UINT16_MAX)
@@ -101,7 +101,7 @@ Wire_new(PyTypeObject *type, PyObject *args, PyObject *kwargs)
     self->owner = Py_NewRef(owner);
     self->address = Py_NewRef(address);
     self->endpoints = Py_NewRef(endpoints);
-    self->sealing = Py_NewRef(sealing);
+    self->encryption = Py_NewRef(encryption);
     self->group = Py_NewRef(group);
     self->max_messages = max_messages;
     self->has_disk = has_disk;

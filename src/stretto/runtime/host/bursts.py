@@ -70,7 +70,7 @@ class Bursts:
         self.syncs = False
         """Whether the node waits for its disk."""
         has_disk = disk is not None
-        self.wire = Wire(self, address, peers.endpoints, transport.sealing, self._group, has_disk, self._max_messages, self._is_replica)
+        self.wire = Wire(self, address, peers.endpoints, transport.encryption, self._group, has_disk, self._max_messages, self._is_replica)
         self._update_wire()
         self._use(transport.sockets)
         transport.on_change, transport.on_streamed = self._update_wire, self._on_streamed
@@ -231,14 +231,14 @@ class Bursts:
     # Input
 
     def on_datagram(self, source: int, data: bytes) -> None:
-        sealing = self._transport.sealing
-        for place, frame in [(source, data)] if sealing is None else sealing.seals.open([(source, data)], self._transport.refuse):
+        encryption = self._transport.encryption
+        for place, frame in [(source, data)] if encryption is None else encryption.channels.open([(source, data)], self._transport.refuse):
             self._on_open_datagram(place, frame)
 
     def on_opened(self, peer: Any, frame: bytes) -> None:
-        assert self._transport.sealing is not None
+        assert self._transport.encryption is not None
         try:
-            source = self._transport.sealing.seals.source_of(peer, frame)
+            source = self._transport.encryption.channels.source_of(peer, frame)
         except Refused as refused:
             return self._transport.refuse(refused.reason)
         return self._on_open_datagram(source, frame)
@@ -309,8 +309,8 @@ class Bursts:
             return []
         endpoints = self._group if destination is None else [self._peers.endpoints[destination]]
         frames, oversize = wire.framing.pack(messages, self._max_messages)
-        if transport.sealing is not None:
-            frames = transport.sealing.seals.seal(ALL if destination is None else destination, frames)
+        if transport.encryption is not None:
+            frames = transport.encryption.channels.seal(ALL if destination is None else destination, frames)
         if oversize:
             transport.stream(oversize, self._peers.other_replicas if destination is None else [destination])
         if destination is None and self._is_replica:

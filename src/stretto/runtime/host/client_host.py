@@ -121,8 +121,8 @@ class ClientHost:
             timers=timers,
         )
         self._build(initial, open_client_sockets(config, initial.names))
-        if initial.keys is not None and self.host.transport.sealing is not None:
-            self.host.transport.sealing.read_again()  # the state may be older than a rotation
+        if initial.keys is not None and self.host.transport.encryption is not None:
+            self.host.transport.encryption.read_again()  # the state may be older than a rotation
         self.host.start(self.node)
 
     @classmethod
@@ -147,7 +147,7 @@ class ClientHost:
             self._initial,
             config=host.config,
             names=host.sockets.names,
-            keys=None if host.transport.sealing is None else host.transport.sealing.keys,
+            keys=None if host.transport.encryption is None else host.transport.encryption.keys,
             life=self.life,
             followed=getattr(self.node, "followed", None),
             members_cluster_id=host.members_cluster_id,

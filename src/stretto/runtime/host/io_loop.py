@@ -24,7 +24,7 @@ from stretto.runtime.net.mmsg import Datagram, Send
 from stretto.runtime.system.histogram import BOUNDS_NS
 
 if TYPE_CHECKING:
-    from stretto.runtime.host.encryption import Sealing
+    from stretto.runtime.host.encryption import Encryption
 
 MAX_BURST_MESSAGES = 1_024
 """The most messages, or datagrams, that a burst takes from one socket. The turn ends after as many messages from all sockets."""
@@ -67,7 +67,7 @@ class WireOwner(Protocol):
 class PlainWire:
     """Takes the turns of the node at `address`.
 
-    Parameters: `endpoints` and `sealing`, those of the host; `group`, the endpoints that get a multicast; `has_disk`, whether messages wait
+    Parameters: `endpoints` and `encryption`, those of the host; `group`, the endpoints that get a multicast; `has_disk`, whether messages wait
     for `owner.sync`; `max_messages`, the most messages in a datagram; `needs_copy`, whether the node is a member of the group, so that
     the owner has to look at each of its multicasts.
 
@@ -90,14 +90,14 @@ class PlainWire:
         owner: WireOwner,
         address: Address,
         endpoints: dict[Address, int],
-        sealing: Sealing | None,
+        encryption: Encryption | None,
         group: list[int],
         has_disk: bool,
         max_messages: int,
         needs_copy: bool,
     ) -> None:
         self.owner = owner
-        self._sealing = sealing
+        self._encryption = encryption
         self._has_disk = has_disk
         self.outbox: dict[Address, list[Message]] = {}
         self.group_outbox: list[Message] = []
@@ -203,8 +203,8 @@ class PlainWire:
         if self.stopped:
             self._drop_messages()
             return
-        if self._sealing is not None:
-            self._sealing.seals.begin_burst()
+        if self._encryption is not None:
+            self._encryption.channels.begin_burst()
         datagrams = self.owner.pack(None, self.group_outbox) if self.group_outbox else []
         for destination, messages in self.outbox.items():
             datagrams += self.owner.pack(destination, messages)
@@ -212,8 +212,8 @@ class PlainWire:
         taken = self.pass_on(self.socket, datagrams)
         self.datagrams_sent += taken
         self.datagrams_dropped += len(datagrams) - taken
-        if not taken and self._sealing is not None:
-            self._sealing.seals.begin_burst()  # no challenge may send later what a client reports as not sent
+        if not taken and self._encryption is not None:
+            self._encryption.channels.begin_burst()  # no challenge may send later what a client reports as not sent
 
     def _drop_messages(self) -> None:
         self.outbox.clear()

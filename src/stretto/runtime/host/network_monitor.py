@@ -88,8 +88,8 @@ class Upkeep:
         bursts.on_active = self.wake
         transport.on_unknown_frame = self._on_unknown_frame
         transport.on_stream_needed = self.probing.request_stream
-        if transport.sealing is not None:
-            transport.sealing.on_unlisted = lambda endpoint: self.inquire([endpoint])
+        if transport.encryption is not None:
+            transport.encryption.on_unlisted = lambda endpoint: self.inquire([endpoint])
 
     def _on_unknown_frame(self, source: int, frame: bytes) -> bool:
         if source in self._peers.others and (version := other_version_in(frame)) is not None:
@@ -149,8 +149,8 @@ class Upkeep:
             self._looked_up_ns = now_ns
             self._peers.warn_of_strangers()
             names.look_up()
-            if transport.sealing is not None:
-                transport.sealing.read_again()
+            if transport.encryption is not None:
+                transport.encryption.read_again()
         if now_ns - self._heard_ns > _SILENCE_NS:
             self.inquire(self._peers.others)
         is_round_due = now_ns - self._probed_ns >= self._round_ns(is_wrong)
@@ -254,8 +254,8 @@ class Upkeep:
 
     def metrics(self) -> dict[str, Any]:
         """`warnings`: what is wrong with the network now, in words."""
-        sealing = self._transport.sealing
-        keys = [] if sealing is None else sealing.warnings()
+        encryption = self._transport.encryption
+        keys = [] if encryption is None else encryption.warnings()
         warnings = self._unknown_members() + self._narrow_paths() + self.exposures() + keys + self.other_problems
         if mismatch := self._version_guard.problem:
             warnings.append(mismatch)

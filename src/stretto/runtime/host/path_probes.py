@@ -235,8 +235,8 @@ class Probing:
         elif probe.address in self.paths and not probe.asks:
             self.paths[probe.address].on_answer(len(frame))
             self.answered_ns[probe.address] = monotonic_ns()
-            if self._transport.sealing is not None:
-                self._transport.sealing.seals.places.hear(probe.address, monotonic_ns())
+            if self._transport.encryption is not None:
+                self._transport.encryption.channels.places.hear(probe.address, monotonic_ns())
         return True
 
     def _own_probe(self, *, asks: bool, group: int | None = None) -> Probe:

@@ -11,7 +11,7 @@ from typing import Any
 from stretto.core.config import ClusterConfig
 from stretto.core.framing import Framing, Refused, claimed_sender
 from stretto.core.node import Address, Message
-from stretto.runtime.host.encryption import Sealing
+from stretto.runtime.host.encryption import Encryption
 from stretto.runtime.host.peers import Peers
 from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, random_client_address, text_of
 from stretto.runtime.net.admin_frames import Question, Questions
@@ -75,10 +75,10 @@ class Transport:
         self._reply = reply
         self._limits: dict[int, tuple[Address, int]] = {}  # by endpoint: the client and its largest datagram, in bytes after encryption
         self._questions = Questions(peers.config.cluster_digest())
-        self.sealing: Sealing | None = None
+        self.encryption: Encryption | None = None
         if keys is not None:
-            self.sealing = Sealing(keys, peers, failures, send=self._send_datagram, listed=self._listed_endpoint, report=report)
-        self.overhead_bytes = 0 if self.sealing is None else self.sealing.overhead_bytes
+            self.encryption = Encryption(keys, peers, failures, send=self._send_datagram, listed=self._listed_endpoint, report=report)
+        self.overhead_bytes = 0 if self.encryption is None else self.encryption.overhead_bytes
         """The bytes that encryption adds to a frame."""
         self.most_datagram_bytes = peers.config.limits.max_datagram_bytes - self.overhead_bytes
         """The largest datagram that the configuration allows, before encryption."""
@@ -90,14 +90,14 @@ class Transport:
     def _own_address(self) -> Address:
         if self.peers.member is not None:
             return self.peers.member
-        return random_client_address() if self.sealing is None else self.sealing.seals.node
+        return random_client_address() if self.encryption is None else self.encryption.channels.node
 
     def _listed_endpoint(self, member: Address) -> int | None:
         return self.sockets.names.known().get(member)
 
     def _open_streams(self) -> Streams:
         config = self.peers.config
-        prefixes = (frame_prefix(config.digest()),) if self.sealing is None else self.sealing.prefixes
+        prefixes = (frame_prefix(config.digest()),) if self.encryption is None else self.encryption.prefixes
         host, _ = endpoint_of(self.sockets.endpoint)
         return Streams(self.loop, host, self.sockets.streams, prefixes, config.limits.max_stream_bytes, self)
 
@@ -125,15 +125,15 @@ class Transport:
         self.sockets.names = names
         self.framing = Framing(config.digest(), self.address, self._message_types, self.largest_datagram)
         self.on_change()
-        if self.sealing is None:
+        if self.encryption is None:
             self.streams.prefixes = (frame_prefix(config.digest()),)
         else:
-            self.sealing.seals.follow(len(config.members), config.epoch_number)
+            self.encryption.channels.follow(len(config.members), config.epoch_number)
         self.peers.place(names.known())
 
     def metrics(self) -> dict[str, Any]:
         """The state of the sockets, the streams and the encryption."""
-        encryption = {"sealed": False, "unlisted": {}} if self.sealing is None else self.sealing.metrics()
+        encryption = {"sealed": False, "unlisted": {}} if self.encryption is None else self.encryption.metrics()
         return {
             **encryption,
             **{f"stream_frames_{name}": self.streams.counters[name] for name in ("received", "sent", "dropped", "repeated")},
@@ -190,7 +190,7 @@ class Transport:
 
     def send_probes(self, node: Address, endpoint: int, frames: Sequence[bytes]) -> None:
         """Send frames as datagrams whatever their size. A handshake does not repeat them."""
-        sealed = frames if self.sealing is None else self.sealing.seals.seal(node, frames, again=False)
+        sealed = frames if self.encryption is None else self.encryption.channels.seal(node, frames, again=False)
         self._send(self.sockets.datagrams, [(endpoint, frame) for frame in sealed])
 
     def stream(self, messages: Sequence[Message], nodes: Sequence[Address]) -> None:
@@ -206,7 +206,7 @@ class Transport:
         return node if node >= FIRST_CLIENT else self.peers.endpoints[node]
 
     def _stream_frame(self, node: Address, message: Message | bytes, frame: bytes | bytearray) -> None:
-        for sent in [frame] if self.sealing is None else self.sealing.seals.seal(node, [frame], BY_STREAM):
+        for sent in [frame] if self.encryption is None else self.encryption.channels.seal(node, [frame], BY_STREAM):
             self.streams.send(self._destination(node), message, sent)
 
     def request_stream(self, client: Address) -> None:
@@ -249,11 +249,11 @@ class Transport:
 
     def on_frame(self, connection: Connection, frame: bytes) -> None:
         """Handle a frame from a stream. A client's may come from any host: a NAT need not map its TCP and its UDP alike."""
-        sealing, host = self.sealing, connection.host
-        may_identify = sealing is None or is_for_stream(frame)  # or a copy of an overheard multicast could divert the client's replies
+        encryption, host = self.encryption, connection.host
+        may_identify = encryption is None or is_for_stream(frame)  # or a copy of an overheard multicast could divert the client's replies
         try:
-            if sealing is not None:
-                endpoint, frame = sealing.seals.open_from_stream(frame)
+            if encryption is not None:
+                endpoint, frame = encryption.channels.open_from_stream(frame)
                 host = endpoint >> 16
             sender, messages = self.framing.unpack(frame)
         except Refused as refused:
@@ -266,7 +266,7 @@ class Transport:
         return self.on_streamed(sender, messages)
 
     def is_from_member(self, header: bytes) -> bool:
-        sender = claimed_sender(header) if self.sealing is None else self.sealing.seals.claimed_sender(header)
+        sender = claimed_sender(header) if self.encryption is None else self.encryption.channels.claimed_sender(header)
         return sender is not None and sender < self.peers.config.n + len(self.peers.config.sequencers)
 
     def take(self, connection: socket.socket) -> None:
@@ -278,7 +278,7 @@ class Transport:
 
     @property
     def questions(self) -> Questions:
-        return self._questions if self.sealing is None else self.sealing.questions
+        return self._questions if self.encryption is None else self.encryption.questions
 
     def question_in(self, asked: bytes) -> Question | None:
         """The question in a frame that begins like one; None if it is refused."""

@@ -174,7 +174,7 @@ class Watchdog:
         host = self._host
         frames, _ = self._framing.pack([Busy(for_ms)])
         for replica in host.peers.other_replicas:
-            for frame in frames if host.transport.sealing is None else host.transport.sealing.seals.seal(replica, frames):
+            for frame in frames if host.transport.encryption is None else host.transport.encryption.channels.seal(replica, frames):
                 with suppress(OSError):  # the next check sends it again
                     host.sockets.datagrams.sendto(frame, endpoint_of(host.peers.endpoints[replica]))
 

@@ -78,8 +78,8 @@ _MEMBER = 3
 """The role of a member in an introduction; clients have those of `Role`."""
 
 
-class SealsOwner(Protocol):
-    """What `Seals` asks of its host."""
+class ChannelOwner(Protocol):
+    """What `SecureChannels` asks of its host."""
 
     endpoints: dict[Address, int]
 
@@ -161,7 +161,7 @@ class _Client(NamedTuple):
     instance: bytes
 
 
-class Seals:
+class SecureChannels:
     """Seals what a process sends, and opens what it receives.
 
     Parameters: `keys`, a member's ring or a client's key; `member`, the address of a member, or None for a client; `members`, how many
@@ -176,7 +176,7 @@ class Seals:
         keys: Keys,
         member: Address | None,
         members: int,
-        owner: SealsOwner,
+        owner: ChannelOwner,
         random_bytes: Callable[[int], bytes],
         now_ns: Callable[[], int],
         instance: bytes | None = None,

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING
 from stretto.core.node import Address
 from stretto.core.roles import Role
 from stretto.lab.simulation.network import GROUP, Recorded
+from stretto.security.channels import SecureChannels
 from stretto.security.keys import CLUSTER_BYTES, SECRET_BYTES, ClientKey, Ring, client_key
 from stretto.security.layout import ALL
-from stretto.security.seals import Seals
 
 if TYPE_CHECKING:
     from stretto.lab.simulation.world import Machine, World
 
 
-class SealedPost:
+class EncryptedDelivery:
     """Carries the datagrams of `world`, sealed. `members`: how many replicas and sequencers there are.
 
     `recorded`: takes each datagram, if it is set.
@@ -38,9 +38,9 @@ class SealedPost:
     def transmit(self, source: Address, destination: Address, encoded: bytes, leaves_ns: int) -> None:
         """Send an encoded datagram from machine to machine, or to GROUP."""
         process = self.process_of(source)
-        node = ALL if destination == GROUP else self.process_of(destination).seals.node
-        process.seals.begin_burst()
-        for sealed in process.seals.seal(node, [encoded]):
+        node = ALL if destination == GROUP else self.process_of(destination).channels.node
+        process.channels.begin_burst()
+        for sealed in process.channels.seal(node, [encoded]):
             self.carry(source, destination, sealed, leaves_ns)
 
     def carry(self, place: Address, destination: Address, sealed: bytes, leaves_ns: int) -> None:
@@ -58,7 +58,7 @@ class SealedPost:
         if machine is None or machine.crashed:
             return
         place, is_multicast, sealed = datagram
-        for sender, encoded in self.process_of(receiver).seals.open([(place, sealed)], self._refuse):
+        for sender, encoded in self.process_of(receiver).channels.open([(place, sealed)], self._refuse):
             machine.multicasts += is_multicast
             self._world.hand_over(machine, sender, encoded)
 
@@ -81,15 +81,15 @@ class SealedPost:
 
 
 class _Process:
-    """The seals of one incarnation of a machine. See `stretto.security.seals.SealsOwner`."""
+    """The seals of one incarnation of a machine. See `stretto.security.channels.ChannelOwner`."""
 
-    def __init__(self, post: SealedPost, machine: Machine, keys: Ring | ClientKey, members: int, random: Random) -> None:
+    def __init__(self, post: EncryptedDelivery, machine: Machine, keys: Ring | ClientKey, members: int, random: Random) -> None:
         self.incarnation = machine.incarnation
         self.endpoints: dict[Address, int] = {member: member for member in range(members)}
         self._post = post
         self._address = machine.address
         member = machine.address if machine.address < members else None
-        self.seals = Seals(keys, member, members, self, random.randbytes, post.now_ns)
+        self.channels = SecureChannels(keys, member, members, self, random.randbytes, post.now_ns)
 
     def send_control(self, endpoint: int, frame: bytes) -> None:
         self._post.carry(self._address, endpoint, frame, self._post.now_ns())
