@@ -290,7 +290,7 @@ def test_a_member_of_an_epoch_that_is_over_tells_an_observer_the_next_members():
 @pytest.mark.parametrize(("copied_from", "afterwards"), [(0, 0), (2, SEVERAL)])
 def test_a_member_that_stays_remembers_whether_its_state_is_a_copy(copied_from, afterwards):
     cluster = Growing(3)
-    cluster.replica(places(0)[0]).transfer.rest_on(copied_from)
+    cluster.replica(places(0)[0]).transfer.set_origin(copied_from)
     assert cluster.ask(0).reason == ""
     cluster.run(50 * MS)
     member = cluster.replica(places(0)[0])

@@ -162,7 +162,7 @@ def test_neither_is_it_one_when_checkpoints_are_compared(several: bool) -> None:
     r2 = cast(Replica, stage.replicas[2])
     assert r2.transfer.copied_from == 0
     if several:  # r1 has sent the last piece, and r0 the damaged one
-        r2.transfer.rest_on(SEVERAL)
+        r2.transfer.set_origin(SEVERAL)
     flip(r2)
     while replicas[1].state.log.last < 15:
         call(stage, client, 100 * MS)
@@ -432,7 +432,7 @@ def test_a_copy_is_none_any_more_when_others_than_its_source_have_its_state(
     checkpoint = r2.state.checkpoint
     assert checkpoint is not None
     r2.outcomes.told.clear()
-    r2.transfer.rest_on(copied_from)
+    r2.transfer.set_origin(copied_from)
     r2.outcomes.tell_checkpoint(checkpoint, 5)
     for source in (*equal, *other):
         digest = 5 if source in equal else 6
@@ -473,7 +473,7 @@ def test_outcomes_can_be_compared_where_the_log_begins() -> None:
 
 def test_a_copy_of_several_is_none_any_more_when_a_majority_has_its_state() -> None:
     stage, (_, _, r2), client = stage_of("adaptive", checkpoint_operations=5)
-    r2.transfer.rest_on(SEVERAL)
+    r2.transfer.set_origin(SEVERAL)
     for _ in range(12):
         call(stage, client, 50 * MS)
     assert r2.transfer.copied_from == 2
@@ -495,7 +495,7 @@ def test_copies_get_their_votes_when_all_have_equal_checkpoints_and_else_say_who
         call(stage, client, 50 * MS)
     for replica, source, told in zip(replicas, sources, (5, 5, digest), strict=True):
         replica.outcomes.told.clear()
-        replica.transfer.rest_on(source)
+        replica.transfer.set_origin(source)
         replica.outcomes.tell_checkpoint(replica.state.checkpoint, told)
     stage.deliver(StateDigest)
     assert tuple(replica.transfer.copied_from for replica in replicas) == ((0, 1, 2) if digest == 5 else sources)

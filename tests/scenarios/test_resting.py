@@ -9,22 +9,22 @@ from stretto.catalog import protocol
 from stretto.core.node import Ended
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.nopaxos.messages import OpenSession, SequencerAlive
-from stretto.replication.messages import Heard, Heartbeat, Request, Rest, Suspect, Wake
+from stretto.replication.messages import Heard, Heartbeat, Quiesce, Request, Suspect, Wake
 from stretto.testing.stage import InFlight, Stage, StagePort
 
 PROTOCOLS = ["adaptive", "speculative", "fastpaxos", "multipaxos", "nopaxos"]
 SECOND = 1_000 * MS
 
 
-def resting(name, n=3, keep=lambda flight: True):
+def quiescence(name, n=3, keep=lambda flight: True):
     stage = Stage(protocol(name), n, NullMachine)
     (client,) = open_sessions(stage, 1)
     stage.run(SECOND, keep)
     return stage, client
 
 
-def rests(stage):
-    return [replica.group.rests for index, replica in enumerate(stage.replicas) if index in stage.nodes]
+def quiescent(stage):
+    return [replica.group.quiescent for index, replica in enumerate(stage.replicas) if index in stage.nodes]
 
 
 def views(stage):
@@ -39,39 +39,39 @@ def sent_during(stage, duration_ns):
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_after_a_second_without_requests_all_rest_until_the_next_call(name):
-    stage, client = resting(name)
-    assert rests(stage) == [True] * 3
+    stage, client = quiescence(name)
+    assert quiescent(stage) == [True] * 3
     stage.run(100 * MS)
     assert len(sent_during(stage, 10 * SECOND)) < 250  # awake, a leader and its followers exchange 400 a second
     call = stage.call(client, b"x")
     stage.settle()
     assert call in stage.results
-    assert rests(stage) == [False] * 3
+    assert quiescent(stage) == [False] * 3
     stage.run(3 * SECOND)
-    assert (rests(stage), views(stage)) == ([True] * 3, {0})
+    assert (quiescent(stage), views(stage)) == ([True] * 3, {0})
 
 
 def test_queries_keep_a_cluster_awake():
-    stage, client = resting("adaptive")
+    stage, client = quiescence("adaptive")
     for _ in range(20):
         stage.call(client, b"", reads=True)
         stage.run(100 * MS)
-        assert not any(rests(stage))
+        assert not any(quiescent(stage))
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_leader_that_is_lost_during_a_rest_is_replaced_within_a_second(name):
-    stage, _ = resting(name)
+    stage, _ = quiescence(name)
     stage.crash(0)
     stage.run(SECOND)
     assert {replica.leader for replica in stage.replicas[1:]} == {1}
     stage.run(SECOND)
-    assert rests(stage) == [True] * 2, "they rest without the dead one"
+    assert quiescent(stage) == [True] * 2, "they rest without the dead one"
 
 
 @pytest.mark.parametrize("name", PROTOCOLS[:4])
 def test_a_call_finds_a_lost_leader_by_the_usual_timeout(name):
-    stage, client = resting(name)
+    stage, client = quiescence(name)
     stage.crash(0)
     call = stage.call(client, b"x")
     stage.run(170 * MS)
@@ -79,22 +79,22 @@ def test_a_call_finds_a_lost_leader_by_the_usual_timeout(name):
 
 
 def test_a_notice_ends_a_rest():
-    stage, _ = resting("adaptive")
+    stage, _ = quiescence("adaptive")
     stage.crash(2)
     stage.deliver_one(InFlight(2, 0, Ended()), again=True)
     stage.settle()
-    assert rests(stage) == [False] * 2
+    assert quiescent(stage) == [False] * 2
 
 
 def test_a_leader_learns_of_a_follower_that_is_lost_during_a_rest():
-    stage, _ = resting("adaptive")
+    stage, _ = quiescence("adaptive")
     stage.crash(2)
     stage.run(1_200 * MS)
     assert stage.replicas[0].metrics()["unresponsive"] == [2]
 
 
 def test_a_sequencer_that_is_lost_during_a_rest_is_replaced():
-    stage, _ = resting("nopaxos")
+    stage, _ = quiescence("nopaxos")
     stage.crash(3)
     stage.run(1_200 * MS)
     assert {replica.session.sequencer for replica in stage.replicas} == {1}
@@ -103,24 +103,24 @@ def test_a_sequencer_that_is_lost_during_a_rest_is_replaced():
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("lost", [0, 1], ids=["offers", "answers"])
 def test_lost_offers_and_answers_change_no_view(name, lost):
-    stage, _ = resting(name)
-    stage.run(3 * SECOND, lambda flight: not (isinstance(flight.message, Rest) and min(flight.source, 1) == lost))
+    stage, _ = quiescence(name)
+    stage.run(3 * SECOND, lambda flight: not (isinstance(flight.message, Quiesce) and min(flight.source, 1) == lost))
     assert views(stage) == {0}
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_followers_whose_wake_is_lost_repeat_it_and_change_no_view(name):
-    stage, _ = resting(name)
+    stage, _ = quiescence(name)
     for follower in stage.replicas[1:]:
-        follower.resting.wake()
+        follower.quiescence.wake()
     assert stage.lose(Wake) == 2
     stage.run(200 * MS)
     assert views(stage) == {0}
 
 
 def test_a_sequencer_is_woken_again_if_the_first_attempt_is_lost():
-    stage, _ = resting("nopaxos")
-    stage.replicas[0].resting.wake()
+    stage, _ = quiescence("nopaxos")
+    stage.replicas[0].quiescence.wake()
     assert stage.lose(OpenSession) == 1
     stage.run(200 * MS)
     assert views(stage) == {0}
@@ -130,11 +130,11 @@ def test_a_sequencer_is_woken_again_if_the_first_attempt_is_lost():
 def test_a_member_of_a_release_without_rest_keeps_the_leader_awake(name):
     def keep(flight):
         assert not (flight.destination == 2 and isinstance(flight.message, Wake))
-        return not (flight.destination == 2 and isinstance(flight.message, Rest))
+        return not (flight.destination == 2 and isinstance(flight.message, Quiesce))
 
-    stage, client = resting(name, keep=keep)
+    stage, client = quiescence(name, keep=keep)
     stage.run(2 * SECOND, keep)
-    assert rests(stage) == [False, True, False]
+    assert quiescent(stage) == [False, True, False]
     call = stage.call(client, b"x")
     stage.run(100 * MS, keep)
     assert (call in stage.results, views(stage)) == (True, {0})
@@ -142,7 +142,7 @@ def test_a_member_of_a_release_without_rest_keeps_the_leader_awake(name):
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 def test_a_replica_that_restarts_during_a_rest_comes_back(name):
-    stage, _ = resting(name)
+    stage, _ = quiescence(name)
     stage.crash(2)
     stage.restart(2)
     stage.run(100 * MS)
@@ -157,7 +157,7 @@ def about_to_offer(name="multipaxos"):
     for _ in range(200):
         stage.run(MS)
         if "rest" in stage.ports[0].timers:
-            assert not any(rests(stage))
+            assert not any(quiescent(stage))
             return stage, client
     raise AssertionError("the leader makes no offer")
 
@@ -182,7 +182,7 @@ def test_a_leader_makes_no_offer_if_there_is_a_reason_to_be_awake(reason, monkey
     elif reason == "full disk":
         fill_disks(monkeypatch)
     stage.fire(0, "rest")
-    assert len(stage.waiting(Rest)) == (0 if reason else 2)
+    assert len(stage.waiting(Quiesce)) == (0 if reason else 2)
 
 
 @pytest.mark.parametrize("reason", [None, "shorter log", "uncommitted entry", "pending request", "leaving leader", "full disk"])
@@ -197,36 +197,36 @@ def test_a_follower_declines_an_offer_if_there_is_a_reason_to_be_awake(reason, m
         stage.deliver_one(InFlight(0, 1, Ended(is_leaving=True)), again=True)
     elif reason == "full disk":
         fill_disks(monkeypatch)
-    hand(stage, 0, 1, Rest, follower.state.log.last + (reason == "shorter log"))
-    assert (follower.group.rests, len(stage.waiting(Rest, Wake))) == ((False, 0) if reason else (True, 1))
+    hand(stage, 0, 1, Quiesce, follower.state.log.last + (reason == "shorter log"))
+    assert (follower.group.quiescent, len(stage.waiting(Quiesce, Wake))) == ((False, 0) if reason else (True, 1))
 
 
 def test_an_offer_about_another_log_ends_a_rest():
-    stage, _ = resting("adaptive")
-    hand(stage, 0, 1, Rest, stage.replicas[1].state.log.last + 1)
+    stage, _ = quiescence("adaptive")
+    hand(stage, 0, 1, Quiesce, stage.replicas[1].state.log.last + 1)
     stage.settle()
-    assert rests(stage) == [False] * 3
+    assert quiescent(stage) == [False] * 3
 
 
 def test_a_former_leader_that_waits_for_an_offer_in_vain_makes_none_itself():
-    stage, _ = resting("multipaxos")
+    stage, _ = quiescence("multipaxos")
     stage.replicas[0].view_change.start_led_by(1, "scenario")
     stage.run(SECOND)
-    assert rests(stage) == [True] * 3
+    assert quiescent(stage) == [True] * 3
     stage.fire(0, "rest")
-    assert {type(flight.message) for flight in stage.waiting(Rest, Wake)} == {Wake}
+    assert {type(flight.message) for flight in stage.waiting(Quiesce, Wake)} == {Wake}
 
 
 def test_a_leader_that_has_heard_nobody_lately_does_not_rest_alone():
     stage, _ = about_to_offer()
     stage.now_ns += SECOND
     stage.fire(0, "rest")
-    assert len(stage.waiting(Rest)) == 2
-    assert not any(rests(stage))
+    assert len(stage.waiting(Quiesce)) == 2
+    assert not any(quiescent(stage))
 
 
 def test_a_watch_waits_however_often_it_is_due_during_a_rest():
-    stage, _ = resting("multipaxos")
+    stage, _ = quiescence("multipaxos")
     for _ in range(3):
         stage.ports[0].set_timer("heartbeat", MS)
         assert not [flight for flight in sent_during(stage, 20 * MS) if isinstance(flight.message, Heartbeat)]
@@ -235,7 +235,7 @@ def test_a_watch_waits_however_often_it_is_due_during_a_rest():
 def test_the_host_learns_when_a_rest_begins_and_ends(monkeypatch):
     told = {}
     monkeypatch.setattr(StagePort, "rest", lambda port, is_resting: told.update({port.address: is_resting}))
-    stage, client = resting("adaptive")
+    stage, client = quiescence("adaptive")
     assert told == dict.fromkeys(range(3), True)
     stage.call(client, b"x")
     stage.settle()
@@ -243,7 +243,7 @@ def test_the_host_learns_when_a_rest_begins_and_ends(monkeypatch):
 
 
 def test_the_sequencer_rests_with_the_leader_and_hears_nothing_from_followers():
-    stage, client = resting("nopaxos")
+    stage, client = quiescence("nopaxos")
     sent = [flight.message for flight in sent_during(stage, 2 * SECOND)]
     assert not [message for message in sent if isinstance(message, Wake)]
     assert sum(isinstance(message, SequencerAlive) for message in sent) == 4 * 3, "one for each offer and replica"
@@ -254,8 +254,8 @@ def test_the_sequencer_rests_with_the_leader_and_hears_nothing_from_followers():
 
 def test_during_a_rest_chores_go_with_every_fourth_offer(monkeypatch):
     monkeypatch.setattr(StagePort, "multicasts", 0)
-    stage, _ = resting("multipaxos")
-    times = {Rest: [], Heard: []}
+    stage, _ = quiescence("multipaxos")
+    times = {Quiesce: [], Heard: []}
 
     def note(flight):
         if (flight.source, flight.destination) == (0, 1) and type(flight.message) in times:
@@ -263,92 +263,92 @@ def test_during_a_rest_chores_go_with_every_fourth_offer(monkeypatch):
         return True
 
     stage.run(6 * SECOND, note)
-    assert times[Heard] in [times[Rest][first::4] for first in range(4)]
+    assert times[Heard] in [times[Quiesce][first::4] for first in range(4)]
 
 
 def test_a_rest_gives_no_follower_credit_beyond_its_end():
-    stage, _ = resting("multipaxos")
+    stage, _ = quiescence("multipaxos")
     stage.run(SECOND)
-    stage.replicas[0].resting.wake()
+    stage.replicas[0].quiescence.wake()
     assert not stage.replicas[0].detector.heard_since(1, stage.now_ns + 1)
 
 
 def test_an_offer_that_nobody_answers_is_repeated_twice_a_second():
     stage, _ = about_to_offer()
     offers = []
-    stage.run(700 * MS, lambda flight: not isinstance(flight.message, Rest) or offers.append(flight.destination))
+    stage.run(700 * MS, lambda flight: not isinstance(flight.message, Quiesce) or offers.append(flight.destination))
     assert offers == [1, 2, 1, 2]
 
 
 def test_a_leader_that_misses_an_answer_wakes_the_followers_and_makes_no_offer():
-    stage, _ = resting("multipaxos")
+    stage, _ = quiescence("multipaxos")
     stage.fire(0, "rest")
-    stage.lose(Rest, to=2)
+    stage.lose(Quiesce, to=2)
     stage.settle()
     stage.fire(0, "rest")
-    assert [(flight.destination, type(flight.message)) for flight in stage.waiting(Rest, Wake)] == [(1, Wake), (2, Wake)]
+    assert [(flight.destination, type(flight.message)) for flight in stage.waiting(Quiesce, Wake)] == [(1, Wake), (2, Wake)]
 
 
 def test_only_the_leader_of_its_session_lets_a_sequencer_rest():
     stage, _ = about_to_offer("nopaxos")
-    hand(stage, 1, 3, Rest, 0)
+    hand(stage, 1, 3, Quiesce, 0)
     hand(stage, 0, 3, Wake)
     assert stage.nodes[3].ignored == {"not for a sequencer": 2}
 
 
 def test_a_follower_tells_its_leader_four_times_to_wake():
-    stage, _ = resting("multipaxos")
-    stage.replicas[1].resting.wake()
+    stage, _ = quiescence("multipaxos")
+    stage.replicas[1].quiescence.wake()
     assert sum(isinstance(flight.message, Wake) and flight.source == 1 for flight in sent_during(stage, 200 * MS)) == 4
 
 
 def test_a_follower_that_takes_an_offer_stops_waking_its_leader():
-    stage, _ = resting("multipaxos")
-    stage.replicas[1].resting.wake()
+    stage, _ = quiescence("multipaxos")
+    stage.replicas[1].quiescence.wake()
     stage.lose(Wake)
-    hand(stage, 0, 1, Rest, stage.replicas[1].state.log.last)
+    hand(stage, 0, 1, Quiesce, stage.replicas[1].state.log.last)
     assert stage.waiting(Wake) == []
 
 
 def test_an_offer_is_a_sign_of_life():
     stage, _ = about_to_offer()
     hand(stage, 2, 1, Suspect)
-    hand(stage, 0, 1, Rest, stage.replicas[1].state.log.last)
+    hand(stage, 0, 1, Quiesce, stage.replicas[1].state.log.last)
     assert stage.replicas[1].detector.suspects == {}
 
 
 def test_a_follower_rests_on_while_its_leader_stays_awake_for_another():
     stage, _ = about_to_offer()
-    stage.replicas[1].resting.wake()  # its own quiet time ends during the rest
+    stage.replicas[1].quiescence.wake()  # its own quiet time ends during the rest
     wakes = []
 
     def keep(flight):
         if isinstance(flight.message, Wake):
             wakes.append(flight)
-        return not (flight.destination == 2 and isinstance(flight.message, Rest))
+        return not (flight.destination == 2 and isinstance(flight.message, Quiesce))
 
     stage.run(SECOND, keep)
-    assert (rests(stage), wakes) == ([False, True, False], [])
+    assert (quiescent(stage), wakes) == ([False, True, False], [])
 
 
 def test_a_majority_rests_without_a_dead_follower():
     stage, _ = about_to_offer()
     stage.crash(2)
     stage.run(600 * MS)
-    assert rests(stage) == [True] * 2
+    assert quiescent(stage) == [True] * 2
 
 
 def test_a_leader_that_wakes_does_not_take_the_rest_for_silence_of_its_followers():
-    stage, _ = resting("multipaxos")
+    stage, _ = quiescence("multipaxos")
     stage.run(300 * MS)
-    stage.replicas[0].resting.wake()
+    stage.replicas[0].quiescence.wake()
     assert stage.replicas[0].detector.hears_majority()
 
 
 @pytest.mark.parametrize("name", PROTOCOLS)
 @pytest.mark.parametrize("away", [0, 2], ids=["leader", "follower"])
 def test_only_a_replica_that_is_cut_off_says_so(name, away):
-    stage, _ = resting(name)
+    stage, _ = quiescence(name)
     stage.run(5 * SECOND)
     assert max(replica.metrics()["cut_off_s"] for replica in stage.replicas) < 1
     stage.run(6 * SECOND, lambda flight: away not in (flight.source, flight.destination))

@@ -207,7 +207,7 @@ def forgotten(part: Part) -> set[str]:
 FORGOTTEN = {
     "Admission": {"_has_timer", "executed_ns", "has_backlog"},
     "FailureDetector": {"suspects"},
-    "Resting": {"answered", "awaited", "postponed", "_offers", "_wakes", "_worked_ns"},
+    "Quiescence": {"answered", "awaited", "postponed", "_offers", "_wakes", "_worked_ns"},
     "OutcomeComparison": {"heard"},
     "Forwarding": {"lacking", "relayed"},
     "LeaderLog": {

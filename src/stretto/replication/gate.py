@@ -50,11 +50,11 @@ from stretto.replication.messages import (
     Prepare,
     PrepareOk,
     Query,
+    Quiesce,
     Reconfigure,
     Recover,
     Remember,
     Request,
-    Rest,
     StartView,
     StartViewChange,
     StateDigest,
@@ -178,7 +178,7 @@ PEER_RULES: Rules = {
     MemoryLow: Rule(FROM_REPLICA, IN_SERVICE),
     Busy: Rule(FROM_REPLICA, IN_SERVICE),
     Ended: Rule((Sender.REPLICA, Sender.SEQUENCER), ANY_STATUS),
-    Rest: in_view(statuses=NORMAL),
+    Quiesce: in_view(statuses=NORMAL),
     Wake: in_view(),
     Remember: Rule(FROM_REPLICA, IN_SERVICE),
     Written: Rule(FROM_REPLICA, IN_SERVICE),
@@ -267,7 +267,7 @@ class Gate:
 
     def on_message(self, source: Address, message: Any) -> None:
         """Give a message to its handler, or treat it as its rule says; then act on any news. Never raises, whatever is in the message."""
-        if self._group.rests:
+        if self._group.quiescent:
             self._do.stir(message)
         if type(message) is Request:
             if self._group.status not in self._request_statuses or source != message.client or source < self._clients_from:

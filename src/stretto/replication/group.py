@@ -71,7 +71,7 @@ class Group:
       in the view `first_view`.
     - `ended`: the other replicas and the sequencers whose processes have ended, by a notice, and that have not taken part in a view since.
       Each has the time until which its messages do not disprove the notice: a process that is leaving still serves.
-    - `rests`: whether this replica rests; see `stretto.replication.views.quiescence`.
+    - `quiescent`: whether this replica rests; see `stretto.replication.views.quiescence`.
     - `tickets`: by operator, the ticket with which its next order counts.
     - `ignored`: how many messages have changed nothing, by reason.
     - `membership`: the members of this epoch; None in the first one. It names their first incarnations.
@@ -100,7 +100,7 @@ class Group:
             self.life = membership.life
             self.incarnations = self.first = membership.incarnations
         self.ended: dict[Address, int] = {}
-        self.rests = False
+        self.quiescent = False
         self.tickets = Tickets(port)
         self.ignored: dict[str, int] = {}
 
@@ -265,5 +265,5 @@ class Group:
     def snapshot(self) -> Any:
         """The fields as canonical plain data."""
         ended = [[member, self.port.now_ns < until_ns] for member, until_ns in sorted(self.ended.items())]
-        others = self.rests, ended, self.tickets.snapshot()
+        others = self.quiescent, ended, self.tickets.snapshot()
         return [self.view, self.last_normal_view, self.status.value, self.incarnations, self.first, self.life, self.successor, *others]

@@ -723,7 +723,7 @@ class Heard(PeerMessage, frozen=True, array_like=True, tag=85, gc=False):
     multicasts: Position
 
 
-class Rest(ViewMessage, frozen=True, array_like=True, tag=27, gc=False):
+class Quiesce(ViewMessage, frozen=True, array_like=True, tag=27, gc=False):
     """The leader to all: there are no requests, so let us rest; my log is committed up to its end, `position`. Also a follower's answer."""
 
     position: Position
@@ -757,7 +757,7 @@ PEER_MESSAGES: tuple[type[Message], ...] = (
     MemoryLow,
     CompareOutcomes, Outcomes, StateDigest, CodeVersion, GetTicket, TicketReply, Upgrade, UpgradeReply, HandOver, HandOverReply,
     Join, JoinReply, Follow, Origin, Reconfigure, ReconfigureReply, NewEpoch,
-    Remember, Written, GetWritten, WrittenReply, Heard, Busy, Ended, Rest, Wake, *COMMON_MESSAGES,
+    Remember, Written, GetWritten, WrittenReply, Heard, Busy, Ended, Quiesce, Wake, *COMMON_MESSAGES,
 )  # fmt: skip
 """The messages of every protocol with several replicas: state transfer, recovery, view changes, and what a client is told of them."""
 

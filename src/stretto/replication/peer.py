@@ -31,7 +31,7 @@ from stretto.replication.views.failure_detector import FailureDetector
 from stretto.replication.views.leader_transfer import HandingOver
 from stretto.replication.views.merge import commit_base, latest
 from stretto.replication.views.multicast_health import Hearing
-from stretto.replication.views.quiescence import Resting
+from stretto.replication.views.quiescence import Quiescence
 from stretto.replication.views.view_change import ViewChange, ViewHooks
 
 
@@ -62,7 +62,7 @@ class PeerReplica(Replica):
         reconfiguration = Reconfiguration(shared, self.clock, self.events.subscribers, self._heard_since, self.startup.note_observer)
         self.reconfiguration = self.add(reconfiguration)
         self.detector = self.add(FailureDetector(shared, self.view_change.on_busy, self._look))
-        self.resting = self.add(Resting(shared, self.detector, self.queries))
+        self.quiescence = self.add(Quiescence(shared, self.detector, self.queries))
 
     # What a protocol fills in
 
@@ -78,7 +78,7 @@ class PeerReplica(Replica):
 
     def on_timer(self, name: str) -> None:
         """See `Replica`. Periodic timers wait while the replica rests."""
-        if not (self.group.rests and self.resting.postpones(name)):
+        if not (self.group.quiescent and self.quiescence.postpones(name)):
             super().on_timer(name)
 
     # Acting on news
@@ -113,7 +113,7 @@ class PeerReplica(Replica):
             join=self.view_change.join,
             learn=self.startup.learn,
             hear=self.detector.hear,
-            stir=self.resting.on_message,
+            stir=self.quiescence.on_message,
         )
 
     def come_into_service(self, start: Start) -> None:
@@ -142,7 +142,7 @@ class PeerReplica(Replica):
             for record in (EpochBegan(self.group.epoch, self.state.log.last > 0), *self.startup.records()):
                 self.port.persist(record)
         if self._is_copy:
-            self.transfer.rest_on(SEVERAL)  # an observer does not note which replica sent its checkpoint
+            self.transfer.set_origin(SEVERAL)  # an observer does not note which replica sent its checkpoint
         return self.startup.begin_epoch(self._remembered)
 
     def records_that_count(self, records: Sequence[Message]) -> Sequence[Message]:
@@ -220,7 +220,7 @@ class PeerReplica(Replica):
         return self.merge(votes)
 
     def _look(self) -> None:
-        self.resting.look()
+        self.quiescence.look()
 
     def _suspect_leader(self) -> None:
         self.detector.suspect()

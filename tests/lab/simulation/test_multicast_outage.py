@@ -18,7 +18,7 @@ OUTAGE_NS = 1_200 * MS
 
 @pytest.mark.parametrize("protocol", [ADAPTIVE, pytest.param(SPECULATIVE, marks=pytest.mark.thorough)], ids=lambda protocol: protocol.name)
 def test_only_the_first_calls_are_slow_and_clients_return_to_multicast(protocol, monkeypatch):
-    for bound in ("shortest_ns", "longest_ns", "longest_rest_ns"):
+    for bound in ("shortest_ns", "longest_ns", "max_interval_ns"):
         monkeypatch.setattr(NoMulticast, bound, OUTAGE_NS)
     strikes = [NoMulticast.begin]
     monkeypatch.setattr(NoMulticast, "begin", lambda fault: strikes.pop()(fault) if strikes else None)

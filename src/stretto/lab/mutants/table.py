@@ -13,9 +13,9 @@ from stretto.lab.mutants import (
     notices,
     operators,
     queries,
+    quiescence,
     rare,
     recovery,
-    resting,
     state,
     timekeeping,
     views,
@@ -38,5 +38,5 @@ MUTANTS: tuple[Mutant, ...] = (
     *queries.MUTANTS,
     *rare.MUTANTS,
     *notices.MUTANTS,
-    *resting.MUTANTS,
+    *quiescence.MUTANTS,
 )

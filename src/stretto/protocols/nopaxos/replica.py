@@ -73,7 +73,7 @@ class NoPaxosReplica(PeerReplica):
         self.session = self.add(SequencerSession(self.shared, self._on_session_opened))
         self.ordering = self.add(Ordering(self.shared, views, self.session, self.stamps, self.admission, self.place, self.answer_range))
         self.sync = self.add(Synchronisation(self.shared, self.transfer, self.detector, views, self.outcomes, self.session, self.ordering))
-        self.resting.waking += (Stamped, SuspectSequencer)
+        self.quiescence.waking += (Stamped, SuspectSequencer)
         self.begin(start)
 
     def _on_session_opened(self) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port
 from stretto.protocols.nopaxos.messages import OpenSession, SequencerAlive, SessionOpened, Stamped
-from stretto.replication.messages import GetTime, Request, Rest, TimeReply
+from stretto.replication.messages import GetTime, Quiesce, Request, TimeReply
 from stretto.replication.views.quiescence import PATIENCE_NS
 
 _INCARNATION_BITS = 61
@@ -48,7 +48,7 @@ class Sequencer:
             self.port.send(source, TimeReply(message.sent_ns, self.port.wall_ns or 0))
         elif type(message) is OpenSession:
             self._open(source, message.view, message.life)
-        elif type(message) is Rest and (message.view, source) == (self.view, self.view % self._n):
+        elif type(message) is Quiesce and (message.view, source) == (self.view, self.view % self._n):
             self.port.multicast(SequencerAlive(self.view, self.incarnation, self.number))
             self.port.set_timer("alive", PATIENCE_NS)
         else:

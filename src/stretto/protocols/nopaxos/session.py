@@ -15,7 +15,7 @@ from typing import Any
 from stretto.core.node import Address, Message
 from stretto.protocols.nopaxos.messages import NO_SESSION, OpenSession, SessionOpened, SuspectSequencer
 from stretto.replication.group import IN_VIEW
-from stretto.replication.messages import Rest, StartView
+from stretto.replication.messages import Quiesce, StartView
 from stretto.replication.part import Part, Shared
 from stretto.replication.views.quiescence import PATIENCE_NS
 
@@ -181,7 +181,7 @@ class SequencerSession(Part):
         """See `Part`. The leader tells the sequencer to rest too; the sequencer answers with one sign of life."""
         group = self.group
         if group.is_leader and self.is_open:
-            self.port.send(self._address, Rest(group.incarnations, group.view, self.state.log.last))
+            self.port.send(self._address, Quiesce(group.incarnations, group.view, self.state.log.last))
 
     def may_rest_on(self) -> bool:
         """See `Part`. Clients reach the replicas only through the sequencer, so no call would show that it is gone."""

@@ -293,7 +293,7 @@ class OutcomeComparison(Part):
         is_confirmed = votes[own.digest] >= group.quorums.majority if origin == SEVERAL else others  # by independent replicas
         is_unanimous = sum(theirs.digest == own.digest for theirs in known.values()) == group.n  # so no copy can outvote a sound state
         if is_confirmed or is_unanimous:
-            self.transfer.rest_on(group.index)
+            self.transfer.set_origin(group.index)
         winner, count = max(votes.items(), key=itemgetter(1), default=(own.digest, 0))
         if count >= group.quorums.majority and winner != own.digest:
             agreeing = [peer for peer, theirs in known.items() if theirs.digest == winner]

@@ -386,15 +386,15 @@ class StateTransfer(Part):
             return None
         self.port.report("checkpoint installed", position=message.position, bytes=self.state.checkpoints.size, source=source)
         self.checkpoints_installed += 1
-        self.rest_on(transfer.download.origin if transfer.download is not None else source)
+        self.set_origin(transfer.download.origin if transfer.download is not None else source)
         self.pending.put_before(removed, ())
         return self._go_on_after(message.position, source, transfer)
 
     def take_over(self, former: StateTransfer) -> None:
         """See `Part`. Members have other indices now: a copied state counts as copied from several replicas."""
-        self.rest_on(self.group.index if former.copied_from == former.group.index else SEVERAL)
+        self.set_origin(self.group.index if former.copied_from == former.group.index else SEVERAL)
 
-    def rest_on(self, replica: Address) -> None:
+    def set_origin(self, replica: Address) -> None:
         """Note, also on disk, the origin of our state: the replica whose checkpoint we installed, or this replica itself."""
         if replica != self.copied_from:
             self.copied_from = replica

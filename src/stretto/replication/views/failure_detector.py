@@ -214,7 +214,7 @@ class FailureDetector(Part):
     def cut_off_ns(self) -> int:
         """For how long a follower has not heard its leader, or a leader no majority."""
         group, heard_ns = self.group, self._leader_heard_ns
-        if group.rests or not group.in_service or not group.peers:
+        if group.quiescent or not group.in_service or not group.peers:
             heard_ns = self.port.now_ns
         elif group.led_last_view:
             latest_first = sorted((self._heard_ns.get(peer, self._began_ns) for peer in group.peers), reverse=True)

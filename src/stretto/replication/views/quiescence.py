@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import Any
 
 from stretto.core.node import Address, Busy, Ended, Message
-from stretto.replication.messages import DatedRequest, GetIncarnations, GetLog, GetWritten, Prepare, Query, Request, Rest, Suspect, Wake
+from stretto.replication.messages import DatedRequest, GetIncarnations, GetLog, GetWritten, Prepare, Query, Quiesce, Request, Suspect, Wake
 from stretto.replication.part import Part, Shared
 from stretto.replication.reads.queries import Queries
 from stretto.replication.views.failure_detector import FailureDetector
@@ -39,8 +39,8 @@ WAKING: tuple[type[Message], ...] = (Request, DatedRequest, Query, Prepare, GetL
 """The messages that end a rest. Anything else that changes the log ends it with the next offer."""
 
 
-class Resting(Part):
-    """The part of a replica that rests and wakes. `Group.rests` says whether it rests.
+class Quiescence(Part):
+    """The part of a replica that rests and wakes. `Group.quiescent` says whether it rests.
 
     - `waking`: the types of messages that end a rest; a protocol may add its own.
     - `postponed`: the timers that were due during the rest.
@@ -60,7 +60,7 @@ class Resting(Part):
         self._work = 0, 0  # the last position and the number of queries, at the last look
         self._worked_ns = self._began_ns = self._chores_ns = self.port.now_ns
         self._timeout_ns = shared.config.timeouts.ns("leader_timeout")
-        self.handlers = {Rest: self.on_rest, Wake: self.on_wake}
+        self.handlers = {Quiesce: self.on_quiesce, Wake: self.on_wake}
         self.timers = {"rest": self.on_timer}
 
     def leave_view(self) -> None:
@@ -96,16 +96,16 @@ class Resting(Part):
         group = self.group
         if not (group.is_leader and self._is_idle and self._is_quiet) or self.detector.suspects:
             return self.wake()
-        if not group.rests:
+        if not group.quiescent:
             self.awaited = {peer for peer in group.peers if self.detector.heard_since(peer, self.port.now_ns - self._timeout_ns)}
         elif not self.awaited <= self.answered or not all(part.may_rest_on() for part in self.shared.parts):
             return self.wake()
         self.answered = set()
         self.port.set_timer("rest", OFFER_NS)
-        group.send_to_peers(Rest(group.incarnations, group.view, self.state.log.last))
-        return self._rest() if group.rests else self._rest_if_all_do()
+        group.send_to_peers(Quiesce(group.incarnations, group.view, self.state.log.last))
+        return self._rest() if group.quiescent else self._rest_if_all_do()
 
-    def on_rest(self, source: Address, message: Rest) -> None:
+    def on_quiesce(self, source: Address, message: Quiesce) -> None:
         """Count a follower's answer; or, as a follower, take the leader's offer."""
         group = self.group
         if message.position != self.state.log.last or not self._is_idle or group.leader in group.ended:
@@ -113,7 +113,7 @@ class Resting(Part):
         elif source == group.leader:
             self._wakes = 0
             self.detector.on_heartbeat()
-            self.port.send(source, Rest(group.incarnations, group.view, message.position))
+            self.port.send(source, Quiesce(group.incarnations, group.view, message.position))
             self.port.set_timer("rest", PATIENCE_NS)
             self._rest()
         elif self._offers:
@@ -121,7 +121,7 @@ class Resting(Part):
             self._rest_if_all_do()
 
     def _rest_if_all_do(self) -> None:
-        if not self.group.rests and self.awaited <= self.answered and len(self.answered) + 1 >= self.group.quorums.majority:
+        if not self.group.quiescent and self.awaited <= self.answered and len(self.answered) + 1 >= self.group.quorums.majority:
             self._rest()
 
     # Resting
@@ -129,8 +129,8 @@ class Resting(Part):
     def _rest(self) -> None:
         """Begin or prolong the rest."""
         now_ns = self.port.now_ns
-        if not self.group.rests:
-            self.group.rests, self._began_ns = True, now_ns
+        if not self.group.quiescent:
+            self.group.quiescent, self._began_ns = True, now_ns
         self.port.rest(True)
         for part in self.shared.parts:
             part.on_resting()
@@ -164,9 +164,9 @@ class Resting(Part):
     def wake(self) -> None:
         """End the rest, or the offers. A follower tells its leader, and a leader the followers that rest."""
         group = self.group
-        for follower in sorted(self.answered | self.awaited if group.rests else self.answered):
+        for follower in sorted(self.answered | self.awaited if group.quiescent else self.answered):
             self.port.send(follower, Wake(group.incarnations, group.view))
-        if group.rests and not group.is_leader:
+        if group.quiescent and not group.is_leader:
             self._wakes = _WAKES
         self._end()
         self._wake_leader()
@@ -180,8 +180,8 @@ class Resting(Part):
         now_ns = self._worked_ns = self.port.now_ns
         self._offers, self.answered, self.awaited = False, set(), set()
         self.port.cancel_timer("rest")
-        if self.group.rests:
-            self.group.rests = False
+        if self.group.quiescent:
+            self.group.quiescent = False
             self.port.rest(False)
             for part in self.shared.parts:
                 part.on_woken(now_ns - self._began_ns)
@@ -192,12 +192,12 @@ class Resting(Part):
     # Watching
 
     def metrics(self) -> dict[str, Any]:
-        return {"rests": self.group.rests}
+        return {"rests": self.group.quiescent}
 
     def snapshot(self) -> Any:
         now_ns = self.port.now_ns
         leading = self.group.is_leader and [self._is_quiet, self._offers, sorted(self.answered), sorted(self.awaited)]
-        return [leading, self._wakes, self.group.rests and [list(self.postponed), now_ns - self._chores_ns >= _CHORES_NS]]
+        return [leading, self._wakes, self.group.quiescent and [list(self.postponed), now_ns - self._chores_ns >= _CHORES_NS]]
 
     def check_invariants(self) -> None:
-        assert self.group.rests or not self.postponed
+        assert self.group.quiescent or not self.postponed

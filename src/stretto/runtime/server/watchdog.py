@@ -78,11 +78,11 @@ class Watchdog:
         except RuntimeError:
             signal.signal(signal.SIGALRM, self._former_handler)
             raise
-        self._host.on_rest = self._on_rest
+        self._host.on_quiesce = self._on_rest
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self._host.on_rest = lambda is_resting: None
+        self._host.on_quiesce = lambda is_resting: None
         self._ends.set()
         self._awake.set()
         self._thread.join()

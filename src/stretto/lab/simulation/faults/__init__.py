@@ -189,7 +189,7 @@ class Faults:
         self._world.at(self._world.now_ns + self._draw_rest(fault, name), self._end_rest, fault, name)
 
     def _draw_rest(self, fault: Fault, name: str) -> int:
-        return int(log_uniform(fault.random, fault.shortest_ns, fault.longest_rest_ns) / self._strengths[name].frequency)
+        return int(log_uniform(fault.random, fault.shortest_ns, fault.max_interval_ns) / self._strengths[name].frequency)
 
     def _end_rest(self, fault: Fault, name: str) -> None:
         if fault.random.random() < 0.5:

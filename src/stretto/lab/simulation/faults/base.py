@@ -113,7 +113,7 @@ class Fault(ABC):
 
     shortest_ns = SHORTEST_NS
     longest_ns = 200 * MILLISECOND
-    longest_rest_ns = 20 * MILLISECOND
+    max_interval_ns = 20 * MILLISECOND
     """The longest strike and the longest rest; lengths are drawn log-uniformly from `shortest_ns` on."""
 
     def __init__(self, stricken: Stricken, random: Random, severity: float) -> None:

@@ -16,7 +16,7 @@ class ClocksSet(Fault):
 
     for_good = True
     shortest_ns = 100 * MILLISECOND
-    longest_rest_ns = 10 * SECOND
+    max_interval_ns = 10 * SECOND
 
     def begin(self) -> dict[str, Any]:
         """Set them, also those of machines that are no members yet."""
@@ -35,7 +35,7 @@ class Sleep(MachineFault):
 
     shortest_ns = 300 * MILLISECOND
     longest_ns = 8 * SECOND
-    longest_rest_ns = 5 * SECOND
+    max_interval_ns = 5 * SECOND
 
     def candidates(self) -> Sequence[Machine]:
         """The machines that it may strike."""

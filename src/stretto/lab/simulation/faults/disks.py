@@ -14,7 +14,7 @@ class DiskFault(MachineFault):
     """A fault of the disk of one replica at a time."""
 
     needs_disk = True
-    longest_rest_ns = REST_NS
+    max_interval_ns = REST_NS
 
     machine: DurableMachine
 
@@ -56,7 +56,7 @@ class ScarceRoom(Fault):
     """All disks are nearly full, so the hosts ask for a compaction, whatever their replicas are doing."""
 
     needs_disk = for_good = True
-    longest_rest_ns = REST_NS
+    max_interval_ns = REST_NS
 
     def begin(self) -> dict[str, Any]:
         """Ask each replica that runs."""

@@ -118,7 +118,7 @@ class Skip(MachineFault):
     """An operator gives up a request, at all replicas that are running. If it may have completed, it stays."""
 
     for_good = True
-    longest_rest_ns = REST_NS
+    max_interval_ns = REST_NS
 
     def begin(self) -> dict[str, Any] | None:
         """Choose the last request of a session that a replica knows, or the next one, which may be on its way.
@@ -152,7 +152,7 @@ class Member(Fault):
     When the operator's command ends, as many members may fail at once as the new ones tolerate; see `stretto.lab.simulation.members`.
     """
 
-    longest_rest_ns = REST_NS
+    max_interval_ns = REST_NS
     needs_no_sequencer = True
 
     def begin(self) -> dict[str, Any] | None:
@@ -172,7 +172,7 @@ class Member(Fault):
 class RollOut(MachineFault):
     """A replica crashes, and restarts with newer code of the service; again and again, until all have it."""
 
-    longest_rest_ns = REST_NS
+    max_interval_ns = REST_NS
 
     def begin(self) -> dict[str, Any] | None:
         """Crash one that has the old code, if that is allowed."""

@@ -19,7 +19,7 @@ _NOTICED = 0.8
 class Notice(MachineFault):
     """Replicas are told that a member has ended, although it runs. In a run with this fault, they also get notices of crashes."""
 
-    longest_rest_ns = 200 * MILLISECOND
+    max_interval_ns = 200 * MILLISECOND
 
     def __init__(self, stricken: Stricken, random: Random, severity: float) -> None:
         super().__init__(stricken, random, severity)

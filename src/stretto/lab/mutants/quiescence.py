@@ -12,8 +12,8 @@ MUTANTS = (
         "rest-without-all-followers",
         "The leader rests only when all followers that it hears do",
         _RESTING,
-        "if not self.group.rests and self.awaited <= self.answered and ",
-        "if not self.group.rests and ",
+        "if not self.group.quiescent and self.awaited <= self.answered and ",
+        "if not self.group.quiescent and ",
         scenario("test_resting.py::test_a_member_of_a_release_without_rest_keeps_the_leader_awake"),
     ),
     Mutant(
