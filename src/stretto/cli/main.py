@@ -97,9 +97,9 @@ def run(arguments: list[str]) -> int:
 def main() -> None:
     """What the installed script calls."""
     obey_sigterm_as_init()
-    from stretto.runtime.system.threads import notice_failed_starts
+    from stretto.runtime.system.threads import detect_failed_starts
 
-    notice_failed_starts()
+    detect_failed_starts()
     # A service of one's own is found in the directory where the command is run, as with `python -m`.
     sys.path.append(os.getcwd())
     sys.exit(run(sys.argv[1:]))

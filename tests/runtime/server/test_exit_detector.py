@@ -18,7 +18,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.addresses import endpoint_to_int
 from stretto.runtime.server import exit_detector
-from stretto.runtime.server.exit_detector import Tripwire
+from stretto.runtime.server.exit_detector import ExitWatch
 from waiting import wait_for
 
 PAUSE_S = 0.05
@@ -55,7 +55,7 @@ class Member:
 @asynccontextmanager
 async def watched():
     member = Member()
-    holding = asyncio.create_task(Tripwire(lambda: endpoint_to_int(member.place), member.trip).hold())
+    holding = asyncio.create_task(ExitWatch(lambda: endpoint_to_int(member.place), member.trip).hold())
     try:
         async with asyncio.timeout(30):
             yield member

@@ -6,12 +6,12 @@ import sys
 PROGRAM = """
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from stretto.runtime.system.threads import notice_failed_starts
+from stretto.runtime.system.threads import detect_failed_starts
 
 def without_memory(thread):
     raise MemoryError
 
-notice_failed_starts()
+detect_failed_starts()
 sound, threading.Thread._bootstrap = threading.Thread._bootstrap, without_memory
 with ThreadPoolExecutor() as executor:
     for start in (threading.Thread().start, lambda: executor.submit(int)):

@@ -32,7 +32,7 @@ _RENEW_S = 15.0
 """The age at which a connection is replaced, in seconds. Firewalls forget idle connections, and members close them after a minute."""
 
 
-class Tripwire:
+class ExitWatch:
     """The connection to one member. `has_ended`: whether it has tripped, and the member has not been reached since.
 
     Parameters: `endpoint()` returns where the member is now, or None if that is not known; `trip()` gives the notice.
@@ -81,14 +81,14 @@ class Tripwire:
                     await loop.sock_recv(sock, 1)
 
 
-class Tripwires:
+class ExitDetector:
     """The tripwires of the process at `place`. They end with its event loop."""
 
     def __init__(self, place: HostPort) -> None:
         self._place = place
         self._host: NodeHost | None = None
         self._addresses: dict[HostPort, Address] = {}
-        self._held: dict[HostPort, tuple[Tripwire, asyncio.Task[None]]] = {}
+        self._held: dict[HostPort, tuple[ExitWatch, asyncio.Task[None]]] = {}
 
     def follow(self, host: NodeHost) -> None:
         """Watch the other members of this host's configuration from now on, and give the notices to its node."""
@@ -99,7 +99,7 @@ class Tripwires:
             self._held.pop(place)[1].cancel()
         for place in self._addresses:
             if place not in self._held:
-                tripwire = Tripwire(partial(self._endpoint, place), partial(self._tell, place))
+                tripwire = ExitWatch(partial(self._endpoint, place), partial(self._tell, place))
                 self._held[place] = tripwire, host.loop.create_task(tripwire.hold())
             elif self._held[place][0].has_ended:
                 self._tell(place)

@@ -26,7 +26,7 @@ from stretto.runtime.net.addresses import text_of
 from stretto.runtime.net.sockets import await_network, open_client_sockets, open_member_sockets
 from stretto.runtime.server.address_edits import confirmed
 from stretto.runtime.server.busy_responder import answering_on_a_full_disk
-from stretto.runtime.server.exit_detector import Tripwires
+from stretto.runtime.server.exit_detector import ExitDetector
 from stretto.runtime.server.lifecycle import Show, ended_by_signals, fail, report, resolve, stop, tell_of_waiting
 from stretto.runtime.server.sd_notify import tell_once_recovered
 from stretto.runtime.system.error_policy import Failures
@@ -43,13 +43,13 @@ _Joined: TypeAlias = tuple[Membership, int | None] | None
 
 @dataclass(frozen=True)
 class Observer:
-    """The observer at `place`. It shares `failures`, `tripwires` and its pages with the member that it may become."""
+    """The observer at `place`. It shares `failures`, `exit_detector` and its pages with the member that it may become."""
 
     definition: ProtocolDefinition
     machine_factory: Callable[[], StateMachine]
     place: HostPort
     failures: Failures
-    tripwires: Tripwires
+    exit_detector: ExitDetector
     show: Show
 
     def join(self, runner: asyncio.Runner, config: ClusterConfig, start: Start, disk: Disk | None) -> tuple[ClusterConfig, Start | None]:
@@ -139,7 +139,7 @@ class Observer:
         )
         answering.start(answers)
         host.start(node)
-        self.tripwires.follow(host)
+        self.exit_detector.follow(host)
         return node, host, answering
 
 

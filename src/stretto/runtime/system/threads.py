@@ -1,4 +1,4 @@
-"""Threads that may fail to start: `aside` does without them, and `notice_failed_starts` keeps them from blocking their starter.
+"""Threads that may fail to start: `aside` does without them, and `detect_failed_starts` keeps them from blocking their starter.
 
 `Thread.start` waits until the new thread says that it runs. If that thread finds no memory for its first frame, it ends without a word,
 and CPython waits for ever (python/cpython#140746). Executors and HTTP servers start their threads in the same way, so the remedy is in
@@ -46,7 +46,7 @@ def side_by_side(work: Callable[[_Item], _Result], items: Iterable[_Item]) -> li
 
 
 @cache
-def notice_failed_starts() -> None:
+def detect_failed_starts() -> None:
     """From now on, `Thread.start` raises RuntimeError if the new thread dies before it runs, as it does if the system gives no thread."""
     for name in _LAUNCHERS:
         if hasattr(threading, name):
