@@ -133,7 +133,7 @@ def opened():
     for _ in range(3):
         world.call(client, b"plain")
         world.settle()
-    assert all(replica.normal_case.terms for replica in world.replicas)
+    assert all(replica.normal_case.preconditions for replica in world.replicas)
     return world, client
 
 
@@ -141,7 +141,7 @@ def test_a_request_stamped_far_ahead_is_not_taken(opened):
     world, client = opened
     replica = world.replicas[1]
     replica.clock.stamps.limit_ns, replica.clock.stamps.allows = 100, lambda time_ns: False
-    replica.renew_terms()
+    replica.renew_preconditions()
     world.call(client, b"plain")
     [flight] = world.waiting(Request, to=1)
     replica.on_message(flight.source, replace(flight.message, time_ns=101))
@@ -160,7 +160,7 @@ def test_an_operator_sees_and_interrupts_what_runs(opened):
         raise Interrupted
 
     replica.state.machine.execute, replica.state.machine.interrupt = execute, interrupt
-    replica.normal_case.terms, last = replica.terms(), replica.state.log.last
+    replica.normal_case.preconditions, last = replica.preconditions(), replica.state.log.last
     world.call(client, b"endless")
     world.deliver(Request, to=1)
     assert (seen, replica.executing, replica.state.log.last, replica.skipping.interrupted) == ([(b"endless",)], None, last, (5, 6))
@@ -184,17 +184,28 @@ def test_a_copy_of_a_replica_has_its_own_open_normal_case(opened, monkeypatch):
 
 def test_wrong_use_raises(opened):
     world, client = opened
-    terms, case = world.replicas[0].terms(), NormalCase()
-    for wrong in ((), [], terms[:-1], terms._replace(columns=[[]] * 6), terms._replace(until=1 << 70), terms._replace(rest=(0,) * 9)):
+    preconditions, case = world.replicas[0].preconditions(), NormalCase()
+    for wrong in (
+        (),
+        [],
+        preconditions[:-1],
+        preconditions._replace(columns=[[]] * 6),
+        preconditions._replace(until=1 << 70),
+        preconditions._replace(rest=(0,) * 9),
+    ):
         with pytest.raises((TypeError, ValueError, OverflowError)):
-            case.terms = wrong
+            case.preconditions = wrong
     with pytest.raises(TypeError):
         case.on_message(0, None)
     case.replica = world.replicas[0]
     world.call(client, b"plain")
     [flight] = world.waiting(Request, to=0)
-    for wrong in (terms._replace(execute=lambda *_: None), terms._replace(columns=([], [], *terms.columns[2:])), terms._replace(log=None)):
-        case.terms = wrong
+    for wrong in (
+        preconditions._replace(execute=lambda *_: None),
+        preconditions._replace(columns=([], [], *preconditions.columns[2:])),
+        preconditions._replace(log=None),
+    ):
+        case.preconditions = wrong
         with pytest.raises((TypeError, AttributeError)):
             case.on_message(flight.source, flight.message)
 
@@ -206,7 +217,7 @@ def test_it_stays_open_unless_an_operation_lets_the_replica_do_more(opened, oper
     [flight] = world.waiting(Request, to=1)
     replica = world.replicas[1]
     replica.on_message(flight.source, flight.message)
-    assert (replica.normal_case.terms is not None, replica.executing) == (operation == b"plain", None)
+    assert (replica.normal_case.preconditions is not None, replica.executing) == (operation == b"plain", None)
 
 
 @pytest.mark.parametrize("size", [LARGE, LARGE + 1])
@@ -232,7 +243,7 @@ def test_a_large_result_is_shortened_also_if_nobody_keeps_it(opened):
 def test_a_skip_closes_it(opened):
     world, _ = opened
     world.replicas[1].skip(1, 1)
-    assert world.replicas[1].normal_case.terms is None
+    assert world.replicas[1].normal_case.preconditions is None
 
 
 def test_the_entry_with_which_the_log_has_the_bytes_for_a_checkpoint_takes_one(opened):
@@ -248,13 +259,13 @@ def test_the_entry_with_which_the_log_has_the_bytes_for_a_checkpoint_takes_one(o
 def test_it_does_not_open_between_two_views(opened):
     world, _ = opened
     world.replicas[1].view_change.start_next("scenario")
-    assert world.replicas[1].terms() is None
+    assert world.replicas[1].preconditions() is None
 
 
 def test_it_does_not_open_on_the_slow_path(opened):
     world, _ = opened
     world.replicas[0].slow_path.need()
-    assert world.replicas[0].terms() is None
+    assert world.replicas[0].preconditions() is None
 
 
 def test_one_request_reopens_it_only_if_it_was_in_use(opened):
@@ -264,4 +275,4 @@ def test_one_request_reopens_it_only_if_it_was_in_use(opened):
         replica.on_message(0, None)  # any other message closes it
         world.call(client, b"plain")
         world.settle()
-        assert (replica.normal_case.terms is not None) == reopens
+        assert (replica.normal_case.preconditions is not None) == reopens

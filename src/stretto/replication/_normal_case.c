@@ -12,18 +12,18 @@
 
 enum Column { ENTRIES, HASHES, SIZES, RESULTS, MACHINE_UNDOS, SESSION_UNDOS, COLUMNS };
 
-/* `normal_case.Terms`; its tuple owns the objects. */
+/* `normal_case.Preconditions`; its tuple owns the objects. */
 typedef struct {
     long long until, until_bytes, limit_ns, clients_from, due_ns;
     PyObject *state, *log, *records, *times, *columns[COLUMNS], *made_events, *execute, *send, *reply, *view, *rest;
     PyObject *read_clock, *admission;
-} Terms;
+} Preconditions;
 
 typedef struct {
     PyObject_HEAD
     PyObject *replica, *executing;
     PyObject *tuple; /* NULL while the normal case is closed */
-    Terms terms;
+    Preconditions preconditions;
     char follows_request; /* opening costs about what one request saves, so a lone request opens nothing */
     char was_used;        /* the last request took the short way, so more are likely to follow */
 } NormalCase;
@@ -31,7 +31,7 @@ typedef struct {
 /* What is taken from Python once */
 
 #define NAMES(X)                                                                                                                          \
-    X(digest) X(gate) X(last) X(last_hash) X(on_large) X(on_message) X(on_published) X(operations) X(size) X(terms)      \
+    X(digest) X(gate) X(last) X(last_hash) X(on_large) X(on_message) X(on_published) X(operations) X(size) X(preconditions)      \
     X(time_ns) X(update) X(executed_ns)
 #define DECLARE(name) PyObject *name;
 
@@ -79,9 +79,9 @@ read_attribute(PyObject *object, PyObject *name, long long *number)
 }
 
 static int
-read_clock(const Terms *terms, long long *now_ns)
+read_clock(const Preconditions *preconditions, long long *now_ns)
 {
-    PyObject *value = PyObject_CallNoArgs(terms->read_clock);
+    PyObject *value = PyObject_CallNoArgs(preconditions->read_clock);
     int fits = read_number(value, now_ns);
 
     Py_XDECREF(value);
@@ -107,36 +107,36 @@ last_of(PyObject *list)
 /* Opening and closing */
 
 static int
-set_terms(NormalCase *self, PyObject *tuple, void *Py_UNUSED(closure))
+set_preconditions(NormalCase *self, PyObject *tuple, void *Py_UNUSED(closure))
 {
-    Terms terms;
-    PyObject **column = terms.columns;
+    Preconditions preconditions;
+    PyObject **column = preconditions.columns;
 
     Py_CLEAR(self->tuple);
     if (tuple == NULL || tuple == Py_None)
         return 0;
     if (!PyTuple_Check(tuple) || PyTuple_GET_SIZE(tuple) < 9 || !PyTuple_Check(PyTuple_GET_ITEM(tuple, 8))) {
-        PyErr_SetString(PyExc_TypeError, "terms are a Terms, whose columns are a tuple");
+        PyErr_SetString(PyExc_TypeError, "preconditions are a Preconditions, whose columns are a tuple");
         return -1;
     }
-    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOL", &terms.until, &terms.until_bytes, &terms.limit_ns,
-                          &terms.clients_from, &terms.state, &terms.log, &PyDict_Type, &terms.records, &PyDict_Type, &terms.times,
+    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOL", &preconditions.until, &preconditions.until_bytes, &preconditions.limit_ns,
+                          &preconditions.clients_from, &preconditions.state, &preconditions.log, &PyDict_Type, &preconditions.records, &PyDict_Type, &preconditions.times,
                           &PyList_Type, column, &PyList_Type, column + 1, &PyList_Type, column + 2, &PyList_Type, column + 3,
-                          &PyList_Type, column + 4, &PyList_Type, column + 5, &PyList_Type, &terms.made_events, &terms.execute,
-                          &terms.send, &terms.reply, &terms.view, &PyTuple_Type, &terms.rest, &terms.read_clock, &terms.admission,
-                          &terms.due_ns))
+                          &PyList_Type, column + 4, &PyList_Type, column + 5, &PyList_Type, &preconditions.made_events, &preconditions.execute,
+                          &preconditions.send, &preconditions.reply, &preconditions.view, &PyTuple_Type, &preconditions.rest, &preconditions.read_clock, &preconditions.admission,
+                          &preconditions.due_ns))
         return -1;
-    if (PyTuple_GET_SIZE(terms.rest) > MAX_REST) {
+    if (PyTuple_GET_SIZE(preconditions.rest) > MAX_REST) {
         PyErr_Format(PyExc_ValueError, "an answer has at most %d fields after its results", MAX_REST);
         return -1;
     }
-    self->terms = terms;
+    self->preconditions = preconditions;
     Py_XSETREF(self->tuple, Py_NewRef(tuple));
     return 0;
 }
 
 static PyObject *
-get_terms(NormalCase *self, void *Py_UNUSED(closure))
+get_preconditions(NormalCase *self, void *Py_UNUSED(closure))
 {
     return Py_NewRef(self->tuple == NULL ? Py_None : self->tuple);
 }
@@ -151,7 +151,7 @@ has_one_operation(PyObject *message)
 static int
 take_general_way(NormalCase *self, PyObject *replica, PyObject *source, PyObject *message)
 {
-    PyObject *gate, *terms;
+    PyObject *gate, *preconditions;
     int status, opens = (self->follows_request || self->was_used) && has_one_operation(message);
 
     Py_CLEAR(self->tuple);
@@ -164,8 +164,8 @@ take_general_way(NormalCase *self, PyObject *replica, PyObject *source, PyObject
         self->was_used = 0;
     if (status < 0 || !opens)
         return status;
-    status = (terms = PyObject_CallMethodNoArgs(replica, names.terms)) == NULL ? -1 : set_terms(self, terms, NULL);
-    Py_XDECREF(terms);
+    status = (preconditions = PyObject_CallMethodNoArgs(replica, names.preconditions)) == NULL ? -1 : set_preconditions(self, preconditions, NULL);
+    Py_XDECREF(preconditions);
     return status;
 }
 
@@ -178,26 +178,26 @@ typedef struct {
     int is_late; /* stamped before the entry before it */
 } Entry;
 
-/* Returns whether this request fits the terms. If so, the entry lacks only its result and undo. */
+/* Returns whether this request fits the preconditions. If so, the entry lacks only its result and undo. */
 static int
-fits(const Terms *terms, PyObject *source, Entry *entry)
+fits(const Preconditions *preconditions, PyObject *source, Entry *entry)
 {
-    PyObject *request = entry->request, *record = PyDict_GetItemWithError(terms->records, FIELD(request, session));
+    PyObject *request = entry->request, *record = PyDict_GetItemWithError(preconditions->records, FIELD(request, session));
     long long sender, client, owner, number, last_number, time_ns, former_ns;
 
     if (record == NULL || !Py_IS_TYPE(record, (PyTypeObject *)record_type) || !Py_IS_TYPE(FIELD(record, opening), (PyTypeObject *)opening_type))
         return 0;
     entry->record = Py_NewRef(record);
     if (!(read_number(FIELD(request, number), &number) && read_number(FIELD(record, last_number), &last_number) && number > last_number &&
-          read_number(source, &sender) && terms->clients_from <= sender && sender < first_reader &&
+          read_number(source, &sender) && preconditions->clients_from <= sender && sender < first_reader &&
           read_number(FIELD(request, client), &client) && client == sender &&
           read_number(FIELD(FIELD(record, opening), owner), &owner) && owner == sender &&
-          read_number(FIELD(request, time_ns), &time_ns) && time_ns <= terms->limit_ns &&
-          read_attribute(terms->log, names.last, &entry->position) && ++entry->position < terms->until &&
-          read_attribute(terms->state, names.time_ns, &former_ns) && read_attribute(terms->state, names.operations, &entry->operations) &&
-          read_number(last_of(terms->columns[SIZES]), &entry->size) && (entry->encoded = PyObject_CallOneArg(encode_entry, request)) != NULL &&
-          (entry->size += PyBytes_GET_SIZE(entry->encoded)) < terms->until_bytes &&
-          read_clock(terms, &entry->began_ns)))
+          read_number(FIELD(request, time_ns), &time_ns) && time_ns <= preconditions->limit_ns &&
+          read_attribute(preconditions->log, names.last, &entry->position) && ++entry->position < preconditions->until &&
+          read_attribute(preconditions->state, names.time_ns, &former_ns) && read_attribute(preconditions->state, names.operations, &entry->operations) &&
+          read_number(last_of(preconditions->columns[SIZES]), &entry->size) && (entry->encoded = PyObject_CallOneArg(encode_entry, request)) != NULL &&
+          (entry->size += PyBytes_GET_SIZE(entry->encoded)) < preconditions->until_bytes &&
+          read_clock(preconditions, &entry->began_ns)))
         return 0;
     entry->is_late = time_ns < former_ns;
     entry->executed_at = entry->is_late ? PyLong_FromLongLong(former_ns) : Py_NewRef(FIELD(request, time_ns));
@@ -220,14 +220,14 @@ take_outcome(Entry *entry, PyObject *outcome)
 }
 
 static int
-execute(NormalCase *self, PyObject *replica, const Terms *terms, Entry *entry)
+execute(NormalCase *self, PyObject *replica, const Preconditions *preconditions, Entry *entry)
 {
     PyObject *request = entry->request, *outcome;
     PyObject *arguments[] = {NULL, PyTuple_GET_ITEM(FIELD(request, operations), 0), entry->executed_at, FIELD(request, entropy)};
     Py_ssize_t size;
 
     Py_XSETREF(self->executing, Py_NewRef(request));
-    outcome = PyObject_Vectorcall(terms->execute, arguments + 1, 3 | PY_VECTORCALL_ARGUMENTS_OFFSET, NULL);
+    outcome = PyObject_Vectorcall(preconditions->execute, arguments + 1, 3 | PY_VECTORCALL_ARGUMENTS_OFFSET, NULL);
     Py_CLEAR(self->executing);
     if (take_outcome(entry, outcome) < 0 || (size = PyObject_Size(entry->result)) < 0)
         return -1;
@@ -250,31 +250,31 @@ chain(PyObject *previous, PyObject *encoded)
 }
 
 static int
-append_and_answer(const Terms *terms, PyObject *source, const Entry *entry)
+append_and_answer(const Preconditions *preconditions, PyObject *source, const Entry *entry)
 {
     PyObject *request = entry->request, *session = FIELD(request, session), *number = FIELD(request, number);
     PyObject *summary = NULL, *position = NULL, *size = NULL, *results = NULL, *undos = NULL, *record = NULL, *reply = NULL;
-    int works = (summary = chain(last_of(terms->columns[HASHES]), entry->encoded)) != NULL &&
+    int works = (summary = chain(last_of(preconditions->columns[HASHES]), entry->encoded)) != NULL &&
                 (position = PyLong_FromLongLong(entry->position)) != NULL && (size = PyLong_FromLongLong(entry->size)) != NULL &&
                 (results = PyTuple_Pack(1, entry->result)) != NULL &&
                 (undos = PyTuple_Pack(entry->undo != Py_None, entry->undo)) != NULL &&
                 (record = PyObject_Vectorcall(record_type, (PyObject *[]){number, position, results, FIELD(entry->record, opening)}, 4,
                                               NULL)) != NULL;
     PyObject *items[COLUMNS] = {request, summary, size, results, undos, entry->record};
-    PyObject *fields[6 + MAX_REST] = {terms->view, position, summary, session, number, results};
+    PyObject *fields[6 + MAX_REST] = {preconditions->view, position, summary, session, number, results};
     size_t count = 6;
 
     for (int column = 0; works && column < COLUMNS; column++)
-        works = PyList_Append(terms->columns[column], items[column]) == 0;
-    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(terms->rest); i++)
-        fields[count++] = PyTuple_GET_ITEM(terms->rest, i);
-    works = works && PyObject_SetAttr(terms->log, names.last_hash, summary) == 0 && PyObject_SetAttr(terms->log, names.size, size) == 0 &&
-            PyObject_SetAttr(terms->log, names.last, position) == 0 &&
-            (!entry->is_late || PyDict_SetItem(terms->times, position, entry->executed_at) == 0) &&
-            PyObject_SetAttr(terms->state, names.time_ns, entry->executed_at) == 0 &&
-            set_number(terms->state, names.operations, entry->operations + 1) == 0 && PyDict_SetItem(terms->records, session, record) == 0 &&
-            (reply = PyObject_Vectorcall(terms->reply, fields, count, NULL)) != NULL &&
-            forget(PyObject_Vectorcall(terms->send, (PyObject *[]){source, reply}, 2, NULL)) == 0;
+        works = PyList_Append(preconditions->columns[column], items[column]) == 0;
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(preconditions->rest); i++)
+        fields[count++] = PyTuple_GET_ITEM(preconditions->rest, i);
+    works = works && PyObject_SetAttr(preconditions->log, names.last_hash, summary) == 0 && PyObject_SetAttr(preconditions->log, names.size, size) == 0 &&
+            PyObject_SetAttr(preconditions->log, names.last, position) == 0 &&
+            (!entry->is_late || PyDict_SetItem(preconditions->times, position, entry->executed_at) == 0) &&
+            PyObject_SetAttr(preconditions->state, names.time_ns, entry->executed_at) == 0 &&
+            set_number(preconditions->state, names.operations, entry->operations + 1) == 0 && PyDict_SetItem(preconditions->records, session, record) == 0 &&
+            (reply = PyObject_Vectorcall(preconditions->reply, fields, count, NULL)) != NULL &&
+            forget(PyObject_Vectorcall(preconditions->send, (PyObject *[]){source, reply}, 2, NULL)) == 0;
     Py_XDECREF(reply);
     Py_XDECREF(record);
     Py_XDECREF(undos);
@@ -287,42 +287,42 @@ append_and_answer(const Terms *terms, PyObject *source, const Entry *entry)
 
 /* `Admission.charge`, which is called only if it has more to do than to add. */
 static int
-charge(NormalCase *self, const Terms *terms, const Entry *entry)
+charge(NormalCase *self, const Preconditions *preconditions, const Entry *entry)
 {
     long long now_ns, executed_ns;
 
-    if (!read_clock(terms, &now_ns) || !read_attribute(terms->admission, names.executed_ns, &executed_ns)) {
+    if (!read_clock(preconditions, &now_ns) || !read_attribute(preconditions->admission, names.executed_ns, &executed_ns)) {
         if (!PyErr_Occurred())
             PyErr_SetString(PyExc_TypeError, "times are integers of 64 bits");
         return -1;
     }
     executed_ns += now_ns - entry->began_ns;
-    if (executed_ns <= terms->due_ns)
-        return set_number(terms->admission, names.executed_ns, executed_ns);
+    if (executed_ns <= preconditions->due_ns)
+        return set_number(preconditions->admission, names.executed_ns, executed_ns);
     Py_CLEAR(self->tuple);
-    return forget(PyObject_CallMethod(terms->admission, "charge", "L", now_ns - entry->began_ns));
+    return forget(PyObject_CallMethod(preconditions->admission, "charge", "L", now_ns - entry->began_ns));
 }
 
 static int
 take_request(NormalCase *self, PyObject *replica, PyObject *source, PyObject *request)
 {
     PyObject *tuple = Py_NewRef(self->tuple); /* Python may close the normal case meanwhile */
-    const Terms terms = self->terms;
+    const Preconditions preconditions = self->preconditions;
     Entry entry = {.request = request};
     int status;
 
     self->was_used = 1; /* the general way resets it */
-    if (!fits(&terms, source, &entry))
+    if (!fits(&preconditions, source, &entry))
         status = PyErr_Occurred() ? -1 : take_general_way(self, replica, source, request);
-    else if ((status = execute(self, replica, &terms, &entry)) < 0) {
+    else if ((status = execute(self, replica, &preconditions, &entry)) < 0) {
         if (PyErr_ExceptionMatches(interrupted)) {
             PyErr_Clear();
             Py_CLEAR(self->tuple);
             status = forget(PyObject_CallMethod(replica, "on_interrupted", "Oi", request, 0));
         }
     }
-    else if ((status = append_and_answer(&terms, source, &entry)) == 0 && (status = charge(self, &terms, &entry)) == 0 &&
-             PyList_GET_SIZE(terms.made_events)) {
+    else if ((status = append_and_answer(&preconditions, source, &entry)) == 0 && (status = charge(self, &preconditions, &entry)) == 0 &&
+             PyList_GET_SIZE(preconditions.made_events)) {
         Py_CLEAR(self->tuple);
         status = forget(PyObject_CallMethodNoArgs(replica, names.on_published));
     }
@@ -356,8 +356,8 @@ NormalCase_on_message(NormalCase *self, PyObject *const *args, Py_ssize_t nargs)
 static PyObject *
 NormalCase_reduce(NormalCase *self, PyObject *Py_UNUSED(ignored))
 {
-    return Py_BuildValue("O()(O{sOsNsOsO})", Py_TYPE(self), Py_None, "replica", self->replica == NULL ? Py_None : self->replica, "terms",
-                         get_terms(self, NULL), "follows_request", self->follows_request ? Py_True : Py_False, "was_used",
+    return Py_BuildValue("O()(O{sOsNsOsO})", Py_TYPE(self), Py_None, "replica", self->replica == NULL ? Py_None : self->replica, "preconditions",
+                         get_preconditions(self, NULL), "follows_request", self->follows_request ? Py_True : Py_False, "was_used",
                          self->was_used ? Py_True : Py_False);
 }
 
@@ -404,7 +404,7 @@ static PyTypeObject NormalCase_type = {
                                   {"follows_request", T_BOOL, offsetof(NormalCase, follows_request), 0, NULL},
                                   {"was_used", T_BOOL, offsetof(NormalCase, was_used), 0, NULL},
                                   {0}},
-    .tp_getset = (PyGetSetDef[]){{"terms", (getter)get_terms, (setter)set_terms, NULL, NULL}, {0}},
+    .tp_getset = (PyGetSetDef[]){{"preconditions", (getter)get_preconditions, (setter)set_preconditions, NULL, NULL}, {0}},
 };
 
 /* The module */

@@ -1,7 +1,7 @@
 """The normal case in one function, for replicas that execute and answer each request as it arrives.
 
 A request passes the gate, `accept`, `place` and `ReplicatedState.append`, which check a dozen conditions that hardly ever change. So after
-a request, the replica caches them as `Terms`, and the next requests take a short way:
+a request, the replica caches them as `Preconditions`, and the next requests take a short way:
 
     request ---> fits the terms? --yes--> execute, append, answer
                       | no
@@ -48,7 +48,7 @@ class Answering(NamedTuple):
     until: int
 
 
-class Terms(NamedTuple):
+class Preconditions(NamedTuple):
     """The conditions that hold while the normal case is open. `_normal_case.c` reads the fields in this order.
 
     A request fits if its entry leaves the log below `until` and `until_bytes`, it is stamped `limit_ns` at the latest, and its client has
@@ -80,7 +80,7 @@ class NeverOpen:
     """Stands in for `_normal_case.NormalCase` where that is not compiled: every message takes the general way."""
 
     replica: SpeculatingReplica
-    terms: Terms | None = None  # None while the normal case is closed
+    preconditions: Preconditions | None = None  # None while the normal case is closed
     executing: Request | None = None  # the request whose operation runs in the normal case now; the log does not have it yet
 
     @property
@@ -111,7 +111,7 @@ class SpeculatingReplica(PeerReplica):
         super().begin(start)
         self.on_message = self.normal_case.on_message
 
-    def terms(self) -> Terms | None:
+    def preconditions(self) -> Preconditions | None:
         """The terms of the normal case now; None if the next request needs the general way."""
         group, state, admission = self.group, self.state, self.admission
         if self.port.durable or group.status is not Status.NORMAL or self.gate.accept != self.accept or state.is_sealed:
@@ -121,7 +121,7 @@ class SpeculatingReplica(PeerReplica):
             return None
         log, effects, checkpoints = state.log, state.effects, state.checkpoints
         until = min(answering.until, log.last + checkpoints.due_operations - state.operations, NEVER)
-        return Terms(
+        return Preconditions(
             min(until, state.committed + admission.max_uncommitted),
             min(checkpoints.due_bytes, log.size_at(state.committed) + admission.max_uncommitted_bytes, NEVER),
             min(self.stamps.limit_ns, NEVER),
@@ -142,10 +142,10 @@ class SpeculatingReplica(PeerReplica):
             admission.due_ns,
         )
 
-    def renew_terms(self) -> None:
+    def renew_preconditions(self) -> None:
         """Recompute the terms, if the normal case is open. For tests that change the replica from outside."""
-        if self.normal_case.terms is not None:
-            self.normal_case.terms = self.terms()
+        if self.normal_case.preconditions is not None:
+            self.normal_case.preconditions = self.preconditions()
 
     # What an operation of the normal case may cause
 
@@ -166,15 +166,15 @@ class SpeculatingReplica(PeerReplica):
     # Other calls of the host
 
     def on_timer(self, name: str) -> None:
-        self.normal_case.terms = None
+        self.normal_case.preconditions = None
         super().on_timer(name)
 
     def skip(self, session: int, number: int) -> None:
-        self.normal_case.terms = None
+        self.normal_case.preconditions = None
         super().skip(session, number)
 
     def change_members(self, epoch: int, wanted: tuple[HostPort, ...]) -> str:
-        self.normal_case.terms = None
+        self.normal_case.preconditions = None
         return super().change_members(epoch, wanted)
 
     @property
@@ -192,4 +192,4 @@ class SpeculatingReplica(PeerReplica):
 
     def check_invariants(self) -> None:
         super().check_invariants()
-        assert self.normal_case.terms in (None, self.terms()), "the replica has changed, and its normal case was not closed"
+        assert self.normal_case.preconditions in (None, self.preconditions()), "the replica has changed, and its normal case was not closed"

@@ -241,8 +241,8 @@ class Stage:
             self._trace_end_of(flight, "it is down")
         else:
             self._trace_end_of(flight)
-            if hasattr(node, "renew_terms"):  # the test may have changed the node since the last step
-                node.renew_terms()
+            if hasattr(node, "renew_preconditions"):  # the test may have changed the node since the last step
+                node.renew_preconditions()
             node.on_message(flight.source, flight.message)
             self._end_burst(flight.destination)
 

@@ -19,7 +19,7 @@ MUTANTS = (
         "normal-case-open-after-a-timer",
         "A timer closes the normal case, since it may end the view",
         _NORMAL,
-        "        self.normal_case.terms = None\n        super().on_timer(name)",
+        "        self.normal_case.preconditions = None\n        super().on_timer(name)",
         "        super().on_timer(name)",
         network(3),
     ),
