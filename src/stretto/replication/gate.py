@@ -276,7 +276,7 @@ class Gate:
                 self.accept(message)
         else:
             self._pass(source, message)
-        if self._state.has_news:
+        if self._state.has_batch:
             self._do.advance()
 
     def take(self, request: Request) -> None:

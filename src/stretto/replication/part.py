@@ -63,7 +63,7 @@ class Shared:
         """
         if self.wish is None:
             self.wish = Wish(self.group.view, reason, leader, configuration)
-            self.state.has_news = True
+            self.state.has_batch = True
 
 
 class Part:

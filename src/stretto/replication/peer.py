@@ -25,7 +25,7 @@ from stretto.replication.recovery.stale_disk import Resumption
 from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.replica import STATE_RECORDS, Replica
 from stretto.replication.rsm.checkpoint import Checkpoint
-from stretto.replication.rsm.effects import News
+from stretto.replication.rsm.effects import CommitBatch
 from stretto.replication.rsm.sessions import slot
 from stretto.replication.views.failure_detector import FailureDetector
 from stretto.replication.views.leader_transfer import HandingOver
@@ -83,7 +83,7 @@ class PeerReplica(Replica):
 
     # Acting on news
 
-    def tell(self, news: News) -> None:
+    def tell(self, news: CommitBatch) -> None:
         super().tell(news)
         self.reconfiguration.tell()
         self.following.tell()  # observers
@@ -248,6 +248,6 @@ class PeerReplica(Replica):
 
     def change_members(self, epoch: int, wanted: tuple[HostPort, ...]) -> str:
         reason, _ = self.reconfiguration.change(epoch, wanted)
-        if self.state.has_news:
+        if self.state.has_batch:
             self.advance()
         return reason

@@ -42,7 +42,7 @@ from stretto.replication.recovery.reclaim import Reclaimer
 from stretto.replication.recovery.replay_check import ReplayCheck
 from stretto.replication.recovery.startup import Startup
 from stretto.replication.rsm.checkpoint import Checkpoint
-from stretto.replication.rsm.effects import News
+from stretto.replication.rsm.effects import CommitBatch
 from stretto.replication.rsm.sessions import is_of_cluster
 from stretto.replication.rsm.state import ReplicatedState
 
@@ -185,12 +185,12 @@ class Replica(ABC):
     def on_timer(self, name: str) -> None:
         """Give a timer to its part, and act on any news."""
         self._timers[name]()
-        if self.state.has_news:
+        if self.state.has_batch:
             self.advance()
 
     def skip(self, session: int, number: int) -> None:
         self.skipping.skip(session, number)
-        if self.state.has_news:
+        if self.state.has_batch:
             self.advance()
 
     # Acting on news
@@ -202,7 +202,7 @@ class Replica(ABC):
         a view, and changes of the view cannot wait. A part's wish for another view comes last, since it may end the present view.
         """
         shared, state = self.shared, self.state
-        while state.has_news:
+        while state.has_batch:
             news = state.take_news()
             self.tell(news)
             if news.checkpoint:
@@ -211,7 +211,7 @@ class Replica(ABC):
             if wish is not None:
                 self.grant(wish)
 
-    def tell(self, news: News) -> None:
+    def tell(self, news: CommitBatch) -> None:
         """Pass the news to the parts that act on it."""
         self.versions.tell(news)  # may stop this replica
         self.skipping.tell(news)
@@ -243,7 +243,7 @@ class Replica(ABC):
             self.state.persist = self.port.persist
         self.clock.begin()
         self.come_into_service(start)
-        if self.state.has_news:
+        if self.state.has_batch:
             self.advance()
 
     def _replay(self, records: Sequence[Message]) -> None:
@@ -259,7 +259,7 @@ class Replica(ABC):
                 self.state.replay(record)
             for part in self.parts:
                 part.replay(record)
-            if self.state.has_news:
+            if self.state.has_batch:
                 self.tell(self.state.take_news())
         if check.objection:
             self.port.stop(check.objection)
@@ -480,7 +480,7 @@ class Replica(ABC):
 
     def check_invariants(self) -> None:
         """Raise AssertionError if the state contradicts the docstrings."""
-        assert not self.state.has_news, "a call has ended, and nobody did what follows from it"
+        assert not self.state.has_batch, "a call has ended, and nobody did what follows from it"
         assert self.shared.wish is None, "a wish that nobody was asked to grant"
         self.state.check_invariants()
         for part in self.parts:

@@ -18,7 +18,7 @@ MS = 1_000_000
 OBSERVER = (1 << 20) + 50
 
 
-class Followed:
+class SeenEpochs:
     """A cluster whose first replica an observer follows."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class Followed:
 
 def test_an_observer_is_told_once_for_each_question() -> None:
     """Also while another one asks again and again."""
-    followed = Followed()
+    followed = SeenEpochs()
     committed = followed.replica.state.committed
     assert followed.follow(committed) == []
     told: list[Message] = []
@@ -66,7 +66,7 @@ def test_an_observer_is_told_once_for_each_question() -> None:
 
 
 def test_an_observer_that_has_something_else_is_told_so_wherever_its_log_ends() -> None:
-    followed = Followed()
+    followed = SeenEpochs()
     log, committed = followed.replica.state.log, followed.replica.state.committed
     assert 0 < log.start < committed - 1
     for position in (log.start, committed - 1, committed):
@@ -77,7 +77,7 @@ def test_an_observer_that_has_something_else_is_told_so_wherever_its_log_ends() 
 def test_the_oldest_observer_is_forgotten_when_there_are_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
     """It asks again."""
     monkeypatch.setattr("stretto.replication.reconfig.observer_feed._MAX_FOLLOWERS", 2)
-    followed = Followed()
+    followed = SeenEpochs()
     for source in (1, 2, 3):
         assert followed.follow(followed.replica.state.committed, source=OBSERVER + source) == []
     assert list(followed.replica.following.followers) == [OBSERVER + 2, OBSERVER + 3]

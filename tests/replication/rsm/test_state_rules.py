@@ -94,7 +94,7 @@ def test_a_watch_ends_with_the_next_commit():
     had_news = []
     for _ in range(2):
         commit(state, 1)
-        had_news.append(state.has_news)
+        had_news.append(state.has_batch)
         state.take_news()
     assert had_news == [True, False]
 

@@ -13,13 +13,13 @@ from stretto.core.membership import Membership, cluster_tag_of
 _ALL_EPOCHS = 1 << 31
 
 
-class Followed:
+class SeenEpochs:
     """By life, as the names of sessions show it, the last epoch that a client has followed; all of them if that life is over."""
 
     def __init__(self) -> None:
         self._epochs: dict[int, int] = {}
 
-    def is_news(self, membership: Membership, life: int) -> bool:
+    def is_newer(self, membership: Membership, life: int) -> bool:
         """Whether to follow these members. `life`: the one that the client knows; 0 for none."""
         theirs = cluster_tag_of(membership.life)
         return life in (0, theirs) and membership.epoch > self._epochs.get(theirs, 0)
@@ -32,9 +32,9 @@ class Followed:
         """This life is over."""
         self._epochs[life] = _ALL_EPOCHS
 
-    def copy(self) -> Followed:
+    def copy(self) -> SeenEpochs:
         """An independent copy."""
-        other = Followed()
+        other = SeenEpochs()
         other._epochs = self._epochs.copy()
         return other
 

@@ -43,7 +43,7 @@ from stretto.replication.clients.overload import OverloadDetector
 from stretto.replication.clients.query_client import QueryCalls
 from stretto.replication.clients.result_fetch import ResultFetcher
 from stretto.replication.clients.retransmit import Pacing
-from stretto.replication.clients.seen_epochs import Followed
+from stretto.replication.clients.seen_epochs import SeenEpochs
 from stretto.replication.clocks.deadline_order import Bound
 from stretto.replication.messages import (
     ANNOUNCEMENT,
@@ -105,7 +105,7 @@ class SessionClient(ABC):
         self._bound = Bound(config.n, self.remembered_delays) if config.order == "deadline" else None
         self._clock = ClientClock(port, config.n, self._bound, is_n_sure=config.epoch is None)
         self.life = 0  # the life of the cluster that the newest session or the first query shows; 0 if there is none, or that life is over
-        self.followed = Followed()
+        self.followed = SeenEpochs()
         self._quorums = Quorums.of(config.n)
         self._fanout = Fanout(port, config)
         self._queries = QueryCalls(port, config, self._fanout, self.completes_query, self._place, self._note_life)
@@ -342,7 +342,7 @@ class SessionClient(ABC):
         else:
             self.call(call.operation, call.done, call.deadline_ns - self.port.now_ns)
 
-    def inherit(self, life: int, followed: Followed) -> None:
+    def inherit(self, life: int, followed: SeenEpochs) -> None:
         """Start from the `life` and `followed` of a node that this one replaces, so that a re-created cluster is still noticed."""
         self.followed = followed.copy()
         self._note_life(life)
@@ -385,7 +385,7 @@ class SessionClient(ABC):
 
     def on_other_message(self, source: int, message: Any) -> None:
         """Handle any message but a reply to a request. The client believes `WrongCluster` once f+1 replicas have sent it."""
-        if type(message) is NewEpoch and source < self.n and self.followed.is_news(message.membership, self.life):
+        if type(message) is NewEpoch and source < self.n and self.followed.is_newer(message.membership, self.life):
             return self.port.succeed(message.membership)
         if type(message) is QueryReply and self._clock.is_n_right(message.life or self.life):
             return None if self._queries.on_reply(source, message) else self.ignore("answer to a finished query")

@@ -25,7 +25,7 @@ from stretto.replication.messages import MadeEvents, Published, Subscribe, Waiti
 from stretto.replication.part import Part, Shared
 from stretto.replication.reads.wait_queues import WaitQueues
 from stretto.replication.records import EventHistory, Outcome
-from stretto.replication.rsm.effects import News
+from stretto.replication.rsm.effects import CommitBatch
 
 _KEPT_BYTES = 16_777_216
 """The bytes of events that a replica keeps."""
@@ -148,7 +148,7 @@ class Events(Part):
         """The kept events, for a final checkpoint."""
         return EventHistory(self.start, tuple(self.history))
 
-    def tell(self, news: News) -> None:
+    def tell(self, news: CommitBatch) -> None:
         """Keep and send newly committed events, and hasten the commit of those that a subscriber waits for."""
         if news.installed:
             self.forget(news.installed, news.events)

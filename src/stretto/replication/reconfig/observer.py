@@ -61,7 +61,7 @@ from stretto.replication.recovery.checkpoint_reader import CheckpointReader
 from stretto.replication.recovery.reclaim import Reclaimer
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
 from stretto.replication.recovery.state_transfer import StateTransfer
-from stretto.replication.rsm.effects import News
+from stretto.replication.rsm.effects import CommitBatch
 from stretto.replication.rsm.state import ReplicatedState
 
 _PATIENCE = 5
@@ -194,7 +194,7 @@ class Observer:
             self._begin(message.life)
         elif type(message) is NewEpoch and self._life in (b"", message.membership.life):
             self._port.succeed(message.membership)
-        if self.state.has_news:
+        if self.state.has_batch:
             self._tell(self.state.take_news())
         self._look_for_mark()
 
@@ -203,7 +203,7 @@ class Observer:
         self.reads.end()
         self._port.stop(reason)
 
-    def _tell(self, news: News) -> None:
+    def _tell(self, news: CommitBatch) -> None:
         """Act on the news of the latest commits."""
         if news.newer_version:  # the entries after the upgrade were executed without it
             return self._stop(f"version {news.newer_version} of the service is active; update the code here")
@@ -367,7 +367,7 @@ class Reads:
         else:
             handler(source, message)
 
-    def tell(self, news: News) -> None:
+    def tell(self, news: CommitBatch) -> None:
         """Send events to the subscribers. After a checkpoint, stop keeping entries for fetchers that have gone silent."""
         self._events.tell(news)
         if news.checkpoint:

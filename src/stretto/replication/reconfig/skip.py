@@ -24,7 +24,7 @@ from typing import Any
 from stretto.core.state_machine import SKIPPED
 from stretto.replication.group import Status
 from stretto.replication.part import Part, Shared
-from stretto.replication.rsm.effects import News
+from stretto.replication.rsm.effects import CommitBatch
 
 _MAX_SHOWN = 16
 """The number of recent skips whose outcomes are kept for operators."""
@@ -66,7 +66,7 @@ class Skipping(Part):
         if self.group.accepting and self.shared.wish is None:  # otherwise they wait for the new view
             self.pending.accept_all()
 
-    def tell(self, news: News) -> None:
+    def tell(self, news: CommitBatch) -> None:
         """Settle the requests that committed configurations have skipped."""
         for session, number in news.skipped:
             self._settle(session, number)

@@ -23,7 +23,7 @@ from stretto.replication.clocks.clock_sync import ClusterClock
 from stretto.replication.group import Status
 from stretto.replication.messages import CodeVersion, Configuration, GetTicket, TicketReply, Upgrade, UpgradeReply
 from stretto.replication.part import Part, Shared
-from stretto.replication.rsm.effects import News
+from stretto.replication.rsm.effects import CommitBatch
 
 INTERVAL_NS = 1_000_000_000
 """The time between two CodeVersion messages of a replica, in nanoseconds."""
@@ -211,7 +211,7 @@ class Versions(Part):
             return active, f"version {active} is active, and not all know a later one ({codes})"
         return version, ""
 
-    def tell(self, news: News) -> None:
+    def tell(self, news: CommitBatch) -> None:
         """Report the committed configurations. Stop if our code is too old for one."""
         if news.newer_version:
             assert self._machine is not None

@@ -1,7 +1,7 @@
 """The effects of executed log entries: their results, their times and their undo data.
 
 `ReplicatedState` executes an entry and appends its effects. `Effects` looks them up by position.
-`News` is a commit batch: it collects the committed changes for the replica's parts.
+`CommitBatch` is a commit batch: it collects the committed changes for the replica's parts.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class Effects:
 
 
 @dataclass(slots=True)
-class News:
+class CommitBatch:
     """The changes since the news was last taken. They cannot be undone, so the parts may learn of them later.
 
     - `installed`: a checkpoint of another replica has taken the place of the log up to this position; 0 if none has.

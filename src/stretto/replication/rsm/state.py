@@ -34,7 +34,7 @@ from stretto.replication.records import Committed, Outcome, RolledBack
 from stretto.replication.rsm.checkpoint import Arrival, Checkpoint, Head, as_record
 from stretto.replication.rsm.checkpoint_policy import BYTES_PER_OPERATION, BYTES_PER_OPERATION_READ, LOG_BYTES, Checkpoints
 from stretto.replication.rsm.config_entries import configuration_in
-from stretto.replication.rsm.effects import Effects, News
+from stretto.replication.rsm.effects import CommitBatch, Effects
 from stretto.replication.rsm.execution import execute
 from stretto.replication.rsm.log import Log, hash_of_former
 from stretto.replication.rsm.sessions import SessionRecord, SessionTable, SessionUndo, session_name
@@ -70,7 +70,7 @@ class ReplicatedState:
     - `membership`: the members after the last change that is committed; None if there was none.
     - `events`: the events of uncommitted entries, by position. `keeps_events`: whether they become news when they are committed. A program
       that takes no news leaves it False; committed events are then dropped.
-    - `has_news`: whether the caller should `take_news`. It is set whenever there is news, and by the next commit after `watch`.
+    - `has_batch`: whether the caller should `take_news`. It is set whenever there is news, and by the next commit after `watch`.
     - `on_large_result(reference, result)`: called with each large result; the log has only references (`stretto.core.results`).
     - `effects`: the entries' results and undo data. `checkpoints`: those taken here. `arrival`: the state that is being received.
 
@@ -98,7 +98,7 @@ class ReplicatedState:
         "configuration",
         "effects",
         "events",
-        "has_news",
+        "has_batch",
         "is_sealed",
         "keeps_events",
         "life",
@@ -139,8 +139,8 @@ class ReplicatedState:
         self.on_checkpoint: Callable[[], None] | None = None
         self.on_large_result: Callable[[bytes, bytes], None] | None = None
         self.events: list[tuple[int, MadeEvents]] = []
-        self.keeps_events = self.has_news = False
-        self._news = News()
+        self.keeps_events = self.has_batch = False
+        self._news = CommitBatch()
         self._due = NEVER  # the first position whose commit calls `_settle`
         self.made_events: list[tuple[str, bytes]] = machine.events if isinstance(machine, PublishingMachine) else []
         self.configuration = Configuration(1, max_sessions, max_result_bytes=max_result_bytes)
@@ -249,7 +249,7 @@ class ReplicatedState:
         self.made_events.clear()
         self.events.append((self.log.last, events))
         self._due = min(self._due, self.log.last)
-        self.has_news = True
+        self.has_batch = True
 
     def _take_back(self, request: Request) -> None:
         """Remove the last entry, whose operations were interrupted and have changed nothing."""
@@ -430,7 +430,7 @@ class ReplicatedState:
 
     def _settle(self, former: int) -> None:
         """Turn newly committed events, a configuration and checkpoints into news. The commit after `watch` also comes here."""
-        self.has_news = True
+        self.has_batch = True
         self._commit_events()
         if self.is_sealed and self.committed == self.log.last:
             self._configure(former)
@@ -448,12 +448,12 @@ class ReplicatedState:
         del self.events[:count]
 
     def watch(self) -> None:
-        """Make the next commit set `has_news`."""
+        """Make the next commit set `has_batch`."""
         self._due = 0
 
-    def take_news(self) -> News:
+    def take_news(self) -> CommitBatch:
         """Return and clear the news since the last call."""
-        news, self._news, self.has_news = self._news, News(), False
+        news, self._news, self.has_batch = self._news, CommitBatch(), False
         return news
 
     # Checkpoints
@@ -561,7 +561,7 @@ class ReplicatedState:
         self._news.checkpoint |= is_read
         self._news.installed = position
         self._news.events.clear()
-        self.has_news = True
+        self.has_batch = True
 
     def begin_with(self, life: bytes, records: Iterable[Message]) -> None:
         """Begin this life with the state in a former life's records. Position 1 stands for that state, which has no sessions.
