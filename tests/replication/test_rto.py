@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from random import Random
 
-from stretto.replication.rto import Backoff, Patience
+from stretto.replication.rto import Backoff, Rto
 
 
 def test_the_timeout_follows_the_round_trip_up_and_down() -> None:
-    patience = Patience(4, 512)
+    patience = Rto(4, 512)
     for _ in range(100):
         patience.learn(50)
     assert 98 <= patience.timeout <= 100, "twice the mean at least"
@@ -23,7 +23,7 @@ def test_the_timeout_follows_the_round_trip_up_and_down() -> None:
 
 
 def test_without_answers_in_time_it_doubles_and_forgets_what_it_knew() -> None:
-    patience = Patience(4, 512)
+    patience = Rto(4, 512)
     for _ in range(100):
         patience.learn(2)
     timeouts = []
@@ -36,7 +36,7 @@ def test_without_answers_in_time_it_doubles_and_forgets_what_it_knew() -> None:
 
 
 def test_who_asks_again_waits_longer_each_time_and_nobody_else_as_long() -> None:
-    patience, random = Patience(4, 512), Random(1)
+    patience, random = Rto(4, 512), Random(1)
     for attempts in range(1, 12):
         longest = min(4 << attempts - 1, 512)
         waits = {patience.after(attempts, random) for _ in range(2_000)}

@@ -1,4 +1,4 @@
-"""Retransmission timeouts. `Patience` learns one from round trips, as TCP does. Where there are too few round trips to learn from,
+"""Retransmission timeouts. `Rto` learns one from round trips, as TCP does. Where there are too few round trips to learn from,
 `Backoff` doubles a fixed one.
 
 Sources: Jacobson and Karels, "Congestion Avoidance and Control", 1988; RFC 6298.
@@ -23,7 +23,7 @@ def transfer_ns(size: int) -> int:
     return size // LARGE_BYTES * _TRANSFER_NS
 
 
-class Patience:
+class Rto:
     """A retransmission timeout: the smoothed round trip plus four times its mean deviation.
 
     It is at least twice the round trip, since an answer that has just missed a disk's sync, or a full queue, takes as long again.

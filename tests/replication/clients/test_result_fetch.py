@@ -8,7 +8,7 @@ from stretto.core.results import reference_to
 from stretto.replication.clients.inflight import Call
 from stretto.replication.clients.result_fetch import ResultFetcher
 from stretto.replication.messages import GetResult, ResultReply
-from stretto.replication.rto import BYTES_A_TICK, Patience
+from stretto.replication.rto import BYTES_A_TICK, Rto
 from stretto.testing import RecordingPort
 
 
@@ -20,7 +20,7 @@ class Fetching:
         self.results: list[object] = []
         self.again: list[Call] = []
         self.failed: list[Call] = []
-        self.fetcher = ResultFetcher(self.port, 3, Patience(8, 64), self.again.append, lambda call, error: self.failed.append(call))
+        self.fetcher = ResultFetcher(self.port, 3, Rto(8, 64), self.again.append, lambda call, error: self.failed.append(call))
 
     def fetch(self, size: int, deadline_ns: int = 1 << 60) -> bytes:
         """A call has a result of this size, and has changed nothing."""

@@ -14,7 +14,7 @@ from stretto.core.config import ClusterConfig
 from stretto.core.node import Address, Message, Port
 from stretto.protocols.nopaxos.messages import OpenSession, SequencerAlive, SessionOpened, Stamped
 from stretto.replication.messages import GetTime, Quiesce, Request, TimeReply
-from stretto.replication.views.quiescence import PATIENCE_NS
+from stretto.replication.views.quiescence import QUIESCENT_TIMEOUT_NS
 
 _INCARNATION_BITS = 61
 
@@ -50,7 +50,7 @@ class Sequencer:
             self._open(source, message.view, message.life)
         elif type(message) is Quiesce and (message.view, source) == (self.view, self.view % self._n):
             self.port.multicast(SequencerAlive(self.view, self.incarnation, self.number))
-            self.port.set_timer("alive", PATIENCE_NS)
+            self.port.set_timer("alive", QUIESCENT_TIMEOUT_NS)
         else:
             self._ignore("not for a sequencer")
 

@@ -17,7 +17,7 @@ from stretto.protocols.nopaxos.messages import NO_SESSION, OpenSession, SessionO
 from stretto.replication.group import IN_VIEW
 from stretto.replication.messages import Quiesce, StartView
 from stretto.replication.part import Part, Shared
-from stretto.replication.views.quiescence import PATIENCE_NS
+from stretto.replication.views.quiescence import QUIESCENT_TIMEOUT_NS
 
 
 class SequencerSession(Part):
@@ -185,7 +185,7 @@ class SequencerSession(Part):
 
     def may_rest_on(self) -> bool:
         """See `Part`. Clients reach the replicas only through the sequencer, so no call would show that it is gone."""
-        return not self._is_silent_for(PATIENCE_NS)
+        return not self._is_silent_for(QUIESCENT_TIMEOUT_NS)
 
     def on_woken(self, rested_ns: int) -> None:
         self._heard_ns = self.port.now_ns

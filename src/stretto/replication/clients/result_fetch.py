@@ -11,7 +11,7 @@ from stretto.core.node import Address, Port
 from stretto.core.results import has_changed, size_of, stands_for
 from stretto.replication.clients.inflight import Call
 from stretto.replication.messages import GetResult, ResultReply
-from stretto.replication.rto import BYTES_A_TICK, Patience
+from stretto.replication.rto import BYTES_A_TICK, Rto
 
 _WINDOW_BYTES = 4_194_304
 """The bytes of results that a client asks for at a time. A larger result is fetched alone."""
@@ -48,7 +48,7 @@ class ResultFetcher:
     """
 
     def __init__(
-        self, port: Port, n: int, patience: Patience, again: Callable[[Call], None], fail: Callable[[Call, StrettoError], None]
+        self, port: Port, n: int, patience: Rto, again: Callable[[Call], None], fail: Callable[[Call, StrettoError], None]
     ) -> None:
         self.fetches: dict[bytes, Fetch] = {}
         self.waiting: deque[Fetch] = deque()

@@ -13,7 +13,7 @@ from stretto.core.config import Timeouts
 from stretto.core.node import Port
 from stretto.replication.clients.inflight import Call, SentRequest
 from stretto.replication.messages import Request
-from stretto.replication.rto import BYTES_A_TICK, Patience
+from stretto.replication.rto import BYTES_A_TICK, Rto
 
 _TICKS_PER_RETRANSMIT = 4
 _MAX_PATIENCE = 128
@@ -33,7 +33,7 @@ class Pacing:
         self._port = port
         self._tick_ns = max(1, timeouts.ns("client_retransmit") // _TICKS_PER_RETRANSMIT)
         longest = min(_MAX_PATIENCE * _TICKS_PER_RETRANSMIT, timeouts.ns("request_timeout") // self._tick_ns // 2)
-        self.patience = Patience(_TICKS_PER_RETRANSMIT, max(longest, _TICKS_PER_RETRANSMIT))
+        self.patience = Rto(_TICKS_PER_RETRANSMIT, max(longest, _TICKS_PER_RETRANSMIT))
         self._round_trip: int | None = None  # of one request that has ended since the last tick, in ticks
         self._may_double = 0  # the first tick in which the patience may double again
         self._departures = port.departures

@@ -24,7 +24,7 @@ QUIET_NS = 900_000_000
 """The time without a request until the leader offers a rest, in nanoseconds."""
 OFFER_NS = 500_000_000
 """The time between two offers, in nanoseconds."""
-PATIENCE_NS = 800_000_000
+QUIESCENT_TIMEOUT_NS = 800_000_000
 """The time without an offer after which a follower wakes, in nanoseconds."""
 _CHORES_NS = 1_900_000_000
 """The least time between two rounds of `CHORES` during a rest, in nanoseconds."""
@@ -114,7 +114,7 @@ class Quiescence(Part):
             self._wakes = 0
             self.detector.on_heartbeat()
             self.port.send(source, Quiesce(group.incarnations, group.view, message.position))
-            self.port.set_timer("rest", PATIENCE_NS)
+            self.port.set_timer("rest", QUIESCENT_TIMEOUT_NS)
             self._rest()
         elif self._offers:
             self.answered.add(source)
