@@ -26,8 +26,8 @@ from stretto.client.observers import Observers
 from stretto.core.config import Timeouts, load_config
 from stretto.core.errors import ClusterClosed, ClusterUnavailable
 from stretto.core.membership import cluster_tag_of
-from stretto.replication.clients.stale_reader import OnLate
-from stretto.replication.messages import LateReply
+from stretto.replication.clients.stale_reader import OnStaleReply
+from stretto.replication.messages import StaleReply
 from stretto.runtime.admin.discovery import present_members
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.net.ports import free_ports
@@ -162,7 +162,7 @@ class TwoLives:
         return ("127.0.0.1", 1), self, self
 
     def read(self, operation, max_age_ns, timeout_ns, on_end):
-        on_end(LateReply(1, 1, 0, b"", self.lives.pop(0)))
+        on_end(StaleReply(1, 1, 0, b"", self.lives.pop(0)))
 
     def call(self, operation, done, timeout_ns, reads):
         self.calls.append(done)
@@ -207,9 +207,9 @@ def test_an_observer_that_is_slow_is_given_more_time(monkeypatch: pytest.MonkeyP
 
         asked = 0
 
-        def read(self, operation: bytes, max_age_ns: int, timeout_ns: int, on_end: OnLate) -> None:
+        def read(self, operation: bytes, max_age_ns: int, timeout_ns: int, on_end: OnStaleReply) -> None:
             self.asked += 1
-            on_end(LateReply(1, 1, 0, b"\xc0") if timeout_ns >= 2_000_000_000 else ClusterUnavailable("not in time"))
+            on_end(StaleReply(1, 1, 0, b"\xc0") if timeout_ns >= 2_000_000_000 else ClusterUnavailable("not in time"))
 
         def give_up(self) -> None:
             """Nothing waits."""

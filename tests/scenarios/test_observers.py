@@ -27,11 +27,11 @@ from stretto.replication.messages import (
     Fetch,
     FetchCheckpoint,
     Follow,
-    LateQuery,
-    LateReply,
     Origin,
     Published,
     Request,
+    StaleQuery,
+    StaleReply,
     Subscribe,
 )
 from stretto.replication.reconfig.observer import Observer
@@ -110,7 +110,7 @@ class ObservedWalk(Walk):
         self.lead_ns += self.random.choice((1, 1_000, MS // 10))
         if self.random.random() < 0.02:
             age_ns = self.random.choice((0, MS, 50 * MS, 10_000 * MS))
-            self.observer.reads.on_message(PROGRAM, LateQuery(self.random.getrandbits(40), age_ns, READ))
+            self.observer.reads.on_message(PROGRAM, StaleQuery(self.random.getrandbits(40), age_ns, READ))
             self.look()  # before time passes: the answer says how old it is now
         if self.random.random() < 0.0005:
             self.observe()
@@ -121,7 +121,7 @@ class ObservedWalk(Walk):
         if self.least > self.completed[-1][1]:
             self.completed.append((self.clock(), self.least))
         for _, message in self.own.take_sent():
-            assert isinstance(message, LateReply)
+            assert isinstance(message, StaleReply)
             assert message.result is not None
             self.answers += 1
             value = CODEC.decode("read", message.result)
@@ -209,10 +209,10 @@ class Observed:
 
     def read(self, max_age_ns: int, within_ms: int = 1_000) -> int | None:
         """What it answers within this time, to a question of this moment; None if it does not."""
-        self.observer.reads.on_message(PROGRAM, LateQuery(self.stage.now_ns, max_age_ns, READ))
+        self.observer.reads.on_message(PROGRAM, StaleQuery(self.stage.now_ns, max_age_ns, READ))
         if within_ms:
             self.stage.run(within_ms * MS)
-        answers = [message for _, message in self.own.take_sent() if isinstance(message, LateReply)]
+        answers = [message for _, message in self.own.take_sent() if isinstance(message, StaleReply)]
         if not answers:
             return None
         (answer,) = answers
@@ -345,11 +345,11 @@ def test_an_observer_with_old_code_tells_nothing_of_what_follows_an_upgrade():
     call = stage.call(observed.calling, CODEC.encode("add", ()))
     stage.run(100 * MS, is_before)
     assert CODEC.decode("add", stage.results[call]) == 11
-    reads.on_message(PROGRAM, LateQuery(2, 0, READ))
+    reads.on_message(PROGRAM, StaleQuery(2, 0, READ))
     stage.run(100 * MS, is_before)
     stage.run(500 * MS)
     assert "version 2 of the service is active" in observed.port.stopped
-    reads.on_message(PROGRAM, LateQuery(3, 10_000 * MS, READ))
+    reads.on_message(PROGRAM, StaleQuery(3, 10_000 * MS, READ))
     assert observed.own.take_sent() == []
 
 
@@ -425,9 +425,9 @@ def test_an_observer_answers_who_wants_the_newest_state_as_soon_as_a_call_has_en
 def test_an_observer_says_so_if_an_operation_needs_a_place_in_the_log() -> None:
     observed = Observed()
     observed.add(1)
-    observed.observer.reads.on_message(PROGRAM, LateQuery(1, 10_000 * MS, CODEC.encode("add", ())))
+    observed.observer.reads.on_message(PROGRAM, StaleQuery(1, 10_000 * MS, CODEC.encode("add", ())))
     ((_, answer),) = observed.own.take_sent()
-    assert isinstance(answer, LateReply)
+    assert isinstance(answer, StaleReply)
     assert answer.result is None
 
 
@@ -437,7 +437,7 @@ def test_an_observer_keeps_no_more_questions_than_it_has_room_for(monkeypatch: p
     observed = Observed()
     observed.add(1)
     for number in range(5):
-        observed.observer.reads.on_message(PROGRAM, LateQuery(number, 0, READ))
+        observed.observer.reads.on_message(PROGRAM, StaleQuery(number, 0, READ))
     observed.stage.run(100 * MS)
     assert len(observed.own.take_sent()) == 2
 
@@ -561,6 +561,6 @@ def test_an_observer_makes_the_next_mark_at_once_for_a_question_that_came_after_
     observed.add(1)
     for number in (1, 2):
         observed.stage.now_ns += 1
-        observed.observer.reads.on_message(PROGRAM, LateQuery(number, 0, READ))
+        observed.observer.reads.on_message(PROGRAM, StaleQuery(number, 0, READ))
     observed.stage.run(100 * MS)
     assert [message.number for _, message in observed.own.take_sent()] == [1, 2]

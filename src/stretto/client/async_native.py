@@ -17,7 +17,7 @@ from stretto.client.observers import Observers
 from stretto.client.subscription import AsyncSubscription, Event, Feed, Interest, MakeFeed
 from stretto.client.timeouts import at_most
 from stretto.core.errors import ClusterClosed, StrettoError
-from stretto.replication.messages import LateReply
+from stretto.replication.messages import StaleReply
 from stretto.runtime.host.client_host import ClientHost, ClientState, logger
 from stretto.runtime.system.atfork import inherited
 
@@ -74,7 +74,7 @@ class AsyncNativeConnection(AsyncConnection):
         finally:
             outstanding.discard(future)
 
-    async def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
+    async def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
         self._check_open()
         return await self._observers.read(operation, max_age_s)
 

@@ -14,7 +14,7 @@ from stretto.client.connection import CLOSED, AsyncConnection, closed_error
 from stretto.client.seed_thread import SeedThread, UrlOptions, time_left
 from stretto.client.subscription import AsyncSubscription, Event, Feed, Interest, MakeFeed
 from stretto.core.errors import StrettoError
-from stretto.replication.messages import LateReply
+from stretto.replication.messages import StaleReply
 from stretto.runtime.system.atfork import inherited
 
 _Outcome: TypeAlias = AsyncNativeConnection | StrettoError
@@ -50,9 +50,9 @@ class AsyncSeededConnection(AsyncConnection):
             timeout_ns = time_left(deadline_ns)
         return await native.execute(operation, timeout_ns, reads)
 
-    async def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
+    async def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
         native = self._native or await self._connect(self._options.deadline())
-        return await native.read_late(operation, max_age_s)
+        return await native.read_stale(operation, max_age_s)
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> AsyncSubscription:
         return self._subscribe(partial(AsyncNativeConnection.subscribe, topics=topics, after=after, observer=observer))

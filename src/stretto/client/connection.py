@@ -20,7 +20,7 @@ from stretto.core.errors import ClusterClosed, OutcomeUnknown, StrettoError
 
 if TYPE_CHECKING:
     from stretto.client.subscription import AsyncSubscription, Event, Interest, Subscription
-    from stretto.replication.messages import LateReply
+    from stretto.replication.messages import StaleReply
 
 R = TypeVar("R")
 
@@ -101,7 +101,7 @@ class Connection(BaseConnection, Protocol):
     def execute_all(self, operations: Sequence[bytes]) -> list[bytes | StrettoError]:
         """Replicate operations in order, and wait for all outcomes."""
 
-    def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
+    def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
         """Let an observer answer a query."""
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> Subscription:
@@ -117,7 +117,7 @@ class AsyncConnection(BaseConnection, Protocol):
     async def execute(self, operation: bytes, timeout_ns: int | None, reads: bool) -> bytes:
         """Replicate an operation and return its result."""
 
-    async def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
+    async def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
         """Let an observer answer a query."""
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> AsyncSubscription:

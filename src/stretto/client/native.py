@@ -17,7 +17,7 @@ from stretto.client.network_thread import NetworkThread
 from stretto.client.subscription import Event, Feed, Interest, Subscription
 from stretto.client.waiter import StartedCall
 from stretto.core.errors import ClusterClosed, ClusterUnavailable, StrettoError
-from stretto.replication.messages import LateReply
+from stretto.replication.messages import StaleReply
 from stretto.runtime.host.client_host import ClientState, logger
 from stretto.runtime.system.shared_loop import SharedLoop
 
@@ -118,8 +118,8 @@ class NativeConnection(Connection):
         self._check_may_wait()
         return self._run(NetworkThread.call_in_order, operations) if operations else []
 
-    def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
-        return cast(LateReply, self._run(NetworkThread.read_late, operation, max_age_s))
+    def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
+        return cast(StaleReply, self._run(NetworkThread.read_stale, operation, max_age_s))
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> Subscription:
         return self._subscribe(partial(EventFeed, topics, after), observer)

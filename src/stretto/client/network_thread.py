@@ -121,7 +121,7 @@ class NetworkThread(Thread):
         for index, operation in enumerate(operations):
             self.client.call(operation, partial(store, index), None, id(outcomes))
 
-    def read_late(self, done: Callable[[Any], None], operation: bytes, max_age_s: float) -> None:
+    def read_stale(self, done: Callable[[Any], None], operation: bytes, max_age_s: float) -> None:
         """Let an observer answer a query."""
 
         async def read() -> None:

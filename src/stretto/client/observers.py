@@ -11,8 +11,8 @@ from typing import TypeVar
 from stretto.core.errors import ClusterClosed, ClusterUnavailable, StrettoError
 from stretto.core.membership import HostPort, cluster_tag_of
 from stretto.core.protocol import ProtocolDefinition
-from stretto.replication.clients.stale_reader import LateReader
-from stretto.replication.messages import LateReply
+from stretto.replication.clients.stale_reader import StaleReader
+from stretto.replication.messages import StaleReply
 from stretto.runtime.admin.discovery import present_members
 from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.host.node_host import NodeHost
@@ -48,9 +48,9 @@ class Observers:
         self._patience_s = _PATIENCE_S
         self._checks: set[asyncio.Future[bytes | StrettoError]] = set()
         self._is_closed = False
-        self._asked: tuple[HostPort, NodeHost, LateReader] | None = None
+        self._asked: tuple[HostPort, NodeHost, StaleReader] | None = None
 
-    async def read(self, operation: bytes, max_age_s: float, timeout_ns: int | None = None) -> LateReply:
+    async def read(self, operation: bytes, max_age_s: float, timeout_ns: int | None = None) -> StaleReply:
         """Ask for the result of an encoded operation, in the life of the cluster that the client knows.
 
         Raises ClusterUnavailable if no observer answers in time, and ClusterReset if that life is over.
@@ -67,10 +67,10 @@ class Observers:
                 await asyncio.sleep(_PAUSE_S)  # an observer may be about to start, or to register again
                 continue
             patience_s = min(self._patience_s, deadline_s - self._loop.time())
-            ended: asyncio.Future[LateReply | ClusterUnavailable] = self._loop.create_future()
+            ended: asyncio.Future[StaleReply | ClusterUnavailable] = self._loop.create_future()
             reader.read(operation, round(max_age_s * 1e9), round(patience_s * 1e9), partial(_settle, ended))
             answer = await ended
-            if isinstance(answer, LateReply):
+            if isinstance(answer, StaleReply):
                 if self._is_of_known_life(answer):
                     self._patience_s = _PATIENCE_S
                     return answer
@@ -83,7 +83,7 @@ class Observers:
                 self._silent.add(place)
                 self._patience_s = min(2 * self._patience_s, max(_PATIENCE_S, timeout_ns / 2e9))
 
-    def _is_of_known_life(self, answer: LateReply) -> bool:
+    def _is_of_known_life(self, answer: StaleReply) -> bool:
         return self._client.life in (0, cluster_tag_of(answer.life))
 
     async def _check_life(self, deadline_s: float) -> None:
@@ -98,7 +98,7 @@ class Observers:
             self._check_open()
             raise outcome
 
-    async def _find(self) -> tuple[HostPort, NodeHost, LateReader]:
+    async def _find(self) -> tuple[HostPort, NodeHost, StaleReader]:
         async with self._looking:
             if self._asked is None:
                 place, sockets = await _in_thread(self._look_up)
@@ -108,7 +108,7 @@ class Observers:
                 config, definition = self._client.config.observed_at(place), self._definition.observer
                 assert definition is not None
                 host = NodeHost(self._loop, config, definition.message_types, sockets, member=None, report=lambda event, details: None)
-                reader = LateReader(host, config)
+                reader = StaleReader(host, config)
                 host.start(reader)
                 self._asked = place, host, reader
             return self._asked

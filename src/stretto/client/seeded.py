@@ -16,7 +16,7 @@ from stretto.client.seed_thread import SeedThread, UrlOptions, time_left
 from stretto.client.subscription import Event, Interest, Subscription
 from stretto.client.waiter import StartedCall
 from stretto.core.errors import ClusterUnavailable, StrettoError
-from stretto.replication.messages import LateReply
+from stretto.replication.messages import StaleReply
 
 R = TypeVar("R")
 
@@ -72,8 +72,8 @@ class SeededConnection(Connection):
             return [error] * len(operations)
         return native.execute_all(operations)
 
-    def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
-        return self._native().read_late(operation, max_age_s)
+    def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
+        return self._native().read_stale(operation, max_age_s)
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> Subscription:
         return self._native().subscribe(topics, after, observer)

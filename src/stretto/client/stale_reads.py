@@ -10,7 +10,7 @@ from stretto.core.errors import NotPermitted
 from stretto.services.signatures import Method
 
 if TYPE_CHECKING:
-    from stretto.replication.messages import LateReply
+    from stretto.replication.messages import StaleReply
 
 R = TypeVar("R")
 
@@ -35,7 +35,7 @@ def check_age(max_age_s: float) -> float:
     return max_age_s
 
 
-def decoded(cluster: Calls, method: Method, answer: LateReply) -> Stale[Any]:
+def decoded(cluster: Calls, method: Method, answer: StaleReply) -> Stale[Any]:
     """Decode an observer's answer to a call of `method`. Raises NotPermitted if the call would change the state."""
     if answer.result is None:
         raise NotPermitted(f"an observer cannot answer {method.name}: it changes something, or asks for the time or for randomness")

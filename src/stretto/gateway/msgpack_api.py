@@ -50,7 +50,7 @@ class MsgpackApi:
 
     async def read_stale(self, request: web.BaseRequest, user: User) -> web.Response:
         body = await _decode(request, wire.ReadStale, self._max_bytes)
-        return _response(await self._backend.read_late(body.operation, body.max_age_s))
+        return _response(await self._backend.read_stale(body.operation, body.max_age_s))
 
     async def subscribe(self, request: web.BaseRequest, user: User) -> web.StreamResponse:
         body = await _decode(request, wire.Subscribe, _MAX_SUBSCRIBE_BYTES)

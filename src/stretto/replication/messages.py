@@ -632,7 +632,7 @@ class WaitingReply(Message, frozen=True, array_like=True, tag=112, gc=False):
     entries: tuple[tuple[int, int, bool], ...]
 
 
-class LateQuery(Message, frozen=True, array_like=True, tag=106, gc=False):
+class StaleQuery(Message, frozen=True, array_like=True, tag=106, gc=False):
     """A program to an observer: what is the result of this operation, which should change nothing, after all that had completed
     `max_age_ns` ago?"""
 
@@ -641,7 +641,7 @@ class LateQuery(Message, frozen=True, array_like=True, tag=106, gc=False):
     operation: bytes
 
 
-class LateReply(Message, frozen=True, array_like=True, tag=107, gc=False):
+class StaleReply(Message, frozen=True, array_like=True, tag=107, gc=False):
     """The answer, from the log up to `position`, which has every operation that had completed `age_ns` ago. `result`: None if the operation
     needs a place in the log."""
 
@@ -763,7 +763,7 @@ PEER_MESSAGES: tuple[type[Message], ...] = (
 
 
 OBSERVER_MESSAGES: tuple[type[Message], ...] = (
-    LateQuery, LateReply, Subscribe, Published, Fetch, Entries, FetchCheckpoint, CheckpointChunk,
+    StaleQuery, StaleReply, Subscribe, Published, Fetch, Entries, FetchCheckpoint, CheckpointChunk,
 )  # fmt: skip
 """The messages between an observer and its clients. None of them is a call."""
 

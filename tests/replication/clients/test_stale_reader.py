@@ -8,8 +8,8 @@ import pytest
 
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.errors import ClusterUnavailable
-from stretto.replication.clients.stale_reader import LateReader
-from stretto.replication.messages import LateQuery, LateReply, Origin
+from stretto.replication.clients.stale_reader import StaleReader
+from stretto.replication.messages import Origin, StaleQuery, StaleReply
 from stretto.testing import RecordingPort
 
 MS = 1_000_000
@@ -21,19 +21,19 @@ class Program:
     def __init__(self) -> None:
         config = ClusterConfig((Member("127.0.0.1", 7_000),))
         self.port = RecordingPort(1 << 41)
-        self.reader = LateReader(self.port, config.observed_at(("127.0.0.1", 9_000)))
+        self.reader = StaleReader(self.port, config.observed_at(("127.0.0.1", 9_000)))
         self.answers: list[tuple[bytes, int | str]] = []
 
-    def read(self, operation: bytes, timeout_ms: int) -> LateQuery:
+    def read(self, operation: bytes, timeout_ms: int) -> StaleQuery:
         """Ask, and return the question."""
         self.reader.read(operation, 0, timeout_ms * MS, self._taker(operation))
         ((observer, question),) = self.port.take_sent()
-        assert isinstance(question, LateQuery)
+        assert isinstance(question, StaleQuery)
         assert (observer, question.operation) == (0, operation)
         return question
 
-    def _taker(self, operation: bytes) -> Callable[[LateReply | ClusterUnavailable], None]:
-        return lambda answer: self.answers.append((operation, answer.age_ns // MS if isinstance(answer, LateReply) else str(answer)))
+    def _taker(self, operation: bytes) -> Callable[[StaleReply | ClusterUnavailable], None]:
+        return lambda answer: self.answers.append((operation, answer.age_ns // MS if isinstance(answer, StaleReply) else str(answer)))
 
     def wait(self) -> list[object]:
         """Let its timer fire. Returns what it has asked again."""
@@ -46,8 +46,8 @@ def test_a_question_is_asked_until_it_is_answered_or_has_taken_too_long() -> Non
     program = Program()
     slow, lost = program.read(b"slow", 1_000), program.read(b"lost", 70)
     assert program.wait() == [slow, lost]
-    program.reader.on_message(0, LateReply(slow.number, 9, 5 * MS, b""))
-    program.reader.on_message(0, LateReply(slow.number, 9, 5 * MS, b""))
+    program.reader.on_message(0, StaleReply(slow.number, 9, 5 * MS, b""))
+    program.reader.on_message(0, StaleReply(slow.number, 9, 5 * MS, b""))
     assert program.answers == [(b"slow", 25)], "the answer is older by what it may have taken"
     assert [program.wait(), program.wait(), program.wait()] == [[lost], [lost], []]
     assert program.answers[1:] == [(b"lost", "the observer has not answered in time")]
@@ -57,7 +57,7 @@ def test_a_question_is_asked_until_it_is_answered_or_has_taken_too_long() -> Non
 def test_only_the_answer_of_the_observer_counts() -> None:
     program = Program()
     question = program.read(b"", 1_000)
-    program.reader.on_message(1, LateReply(question.number, 9, 0, b""))
+    program.reader.on_message(1, StaleReply(question.number, 9, 0, b""))
     program.reader.on_message(0, Origin(9, b"", b""))
     assert program.answers == []
     assert program.wait() == [question]
@@ -77,5 +77,5 @@ def test_an_answer_ages_while_the_readers_machine_stands_still(monkeypatch, cloc
     program, answers = Program(), []
     program.reader.read(b"", 0, 10**9, answers.append)
     monkeypatch.setattr(RecordingPort, clock, 3 * 10**9)
-    program.reader.on_message(0, LateReply(program.port.sent[0][1].number, 1, 5, b""))
+    program.reader.on_message(0, StaleReply(program.port.sent[0][1].number, 1, 5, b""))
     assert answers[0].age_ns == 3 * 10**9 + 5

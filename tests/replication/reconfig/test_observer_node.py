@@ -15,7 +15,7 @@ from stretto.core.membership import HostPort, Membership
 from stretto.core.node import Client
 from stretto.core.roles import Role, address_for
 from stretto.replication.clients.session_client import LeaderClient
-from stretto.replication.clients.stale_reader import LateReader
+from stretto.replication.clients.stale_reader import StaleReader
 from stretto.replication.messages import (
     CONFIGURATION,
     OPEN_SESSION,
@@ -24,10 +24,10 @@ from stretto.replication.messages import (
     FetchCheckpoint,
     Follow,
     Join,
-    LateQuery,
     NewEpoch,
     Origin,
     Request,
+    StaleQuery,
     Subscribe,
 )
 from stretto.replication.part import ignore_event
@@ -76,9 +76,9 @@ def test_an_answer_to_a_former_process_at_its_address_is_not_for_a_reader() -> N
     numbers = set[int]()
     for seed in range(2):
         port = RecordingPort(OWN, seed=seed)
-        LateReader(port, CONFIG.observed_at(PLACES[5])).read(b"", 0, 1, lambda answer: None)
+        StaleReader(port, CONFIG.observed_at(PLACES[5])).read(b"", 0, 1, lambda answer: None)
         ((_, question),) = port.sent
-        assert isinstance(question, LateQuery)
+        assert isinstance(question, StaleQuery)
         numbers.add(question.number)
     assert len(numbers) == 2
 

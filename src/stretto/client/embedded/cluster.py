@@ -15,7 +15,7 @@ from stretto.client.embedded.broker import Broker
 from stretto.core.config import Limits
 from stretto.core.errors import ClusterClosed, RequestTooLarge
 from stretto.core.results import too_large
-from stretto.replication.messages import LateReply
+from stretto.replication.messages import StaleReply
 from stretto.services.determinism import DeterminismCheck
 from stretto.services.service import Service, newest
 
@@ -105,13 +105,13 @@ class EmbeddedReplica:
                 raise AssertionError(f"{difference}. If a mock causes this, connect to EmbeddedCluster(..., check_determinism=False)")
             return result
 
-    def read(self, operation: bytes) -> LateReply:
+    def read(self, operation: bytes) -> StaleReply:
         """Answer a query as an observer without any lag would."""
         with self._executing(operation):
             result = self._machine.query(operation)
             if result is not None and len(result) > self._limits.max_result_bytes:
                 result = too_large(len(result), self._limits.max_result_bytes)
-            return LateReply(0, self.broker.position, 0, result, self.cluster_id)
+            return StaleReply(0, self.broker.position, 0, result, self.cluster_id)
 
     @contextmanager
     def _executing(self, operation: bytes) -> Iterator[None]:

@@ -19,7 +19,7 @@ from stretto.client.embedded.cluster import EmbeddedReplica
 from stretto.client.subscription import AsyncSubscription, Event, Interest, Subscription
 from stretto.core.errors import ClusterReset, StrettoError
 from stretto.core.membership import cluster_tag_of
-from stretto.replication.messages import LateReply
+from stretto.replication.messages import StaleReply
 
 R = TypeVar("R")
 
@@ -137,7 +137,7 @@ class EmbeddedConnection(_BaseConnection):
                 outcomes.append(error)
         return outcomes
 
-    def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
+    def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
         self._check_open()
         return self._replica.read(operation)
 
@@ -190,7 +190,7 @@ class AsyncEmbeddedConnection(_BaseConnection):
             raise aborted_error(CLOSED)
         return self._execute(operation)
 
-    async def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
+    async def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
         await asyncio.sleep(0)
         self._check_open()
         return self._replica.read(operation)

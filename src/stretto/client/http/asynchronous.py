@@ -15,7 +15,7 @@ from stretto.client.http.wire import Subscribe, Wait
 from stretto.client.subscription import AsyncSubscription, Event, Interest
 from stretto.client.timeouts import at_most
 from stretto.core.errors import StrettoError
-from stretto.replication.messages import LateReply
+from stretto.replication.messages import StaleReply
 
 R = TypeVar("R")
 
@@ -47,8 +47,8 @@ class AsyncHttpConnection(AsyncConnection):
                     await subscription.has_begun.wait()
         return await self._run(call, deadline - self._loop.time())
 
-    async def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
-        return await self._run(partial(self._blocking.read_late, operation, max_age_s), self._blocking.timeout_ns / 1e9)
+    async def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
+        return await self._run(partial(self._blocking.read_stale, operation, max_age_s), self._blocking.timeout_ns / 1e9)
 
     async def _run(self, job: Callable[[], R], timeout_s: float) -> R:
         """Run a job in a thread. It never starts if the caller is cancelled, or the timeout passes, before a thread is free."""

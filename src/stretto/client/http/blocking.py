@@ -22,7 +22,7 @@ from stretto.client.http.workers import Workers
 from stretto.client.subscription import Event, Interest, Subscription
 from stretto.core.config import Timeouts, timeout_in_ns
 from stretto.core.errors import ClusterClosed, ClusterOverloaded, ClusterReset, ClusterUnavailable, EventsMissed, StrettoError
-from stretto.replication.messages import LateReply
+from stretto.replication.messages import StaleReply
 
 R = TypeVar("R")
 
@@ -110,10 +110,10 @@ class HttpConnection(Connection):
                 self._failures[type(outcome).__name__] += 1
         return outcomes
 
-    def read_late(self, operation: bytes, max_age_s: float) -> LateReply:
+    def read_stale(self, operation: bytes, max_age_s: float) -> StaleReply:
         timeout_s = self.timeout_ns / 1e9
         with self.pool.borrow(timeout_s) as channel:
-            return msgspec.msgpack.decode(channel.post(ReadStale(operation, max_age_s), timeout_s + _GRACE_S).read(), type=LateReply)
+            return msgspec.msgpack.decode(channel.post(ReadStale(operation, max_age_s), timeout_s + _GRACE_S).read(), type=StaleReply)
 
     def subscribe(self, topics: Sequence[str], after: Event | int | None, observer: str | None) -> Subscription:
         subscription = Subscription(self, partial(self.open_feed, subscribe_request(topics, after, observer)), self._check_process)

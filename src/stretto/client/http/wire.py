@@ -71,7 +71,7 @@ class Executed(Struct):
 
 
 class ReadStale(Struct):
-    """Let an observer answer a query. The reply is a `LateReply`."""
+    """Let an observer answer a query. The reply is a `StaleReply`."""
 
     path: ClassVar[str] = "/msgpack/read-stale"
     operation: bytes

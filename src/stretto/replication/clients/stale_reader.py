@@ -11,21 +11,21 @@ from stretto.core.config import ClusterConfig
 from stretto.core.errors import ClusterUnavailable
 from stretto.core.node import Address, Port
 from stretto.replication.clocks.vm_pause import Pauses
-from stretto.replication.messages import LateQuery, LateReply
+from stretto.replication.messages import StaleQuery, StaleReply
 
 _NUMBER_BITS = 48
 
-OnLate: TypeAlias = Callable[[LateReply | ClusterUnavailable], None]
+OnStaleReply: TypeAlias = Callable[[StaleReply | ClusterUnavailable], None]
 
 
 class _Read(NamedTuple):
-    question: LateQuery
-    on_end: OnLate
+    question: StaleQuery
+    on_end: OnStaleReply
     sent_ns: int  # by `Pauses.now_ns`
     deadline_ns: int
 
 
-class LateReader:
+class StaleReader:
     """Asks an observer. `config`: how it is reached, by `ClusterConfig.observed_at`."""
 
     def __init__(self, port: Port, config: ClusterConfig) -> None:
@@ -35,13 +35,13 @@ class LateReader:
         self._number = port.random.getrandbits(_NUMBER_BITS)  # others may have asked from this address before
         self._reads: dict[int, _Read] = {}
 
-    def read(self, operation: bytes, max_age_ns: int, timeout_ns: int, on_end: OnLate) -> None:
+    def read(self, operation: bytes, max_age_ns: int, timeout_ns: int, on_end: OnStaleReply) -> None:
         """Call `on_end` once: with the answer and its present age, or with ClusterUnavailable.
 
         The answer reflects every operation that had completed `max_age_ns` before this call.
         """
         self._number += 1
-        question = LateQuery(self._number, max_age_ns, operation)
+        question = StaleQuery(self._number, max_age_ns, operation)
         if not self._reads:
             self._port.set_timer("late reads", self._interval_ns)
         self._reads[self._number] = _Read(question, on_end, self._pauses.now_ns(), self._port.now_ns + timeout_ns)
@@ -67,7 +67,7 @@ class LateReader:
 
     def on_message(self, source: Address, message: Any) -> None:
         """Take an answer, and add the round trip to its age: it may have aged that much on its way."""
-        read = self._reads.pop(message.number, None) if type(message) is LateReply and source == 0 else None
+        read = self._reads.pop(message.number, None) if type(message) is StaleReply and source == 0 else None
         if read is not None:
             age_ns = message.age_ns + self._pauses.now_ns() - read.sent_ns
             read.on_end(replace(message, age_ns=age_ns))

@@ -3,7 +3,7 @@
     observer ---Join(place, position)---> all                                        from time to time
     observer ---Follow, as in `stretto.replication.reconfig.observer_feed`---> one replica
     observer ---a call that changes nothing, its *mark*---> the cluster              to find out how old its state is
-    program  ---LateQuery(max_age), Subscribe, Fetch---> observer ---> program
+    program  ---StaleQuery(max_age), Subscribe, Fetch---> observer ---> program
 
 An observer has no vote by construction: this module makes no message that counts in a quorum. It answers no ordinary call either: programs
 see it as the only member of another cluster (`ClusterConfig.observed_at`), which takes no calls.
@@ -44,11 +44,11 @@ from stretto.replication.messages import (
     Follow,
     Join,
     JoinReply,
-    LateQuery,
-    LateReply,
     NewEpoch,
     Origin,
     Request,
+    StaleQuery,
+    StaleReply,
     StoredChunk,
     Subscribe,
 )
@@ -335,7 +335,7 @@ class Reads:
     """
 
     def __init__(self, port: Port, config: ClusterConfig, observer: Observer) -> None:
-        self.waiting: dict[tuple[Address, int], tuple[LateQuery, int]] = {}
+        self.waiting: dict[tuple[Address, int], tuple[StaleQuery, int]] = {}
         self._port = port
         self._observer = observer
         self._state = state = observer.state
@@ -347,7 +347,7 @@ class Reads:
         self._events = Events(shared, ignore_event, observer.cut_off_ns)
         self._transfer = StateTransfer(shared, Forgetting(shared), ignore_event)
         self._timers = self._events.timers | self._transfer.timers
-        self._handlers: dict[type[Message], Handler] = {LateQuery: self.on_late_query, Subscribe: self.on_subscribe}
+        self._handlers: dict[type[Message], Handler] = {StaleQuery: self.on_stale_query, Subscribe: self.on_subscribe}
         self._admins: dict[type[Message], Handler] = {Fetch: self._transfer.on_fetch, FetchCheckpoint: self._transfer.on_fetch_checkpoint}
 
     def begin(self, life: bytes) -> None:
@@ -384,7 +384,7 @@ class Reads:
         else:
             self._events.on_subscribe(source, message)
 
-    def on_late_query(self, source: Address, message: LateQuery) -> None:
+    def on_stale_query(self, source: Address, message: StaleQuery) -> None:
         """Answer as soon as the state is fresh enough."""
         if len(self.waiting) >= _MAX_WAITING:
             return self._group.ignore("late query beyond what may wait")  # the sender retransmits
@@ -411,7 +411,7 @@ class Reads:
         self._answered += 1
         result = self._result(question.operation)
         age_ns = self._observer.pauses.now_ns() - fresh_ns
-        self._port.send(key[0], LateReply(question.number, self._state.committed, age_ns, result, self._group.life))
+        self._port.send(key[0], StaleReply(question.number, self._state.committed, age_ns, result, self._group.life))
         return True
 
     def _result(self, operation: bytes) -> bytes | None:
