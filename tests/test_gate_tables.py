@@ -22,7 +22,7 @@ NOT_FOR_REPLICAS = {
     "BeginReply",
     "TicketReply",
     "UpgradeReply",
-    "HandOverReply",
+    "TransferReply",
     "ReconfigureReply",
     "JoinReply",
     "ResultReply",

@@ -11,18 +11,20 @@ from stretto.catalog import protocol
 from stretto.core.roles import Role, address_for
 from stretto.core.state_machine import NullMachine
 from stretto.replication.clients.admin import OperatorRequest
-from stretto.replication.messages import HandOver, HandOverReply
+from stretto.replication.messages import TransferLeadership, TransferReply
 from stretto.replication.replica import Replica
 from stretto.testing.stage import CLIENT_BASE, Stage
 
 OPERATOR = CLIENT_BASE + 99
 
 
-def ask(stage: Stage, successor: int, address: int = OPERATOR) -> HandOverReply:
+def ask(stage: Stage, successor: int, address: int = OPERATOR) -> TransferReply:
     """An operator asks for another leader."""
-    answers: list[HandOverReply] = []
+    answers: list[TransferReply] = []
     port = stage._port(address)
-    stage.nodes[address] = OperatorRequest(port, stage.config, lambda nonce: HandOver(nonce, successor), HandOverReply, answers.append)
+    stage.nodes[address] = OperatorRequest(
+        port, stage.config, lambda nonce: TransferLeadership(nonce, successor), TransferReply, answers.append
+    )
     stage.run(300 * MS)
     (answer,) = answers
     return answer

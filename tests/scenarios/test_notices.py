@@ -12,7 +12,7 @@ from stretto.catalog import protocol
 from stretto.core.node import Busy, Ended
 from stretto.core.state_machine import NullMachine
 from stretto.protocols.nopaxos.messages import OpenSession, SuspectSequencer
-from stretto.replication.messages import ANNOUNCEMENT, DoViewChange, HandOver, HandOverReply, Request, StartViewChange, Suspect
+from stretto.replication.messages import ANNOUNCEMENT, DoViewChange, Request, StartViewChange, Suspect, TransferLeadership, TransferReply
 from stretto.testing.stage import CLIENT_BASE, InFlight, Stage
 
 PROTOCOLS = ["adaptive", "speculative", "fastpaxos", "multipaxos", "multipaxos-batched", "nopaxos"]
@@ -170,8 +170,8 @@ def test_a_replica_that_recovers_is_not_waited_for_before_it_is_in_the_view():
 def test_a_replica_that_is_back_can_be_made_the_leader_and_a_dead_one_cannot():
     stage, _ = cluster("multipaxos")
     kill(stage, 1)
-    stage.deliver_one(InFlight(CLIENT_BASE, 0, HandOver(1, 1, stage.replicas[0].group.tickets.give(CLIENT_BASE))), again=True)
-    assert [flight.message.reason for flight in stage.waiting(HandOverReply)] == ["the process of replica 1 has ended"]
+    stage.deliver_one(InFlight(CLIENT_BASE, 0, TransferLeadership(1, 1, stage.replicas[0].group.tickets.give(CLIENT_BASE))), again=True)
+    assert [flight.message.reason for flight in stage.waiting(TransferReply)] == ["the process of replica 1 has ended"]
     stage.restart(1)
     stage.run(50 * MS)
     stage.replicas[0].view_change.start_led_by(1, "scenario")

@@ -40,7 +40,7 @@ def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool)
     Calls go on, and wait for one view change. Without this, the others notice a leader that stops only after leader_timeout_ms. Exit status
     1 if another replica leads afterwards.
     """
-    from stretto.replication.messages import HandOver, HandOverReply
+    from stretto.replication.messages import TransferLeadership, TransferReply
 
     config = load_present(source)
     if index is not None and index >= config.n:
@@ -49,7 +49,7 @@ def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool)
         raise click.UsageError("there is one replica, so no other can lead")
     successor = _successor(config, index, timeout)
     for _ in range(_TRIES):
-        answer = asyncio.run(ask_leader(config, lambda nonce: HandOver(nonce, successor), HandOverReply, timeout))
+        answer = asyncio.run(ask_leader(config, lambda nonce: TransferLeadership(nonce, successor), TransferReply, timeout))
         if answer.reason:
             raise StrettoError(answer.reason)
         leader, view = _wait_for(config, answer.view, timeout)

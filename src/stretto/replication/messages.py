@@ -301,7 +301,7 @@ class UpgradeReply(Message, frozen=True, array_like=True, tag=76, gc=False):
     reason: str
 
 
-class HandOver(Message, frozen=True, array_like=True, tag=88, gc=False):
+class TransferLeadership(Message, frozen=True, array_like=True, tag=88, gc=False):
     """An operator to the leader: let the replica `successor` lead. `nonce` is repeated by the answer."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
@@ -309,7 +309,7 @@ class HandOver(Message, frozen=True, array_like=True, tag=88, gc=False):
     ticket: Ticket = b""
 
 
-class HandOverReply(Message, frozen=True, array_like=True, tag=89, gc=False):
+class TransferReply(Message, frozen=True, array_like=True, tag=89, gc=False):
     """The answer: `view`, which the successor leads, has begun or is about to; or `reason` says why not."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
@@ -755,7 +755,7 @@ PEER_MESSAGES: tuple[type[Message], ...] = (
     Fetch, Entries, CheckpointChunk, FetchCheckpoint, Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover,
     Suspect, StartViewChange, DoViewChange, StartView, GetStartView, ViewEntered, ViewBegins, Commit, WrongCluster,
     MemoryLow,
-    CompareOutcomes, Outcomes, StateDigest, CodeVersion, GetTicket, TicketReply, Upgrade, UpgradeReply, HandOver, HandOverReply,
+    CompareOutcomes, Outcomes, StateDigest, CodeVersion, GetTicket, TicketReply, Upgrade, UpgradeReply, TransferLeadership, TransferReply,
     Join, JoinReply, Follow, Origin, Reconfigure, ReconfigureReply, NewEpoch,
     Remember, Written, GetWritten, WrittenReply, Heard, Busy, Ended, Quiesce, Wake, *COMMON_MESSAGES,
 )  # fmt: skip

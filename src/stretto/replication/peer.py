@@ -28,7 +28,7 @@ from stretto.replication.rsm.checkpoint import Checkpoint
 from stretto.replication.rsm.effects import CommitBatch
 from stretto.replication.rsm.sessions import slot
 from stretto.replication.views.failure_detector import FailureDetector
-from stretto.replication.views.leader_transfer import HandingOver
+from stretto.replication.views.leader_transfer import LeadershipTransfer
 from stretto.replication.views.merge import commit_base, latest
 from stretto.replication.views.multicast_health import Hearing
 from stretto.replication.views.quiescence import Quiescence
@@ -56,7 +56,7 @@ class PeerReplica(Replica):
         hooks = ViewHooks(self._merge, self.matched_in_last_view, self.on_placed, self.on_committed, self.versions.awaits_configuration)
         self.view_change: ViewChange = self.add(ViewChange(shared, self.transfer, self.startup, self.outcomes, self.forgetting, hooks))
         self.view_change.has_ended_last_epoch = has_ended_last_epoch
-        self.add(HandingOver(shared, self.view_change))
+        self.add(LeadershipTransfer(shared, self.view_change))
         self.forwarding = self.add(Forwarding(shared))
         self.hearing = self.add(Hearing(shared))
         reconfiguration = Reconfiguration(shared, self.clock, self.events.subscribers, self._heard_since, self.startup.note_observer)

@@ -7,24 +7,24 @@ import pytest
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.membership import Membership
 from stretto.replication.clients.admin import IN_DOUBT, OperatorRequest
-from stretto.replication.messages import GetTicket, HandOver, HandOverReply, TicketReply
+from stretto.replication.messages import GetTicket, TicketReply, TransferLeadership, TransferReply
 from stretto.testing import RecordingPort
 
 
-def request(n: int) -> tuple[OperatorRequest[HandOverReply], RecordingPort, list[HandOverReply]]:
-    port, answers = RecordingPort(1 << 20, replicas=n), list[HandOverReply]()
+def request(n: int) -> tuple[OperatorRequest[TransferReply], RecordingPort, list[TransferReply]]:
+    port, answers = RecordingPort(1 << 20, replicas=n), list[TransferReply]()
     config = ClusterConfig(tuple(Member("127.0.0.1", 1 + index) for index in range(n)))
-    return OperatorRequest(port, config, lambda nonce: HandOver(nonce, 2), HandOverReply, answers.append), port, answers
+    return OperatorRequest(port, config, lambda nonce: TransferLeadership(nonce, 2), TransferReply, answers.append), port, answers
 
 
-def lead(node: OperatorRequest[HandOverReply], port: RecordingPort, leader: int) -> int:
+def lead(node: OperatorRequest[TransferReply], port: RecordingPort, leader: int) -> int:
     """A leader answers a probe twice. Returns the nonce of the one question that it gets."""
     node.on_timer("ask")
     probe = dict(port.take_sent())[leader]
     for _ in range(2):
         node.on_message(leader, TicketReply(probe.nonce, b"ticket"))
     ((asked, question),) = port.take_sent()
-    assert (asked, question) == (leader, HandOver(question.nonce, 2, b"ticket"))
+    assert (asked, question) == (leader, TransferLeadership(question.nonce, 2, b"ticket"))
     return question.nonce
 
 
@@ -33,8 +33,8 @@ def test_it_probes_all_and_asks_the_one_that_answers() -> None:
     ((_, probe), *_) = port.sent
     assert isinstance(probe, GetTicket)
     assert port.take_sent() == [(replica, probe) for replica in range(3)]
-    reply = HandOverReply(lead(node, port, 1), 2, "no")
-    for source, message in ((0, probe), (3, reply), (1, HandOverReply(reply.nonce + 1, 2, ""))):
+    reply = TransferReply(lead(node, port, 1), 2, "no")
+    for source, message in ((0, probe), (3, reply), (1, TransferReply(reply.nonce + 1, 2, ""))):
         node.on_message(source, message)
     assert answers == []
     for _ in range(2):
@@ -50,7 +50,7 @@ def test_it_probes_all_and_asks_the_one_that_answers() -> None:
 def test_a_refusal_is_in_doubt_while_another_copy_has_no_answer(answered: int, reason: str, passed: str) -> None:
     node, port, answers = request(3)
     nonces = [lead(node, port, leader) for leader in (0, 1)]
-    node.on_message(answered, HandOverReply(nonces[answered], 2, reason))
+    node.on_message(answered, TransferReply(nonces[answered], 2, reason))
     assert [answer.reason for answer in answers] == [passed]
 
 
@@ -58,6 +58,6 @@ def test_it_asks_the_members_that_there_are_by_now() -> None:
     node, port, answers = request(1)
     places = tuple(("127.0.0.1", port) for port in (1, 2, 3))
     node.follow(Membership(1, b"", b"", places, (0, 0, 0), 0, 0, b""))
-    reply = HandOverReply(lead(node, port, 2), 2, "")
+    reply = TransferReply(lead(node, port, 2), 2, "")
     node.on_message(2, reply)
     assert answers == [reply]

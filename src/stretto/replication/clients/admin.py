@@ -12,17 +12,17 @@ from stretto.core.membership import Membership
 from stretto.core.node import Address, Port
 from stretto.replication.messages import (
     GetTicket,
-    HandOver,
-    HandOverReply,
     Reconfigure,
     ReconfigureReply,
     TicketReply,
+    TransferLeadership,
+    TransferReply,
     Upgrade,
     UpgradeReply,
 )
 
-Question: TypeAlias = Upgrade | HandOver | Reconfigure
-Reply = TypeVar("Reply", UpgradeReply, HandOverReply, ReconfigureReply)
+Question: TypeAlias = Upgrade | TransferLeadership | Reconfigure
+Reply = TypeVar("Reply", UpgradeReply, TransferReply, ReconfigureReply)
 
 IN_DOUBT = "; but a leader that was asked before has not answered, and may have obeyed or obey yet"
 """The end of the reason of a refusal that is not final."""

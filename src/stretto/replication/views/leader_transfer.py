@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
-from stretto.replication.messages import HandOver, HandOverReply
+from stretto.replication.messages import TransferLeadership, TransferReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.views.view_change import ViewChange
 
 
-class HandingOver(Part):
+class LeadershipTransfer(Part):
     """The part of a leader that hands the lead to another replica at an operator's request."""
 
     def __init__(self, shared: Shared, view_change: ViewChange) -> None:
         super().__init__(shared)
         self.view_change = view_change
-        self.handlers = {HandOver: self.on_hand_over}
+        self.handlers = {TransferLeadership: self.on_transfer_request}
 
-    def on_hand_over(self, source: Address, message: HandOver) -> None:
+    def on_transfer_request(self, source: Address, message: TransferLeadership) -> None:
         """Start the next view that the successor leads, or say why not."""
         group, successor, reason = self.group, message.successor, ""
         if role_of(source) is not Role.ADMIN:
@@ -28,4 +28,4 @@ class HandingOver(Part):
             reason = f"the process of replica {successor} has ended"
         elif successor != group.index:
             self.view_change.start_led_by(successor, "an operator wants another leader")
-        self.port.send(source, HandOverReply(message.nonce, group.view, reason))
+        self.port.send(source, TransferReply(message.nonce, group.view, reason))
