@@ -201,13 +201,13 @@ def test_others_are_reminded_from_time_to_time_of_what_is_still_known() -> None:
     copies.put(*[b"x"] * 8)
     stage, r1 = copies.stage, copies.replicas[1]
     for _ in range(2):
-        r1.forgetting.tell()
+        r1.amnesia_check.tell()
         assert len(stage.waiting(Remember)) == 2
     stage.lose()
     for known, reminded in ((r1.state.log.start - 1, 0), (r1.state.log.start, 2)):
         stage.now_ns += 10 * MS
         r1.state.committed_in_view = known
-        r1.forgetting.tell()
+        r1.amnesia_check.tell()
         assert len(stage.waiting(Remember)) == reminded
 
 

@@ -19,7 +19,7 @@ from stretto.replication.part import Wish
 from stretto.replication.reconfig.members import Reconfiguration
 from stretto.replication.reconfig.observer_feed import Following
 from stretto.replication.records import EpochBegan
-from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.amnesia import AmnesiaCheck
 from stretto.replication.recovery.divergence import OutcomeComparison
 from stretto.replication.recovery.stale_disk import Resumption
 from stretto.replication.recovery.state_transfer import StateTransfer
@@ -48,13 +48,13 @@ class PeerReplica(Replica):
             start.former.view_change.barrier.take_up_end(start.membership)
         super().__init__(port, config, index, machine, start)
         shared = self.shared
-        self.forgetting = self.add(Forgetting(shared))
-        self.transfer = self.add(StateTransfer(shared, self.forgetting, self._on_transferred))
+        self.amnesia_check = self.add(AmnesiaCheck(shared))
+        self.transfer = self.add(StateTransfer(shared, self.amnesia_check, self._on_transferred))
         self.following = self.add(Following(shared, self.transfer))
         self.outcomes = self.add(OutcomeComparison(shared, self.transfer, self._suspect_leader))
         self.resumption = self.add(Resumption(shared))
         hooks = ViewHooks(self._merge, self.matched_in_last_view, self.on_placed, self.on_committed, self.versions.awaits_configuration)
-        self.view_change: ViewChange = self.add(ViewChange(shared, self.transfer, self.startup, self.outcomes, self.forgetting, hooks))
+        self.view_change: ViewChange = self.add(ViewChange(shared, self.transfer, self.startup, self.outcomes, self.amnesia_check, hooks))
         self.view_change.has_ended_last_epoch = has_ended_last_epoch
         self.add(LeadershipTransfer(shared, self.view_change))
         self.forwarding = self.add(Forwarding(shared))
@@ -136,8 +136,8 @@ class PeerReplica(Replica):
         if self.view_change.has_entered:
             return self.view_change.resume()
         self.state.end_epoch(self._membership)
-        if self.forgetting.lacks_beginning and self.state.committed > self.group.begins_after:
-            return self.forgetting.stop_as_old_copy()
+        if self.amnesia_check.lacks_beginning and self.state.committed > self.group.begins_after:
+            return self.amnesia_check.stop_as_old_copy()
         if self.port.durable:
             for record in (EpochBegan(self.group.epoch, self.state.log.last > 0), *self.startup.records()):
                 self.port.persist(record)

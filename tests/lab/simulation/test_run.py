@@ -369,7 +369,7 @@ def test_skipped_operations_have_not_happened() -> None:
     assert "operation skipped" in struck_by("skip", frequency=0.2).events
 
 
-class Forgetting:
+class AmnesiaCheck:
     """A port that keeps records of one kind off the disk."""
 
     def __init__(self, port: Port, kind: type[Message]) -> None:
@@ -390,7 +390,7 @@ class Forgetting:
 @pytest.mark.parametrize("kind", [Request, RolledBack, StartViewChange])
 def test_a_replica_that_forgets_to_persist_is_detected(kind: type[Message]) -> None:
     def forgetful(port: Port, *arguments: Any) -> Replica:
-        return SPECULATIVE.replica(cast(Port, Forgetting(port, kind)), *arguments)
+        return SPECULATIVE.replica(cast(Port, AmnesiaCheck(port, kind)), *arguments)
 
     spec = msgspec.structs.replace(RESTARTS, clients=4, durability="disk", faults=("power_cut", "partition"), links=APART)
     spec = msgspec.structs.replace(spec, settle_ns=3_000_000_000)

@@ -29,7 +29,7 @@ from stretto.replication.messages import (
     Upgrade,
 )
 from stretto.replication.part import Wish, ignore_event
-from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.amnesia import AmnesiaCheck
 from stretto.replication.recovery.state_transfer import StateTransfer
 from stretto.replication.replica import Replica
 from stretto.replication.rsm.state import NEVER
@@ -54,8 +54,8 @@ class Server(Replica):
     def __init__(self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start) -> None:
         super().__init__(port, config, index, machine, start)
         self.state.agree(NEVER)  # it agrees with itself
-        forgetting = self.add(Forgetting(self.shared))
-        self.transfer = self.add(StateTransfer(self.shared, forgetting, ignore_event))  # it only gives, to backups
+        amnesia_check = self.add(AmnesiaCheck(self.shared))
+        self.transfer = self.add(StateTransfer(self.shared, amnesia_check, ignore_event))  # it only gives, to backups
         self.begin(start)
 
     # Normal case

@@ -108,7 +108,7 @@ class LeaderLog(Part):
         self.forwarding = forwarding
         self.events = events
         self.passive_followers = passive_followers
-        view_change.forgetting.leader_has_all = True
+        view_change.amnesia_check.leader_has_all = True
         self.out_of_order: dict[int, Prepare] = {}
         self.slow_path = False
         self.announced: tuple[int, bytes] = (0, _UNKNOWN)
@@ -349,7 +349,7 @@ class LeaderLog(Part):
         """Take the leader's sign of life: acknowledge our matched entries, and notice missing ones."""
         self.detector.on_heartbeat(message.committed)
         if message.prepared < self.state.committed_in_view:
-            self.view_change.forgetting.tell()  # the message may just be late: the leader checks its present log
+            self.view_change.amnesia_check.tell()  # the message may just be late: the leader checks its present log
         if not self.group.accepting:
             return self._acknowledge()  # we are repairing, but the leader must see that we are alive
         if self.slow_path and not message.slow_path:

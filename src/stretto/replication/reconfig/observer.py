@@ -56,7 +56,7 @@ from stretto.replication.part import Handler, Shared, ignore_event
 from stretto.replication.pending import PendingRequests
 from stretto.replication.reads.events import Events
 from stretto.replication.reconfig.members import JOIN_INTERVAL_NS
-from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.amnesia import AmnesiaCheck
 from stretto.replication.recovery.checkpoint_reader import CheckpointReader
 from stretto.replication.recovery.reclaim import Reclaimer
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
@@ -345,7 +345,7 @@ class Reads:
         self._group = Group(port, config, 0)
         shared = Shared(port, config, self._group, state, PendingRequests(0, ignore_event))
         self._events = Events(shared, ignore_event, observer.cut_off_ns)
-        self._transfer = StateTransfer(shared, Forgetting(shared), ignore_event)
+        self._transfer = StateTransfer(shared, AmnesiaCheck(shared), ignore_event)
         self._timers = self._events.timers | self._transfer.timers
         self._handlers: dict[type[Message], Handler] = {StaleQuery: self.on_stale_query, Subscribe: self.on_subscribe}
         self._admins: dict[type[Message], Handler] = {Fetch: self._transfer.on_fetch, FetchCheckpoint: self._transfer.on_fetch_checkpoint}

@@ -19,7 +19,7 @@ from stretto.replication.messages import Remember, Request
 from stretto.replication.part import Part, Shared
 
 
-class Forgetting(Part):
+class AmnesiaCheck(Part):
     """The part of a replica that tells peers of committed entries that they lack, and stops if a peer tells it the same.
 
     `leader_has_all`: whether the log of a view's leader has everything that is committed in the view; set by `LeaderLog`.

@@ -29,7 +29,7 @@ from stretto.replication.group import Status
 from stretto.replication.messages import SEVERAL, CheckpointChunk, Entries, Fetch, FetchCheckpoint, Request
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import CopiedFrom
-from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.amnesia import AmnesiaCheck
 from stretto.replication.recovery.reorder_buffer import EarlyChunks
 from stretto.replication.rsm.log import Log, chain
 
@@ -235,10 +235,10 @@ class StateTransfer(Part):
     Parameters: `on_complete(source)` is called when all entries are in the log; `source` sent the last of them.
     """
 
-    def __init__(self, shared: Shared, forgetting: Forgetting, on_complete: Callable[[Address], None]) -> None:
+    def __init__(self, shared: Shared, amnesia_check: AmnesiaCheck, on_complete: Callable[[Address], None]) -> None:
         super().__init__(shared)
         self.pending = shared.pending
-        self.forgetting = forgetting
+        self.amnesia_check = amnesia_check
         self.current: Transfer | None = None
         self.copied_from = self.group.index
         self.repairs = 0
@@ -338,7 +338,7 @@ class StateTransfer(Part):
             # A view has begun without what is committed here, and has committed other entries; or the source's data is damaged.
             self.port.report("committed entries differ", after=transfer.first - 1, up_to=transfer.target, source=source)
             transfer.entries = []  # the timer asks another replica
-            return self.forgetting.tell()
+            return self.amnesia_check.tell()
         self._append(transfer.first, transfer.entries)
         return self._complete(source)
 

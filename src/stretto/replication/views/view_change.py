@@ -35,7 +35,7 @@ from stretto.replication.messages import (
     ViewEntered,
 )
 from stretto.replication.part import Part, Shared, Wish
-from stretto.replication.recovery.amnesia import Forgetting
+from stretto.replication.recovery.amnesia import AmnesiaCheck
 from stretto.replication.recovery.divergence import OutcomeComparison
 from stretto.replication.recovery.startup import Startup
 from stretto.replication.recovery.state_transfer import StateTransfer
@@ -90,7 +90,7 @@ class ViewChange(Part):
         transfer: StateTransfer,
         startup: Startup,
         outcomes: OutcomeComparison,
-        forgetting: Forgetting,
+        amnesia_check: AmnesiaCheck,
         hooks: ViewHooks,
     ) -> None:
         super().__init__(shared)
@@ -99,7 +99,7 @@ class ViewChange(Part):
         self.transfer = transfer
         self.startup = startup
         self.outcomes = outcomes
-        self.forgetting = forgetting
+        self.amnesia_check = amnesia_check
         self.hooks = hooks
         self.start_view = StartView(group.incarnations, group.view, 0, EMPTY_HASH, (), group.incarnations)
         self.start_last, self.start_hash = 0, EMPTY_HASH
@@ -419,7 +419,7 @@ class ViewChange(Part):
     def on_start_view(self, source: Address, message: StartView) -> None:
         """Take over the log with which the view starts. First fetch the committed entries before it that we lack."""
         group = self.group
-        if self.forgetting.refuses(message.commit_base, message.commit_base_hash, message.entries):
+        if self.amnesia_check.refuses(message.commit_base, message.commit_base_hash, message.entries):
             return group.ignore("a view without what is committed here")
         if not group.in_service:
             if not group.is_among(message.admitted_incarnations):
@@ -434,7 +434,7 @@ class ViewChange(Part):
 
     def _install(self, start_view: StartView, source: Address) -> None:
         base, base_hash = start_view.commit_base, start_view.commit_base_hash
-        if self.forgetting.refuses(base, base_hash, start_view.entries):
+        if self.amnesia_check.refuses(base, base_hash, start_view.entries):
             self.installing = None
             self.group.ignore("a view without what is committed here")
         elif self.state.is_committed_as(base, base_hash):
