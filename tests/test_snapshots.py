@@ -201,7 +201,7 @@ NOT_IN_SNAPSHOT = {
     "SessionTable._max_sessions": "that of `ReplicatedState.configuration`",
     "Tally._votes": "counts `answers`",
     "ClockSamples.offset_ns": "the median of the samples",
-    "Stamps.limit_ns": "computed from the cluster's time when it is asked for",
+    "TimestampCheck.limit_ns": "computed from the cluster's time when it is asked for",
     "Pacing.is_ticking": TIMER,
     "SessionTable._oldest": "only saves a search of the records",
     "Part.handlers": CONSTANT,

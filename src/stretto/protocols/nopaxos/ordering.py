@@ -22,7 +22,7 @@ from stretto.core.node import Address
 from stretto.protocols.nopaxos.messages import NO_OP, GapCommit, GapRequest, SequencerAlive, Stamped, StampRequest
 from stretto.protocols.nopaxos.session import SequencerSession
 from stretto.replication.admission import NEXT_ITERATION_NS, Admission, QueueDelay
-from stretto.replication.clocks.timestamp_check import Stamps
+from stretto.replication.clocks.timestamp_check import TimestampCheck
 from stretto.replication.messages import Commit, Request
 from stretto.replication.part import Part, Shared
 from stretto.replication.rto import Backoff
@@ -55,7 +55,7 @@ class Ordering(Part):
         shared: Shared,
         view_change: ViewChange,
         session: SequencerSession,
-        time_stamps: Stamps,
+        time_stamps: TimestampCheck,
         admission: Admission,
         append: Callable[[Request], None],
         answer_range: Callable[[int, int], None],

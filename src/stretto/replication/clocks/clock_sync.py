@@ -15,7 +15,7 @@ from typing import Any
 from stretto.core.node import Address, Message
 from stretto.replication.clocks.cluster_time import Timekeeper
 from stretto.replication.clocks.samples import FRESH_NS
-from stretto.replication.clocks.timestamp_check import LEAD_NS, Stamps
+from stretto.replication.clocks.timestamp_check import LEAD_NS, TimestampCheck
 from stretto.replication.clocks.vm_pause import Pauses
 from stretto.replication.clocks.wall_clocks import LATEST_NS, LONGEST_ROUND_TRIP_NS, ClockSamples
 from stretto.replication.messages import GetTime, StartView, TimeQuality, TimeReply
@@ -54,7 +54,7 @@ class ClusterClock(Part):
         group = self.group
         self.samples = ClockSamples(group.quorums.majority)
         self.keeper = Timekeeper(group, self.samples)
-        self.stamps = Stamps(shared, self.keeper, self._ask_soon)
+        self.stamps = TimestampCheck(shared, self.keeper, self._ask_soon)
         self._skew_ns = shared.config.timeouts.ns("max_clock_skew")
         self._is_off = False
         self._pauses = Pauses(self.port)

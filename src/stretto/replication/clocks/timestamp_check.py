@@ -24,7 +24,7 @@ LEAD_NS = 200_000_000
 _NEVER = 1 << 63
 
 
-class Stamps:
+class TimestampCheck:
     """Judges stamps. `limit_ns`: the latest that was allowed at the last check. Stamps up to it need no new check.
 
     Without a wall clock, no stamp is beyond that limit. Parameters: `on_refused`, which is called for each stamp that is not allowed.
