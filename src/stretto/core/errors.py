@@ -46,7 +46,7 @@ rest belong to the packages that raise them.
     │   ├── NoJob                        a queue had no job for as long as the caller would wait
     │   ├── NotLocked                    others held the lock for as long as the caller would wait
     │   ├── StorageFailure               a disk operation failed: what is on disk is unknown, and the replica stops
-    │   │   └── NoRoom                   the disk is full: nothing was written
+    │   │   └── NoSpace                   the disk is full: nothing was written
     │   ├── Corrupt                      data on disk is damaged: the replica does not start, and changed nothing
     │   ├── ClusterFailure               a replica process did not start, or died
     │   ├── LoadFailure                  a measuring client failed: there is no measurement

@@ -20,7 +20,7 @@ class StorageFailure(StrettoError):
     """The directory could not be read, written or synced, so the content of the disk is unknown. The process must end without a retry."""
 
 
-class NoRoom(StorageFailure):
+class NoSpace(StorageFailure):
     """The disk is full, and no promise depends on this write. The part that was written has been removed.
 
     `written_bytes`: the size of that part.
@@ -75,7 +75,7 @@ class Files(ReadableFiles, Protocol):
         """Atomically create a file with this content, or replace the file of that name. The file is durable when this returns.
 
         It may run in its own thread, concurrently with calls about other files. On a full disk, it waits for room if `chunks` is a
-        sequence; any other iterable may be large, so it raises NoRoom.
+        sequence; any other iterable may be large, so it raises NoSpace.
         """
 
     def remove(self, name: str) -> None:

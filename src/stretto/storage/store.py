@@ -90,7 +90,7 @@ def rewrite(files: Files, codec: Codec, identity: Identity, contents: Sequence[F
 class Compaction:
     """Writes records that replace everything before a segment into a checkpoint. `done`: the checkpoint is durable.
 
-    `lacks_room`: the last attempt found the disk full. It is repeated, unless a later compaction replaces it.
+    `lacks_space`: the last attempt found the disk full. It is repeated, unless a later compaction replaces it.
 
     `written` is called when all is written, before the checkpoint appears.
     """
@@ -104,7 +104,7 @@ class Compaction:
         records: Sequence[Message],
         written: Callable[[], None] = lambda: None,
     ) -> None:
-        self.done = self.lacks_room = False
+        self.done = self.lacks_space = False
         self._written = written
         self._files = files
         self._codec = codec
@@ -139,7 +139,7 @@ class Store:
     `former_cluster`, what an earlier version wrote as the owner's `cluster`. `records` holds what earlier incarnations persisted, oldest
     first. Set it to an empty list after use to free the memory.
 
-    Raises Corrupt, StorageFailure, and ConfigurationError if the directory belongs to another replica; NoRoom if the disk has no room for
+    Raises Corrupt, StorageFailure, and ConfigurationError if the directory belongs to another replica; NoSpace if the disk has no room for
     one more copy of the data: then nothing has changed.
     """
 
@@ -203,7 +203,7 @@ class Store:
 
     @property
     def _may_compact(self) -> bool:
-        return not self.is_held and (self._compaction is None or self._compaction.done or self._compaction.lacks_room)
+        return not self.is_held and (self._compaction is None or self._compaction.done or self._compaction.lacks_space)
 
     @property
     def compacted(self) -> int:

@@ -33,7 +33,7 @@ from stretto.runtime.datadir.disk import Disk
 from stretto.runtime.datadir.files import DirectoryFiles
 from stretto.runtime.net.ports import free_ports
 from stretto.runtime.server.replica import run_replica
-from stretto.storage.files import NoRoom, StorageFailure
+from stretto.storage.files import NoSpace, StorageFailure
 from waiting import wait_for
 
 DEFINITION = ProtocolDefinition("notes", (Note,), (Note,), UNREPLICATED.replica, UNREPLICATED.client)
@@ -160,7 +160,7 @@ def test_what_waits_for_room_is_written_once_and_a_process_that_ends_waits_no_mo
     fill(directory)
     disk.persist(Note(4, bytes(1 << 20)))
     threading.Timer(0.5, disk.ballast.end).start()
-    with pytest.raises(NoRoom):
+    with pytest.raises(NoSpace):
         disk.sync(loop)
     disk.sync(loop)  # does nothing any more
     with pytest.raises(StorageFailure, match="cannot go on with other members"):
@@ -241,7 +241,7 @@ def test_a_start_does_not_wait_for_the_room_that_its_torn_end_takes(small_disks,
         disk.sync(loop)
         disk.ballast.end()
         disk.persist(Note(2, bytes(5_000_000)))
-        with pytest.raises(NoRoom):
+        with pytest.raises(NoSpace):
             disk.sync(loop)
     monkeypatch.setattr("stretto.runtime.datadir.disk.sleep", lambda _: pytest.fail("it waits"))
     assert records_in(directory) == [1]

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.thorough
 SERVICE = """
 import os, pathlib, sys, time
 from stretto import Cell, Service, operation, query
-from stretto.storage.files import NoRoom
+from stretto.storage.files import NoSpace
 from stretto.storage.store import Compaction
 
 FOLDER = pathlib.Path(__file__).parent
@@ -51,7 +51,7 @@ def faulty_chunks(compaction, chunks=Compaction._chunks):
     for chunk in chunks(compaction):
         yield chunk
         if (FOLDER / "full").exists():
-            raise NoRoom("full")
+            raise NoSpace("full")
         while (FOLDER / "slow").exists():
             time.sleep(0.01)
 

@@ -156,7 +156,7 @@ def hold(name):
 
 def store(*arguments, store=disk.Store):
     if not os.path.exists(f"{os.path.dirname(__file__)}/after disk"):
-        raise disk.NoRoom("no room")
+        raise disk.NoSpace("no room")
     Slow.is_opened = True
     return store(*arguments)
 

@@ -18,7 +18,7 @@ _library.pthread_self.restype = ctypes.c_void_p
 _thread = threading.local()
 
 
-def require_room() -> None:
+def require_stack() -> None:
     """Raises RecursionError if this thread's stack is too small. The operation is then undone, and runs again on a large one."""
     if not hasattr(_thread, "stack_bytes"):
         _thread.stack_bytes = _stack_bytes()

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from lupa import lua51
 
 from stretto.redis.lua.c_locale import C_LOCALE, KEEP, use_locale
-from stretto.redis.lua.c_stack import require_room
+from stretto.redis.lua.c_stack import require_stack
 from stretto.redis.lua.functions import compute
 from stretto.redis.lua.libraries import LibraryError, library_of
 from stretto.redis.lua.memory import memory_of
@@ -173,7 +173,7 @@ _kept: list[_State] = []
 def _run(rules: Rules, host: Host, kind: int, code: bytes, *arguments: Any, name: Callable[[], str] = str) -> Reply:
     """Run one of the functions that the sandbox returns. `name()`: what errors call the script."""
     if rules.lua_crash_guards:
-        require_room()
+        require_stack()
     former_locale = use_locale(C_LOCALE if rules.lua_c_locale else KEEP)
     try:
         state = _kept.pop() if _kept else None

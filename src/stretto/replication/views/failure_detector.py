@@ -146,7 +146,7 @@ class FailureDetector(Part):
         since = self.port.now_ns - self._timeout_ns
         return 1 + sum(self.heard_since(peer, since) for peer in self.group.peers) >= self.group.quorums.majority
 
-    def _lacks_room(self) -> bool:
+    def _lacks_space(self) -> bool:
         """Whether a majority takes all requests while this leader does not, or small ones while it takes none.
 
         False early in a view, before followers could report full disks.
@@ -177,7 +177,7 @@ class FailureDetector(Part):
         """As the leader, call `send`, which sends the sign of life. If we hear no majority, suspect ourselves instead, to be replaced."""
         self._on_look()
         self._excuse()
-        if self.hears_majority() and not self._lacks_room():
+        if self.hears_majority() and not self._lacks_space():
             self.suspects = {}  # a follower that misses this heartbeat suspects us again
             send()
         else:

@@ -24,11 +24,11 @@ from time import monotonic, sleep
 from typing import Any
 
 from stretto.runtime.system.permissions import open_private
-from stretto.storage.files import NoRoom
+from stretto.storage.files import NoSpace
 
 BALLAST = "ballast"
 """The name of the file."""
-NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
+NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 """The errors of a system call that finds the disk full, or the user's quota used up."""
 _RESERVE_BYTES = 64 << 20
 """The size of the reserve on a disk that is large enough, in bytes."""
@@ -177,7 +177,7 @@ class Ballast:
         try:
             descriptor = self._open(BALLAST, os.O_WRONLY | os.O_CREAT)
         except OSError as error:
-            if error.errno not in NO_ROOM:
+            if error.errno not in NO_SPACE:
                 raise
             return False
         try:
@@ -187,7 +187,7 @@ class Ballast:
                 failure = ctypes.get_errno() if _libc.fallocate(descriptor, 0, self._size, more) else 0
             if not failure:
                 self._size += more
-            elif failure in NO_ROOM:
+            elif failure in NO_SPACE:
                 os.ftruncate(descriptor, self._size)
             else:
                 self._reserve = 0  # this file system reserves no room
@@ -200,7 +200,7 @@ class Ballast:
     def make_room(self, wanted: int, *, spare: bool) -> None:
         """Release ballast or wait, after a write of `wanted` bytes has found the disk full. Returns when the write should be retried.
 
-        `spare`: the write belongs to a checkpoint. It uses the room for the copy first, and raises NoRoom rather than wait or take the last
+        `spare`: the write belongs to a checkpoint. It uses the room for the copy first, and raises NoSpace rather than wait or take the last
         of the reserve.
         """
         with self._changing:
@@ -213,7 +213,7 @@ class Ballast:
                     self._copy = max(0, self._copy - (former - self._size))
                 return self._judge()
             if spare:
-                raise NoRoom(f"{self._directory}: no space is left on the disk")
+                raise NoSpace(f"{self._directory}: no space is left on the disk")
             is_new = not self.waits
             self.is_full, self.room_bytes = True, 0
         if is_new:
@@ -238,7 +238,7 @@ class Ballast:
         until = monotonic() + _AGAIN_S
         while monotonic() < until:
             if self._ends:
-                raise NoRoom(f"{self._directory}: no space is left on the disk, and the process ends")
+                raise NoSpace(f"{self._directory}: no space is left on the disk, and the process ends")
             sleep(_NAP_S)
 
     def end(self) -> None:

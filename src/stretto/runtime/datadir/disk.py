@@ -24,7 +24,7 @@ from stretto.runtime.datadir.epoch_file import EPOCH
 from stretto.runtime.datadir.files import DirectoryFiles, ReadOnlyDirectory
 from stretto.runtime.system.permissions import PRIVATE_DIRECTORY
 from stretto.storage.contents import is_data_file, read_contents
-from stretto.storage.files import Corrupt, NoRoom, ReadableFiles, StorageFailure
+from stretto.storage.files import Corrupt, NoSpace, ReadableFiles, StorageFailure
 from stretto.storage.format import HEADER_BYTES, BadHeader, Identity, OtherVersion, decode_header
 from stretto.storage.store import Compaction, Store
 
@@ -176,7 +176,7 @@ class Disk:
         while True:
             try:
                 return open_store()
-            except NoRoom as error:
+            except NoSpace as error:
                 if self._cut_torn_end():
                     continue
                 _logger.error("the disk is full: waits for room for a copy of the data", extra={"details": {"directory": self.place}})
@@ -237,7 +237,7 @@ class Disk:
 
         A compaction continues in a thread of `loop`, in which `on_failure` is called if it fails.
 
-        If there is no room on the disk, this waits for it, until `ballast.end` is called: then it raises NoRoom, and does nothing any more.
+        If there is no room on the disk, this waits for it, until `ballast.end` is called: then it raises NoSpace, and does nothing any more.
         """
         store = self._store
         if self._is_given_up:
@@ -245,14 +245,14 @@ class Disk:
         if store.pending or (store.has_hints and (with_hints or monotonic_ns() >= self._hints_due_ns)):
             try:
                 compaction = store.sync()
-            except NoRoom:
+            except NoSpace:
                 self.give_up()
                 raise
             self._hints_due_ns = monotonic_ns() + _HINTS_NS
             if compaction is not None:
                 self._postponed = None  # the new compaction supersedes a postponed one
                 self._begin_compaction(loop, compaction)
-        if self._look is None and self._lacks_room:
+        if self._look is None and self._lacks_space:
             self._look = loop.call_later(0, self._look_for_room, loop)
         if self._files_look is None:
             self._files_look = loop.call_later(_FILES_S, self._look_after_files, loop)
@@ -276,7 +276,7 @@ class Disk:
                 self.on_full()
 
     @property
-    def _lacks_room(self) -> bool:
+    def _lacks_space(self) -> bool:
         return self.ballast.is_full or self.ballast.is_tight or self._postponed is not None
 
     def _begin_compaction(self, loop: asyncio.AbstractEventLoop, compaction: Compaction) -> None:
@@ -288,9 +288,9 @@ class Disk:
         try:
             try:
                 compaction.run()
-            except NoRoom as error:
+            except NoSpace as error:
                 self._postponed = compaction, error.written_bytes
-                compaction.lacks_room = True
+                compaction.lacks_space = True
             self.ballast.hold(self.files.data_bytes())
             self._store.is_held = False
             loop.call_soon_threadsafe(self.ask_for_sync)
@@ -300,14 +300,14 @@ class Disk:
 
     def _look_for_room(self, loop: asyncio.AbstractEventLoop) -> None:
         """Refill the ballast. Then resume a compaction that lacked room, or ask for a compaction that frees deleted data."""
-        self._look = loop.call_later(_AGAIN_S, self._look_for_room, loop) if self._lacks_room else None
+        self._look = loop.call_later(_AGAIN_S, self._look_for_room, loop) if self._lacks_space else None
         if self._store.is_held:
             return
         ballast = self.ballast
         ballast.look()
         if self._postponed is not None and not self._store.pending and self._has_room_for(self._postponed[1]):
             (compaction, _), self._postponed = self._postponed, None
-            compaction.lacks_room = False
+            compaction.lacks_space = False
             self._begin_compaction(loop, compaction)
         elif ballast.is_tight or ballast.room_bytes is not None or (ballast.is_full and monotonic_ns() >= self._ask_due_ns):
             self._ask_due_ns = monotonic_ns() + _ASK_NS

@@ -16,11 +16,11 @@ from time import monotonic_ns, sleep
 from typing import Any, TypeVar
 
 from stretto.core.errors import ConfigurationError
-from stretto.runtime.datadir.ballast import NO_ROOM, Ballast
+from stretto.runtime.datadir.ballast import NO_SPACE, Ballast
 from stretto.runtime.system.histogram import Histogram
 from stretto.runtime.system.permissions import PRIVATE_DIRECTORY, open_private
 from stretto.storage.contents import generation_of, is_data_file
-from stretto.storage.files import NoRoom, StorageFailure
+from stretto.storage.files import NoSpace, StorageFailure
 from stretto.storage.format import CHECKPOINT, SEGMENT
 
 _T = TypeVar("_T")
@@ -251,7 +251,7 @@ class DirectoryFiles(ReadOnlyDirectory):
                 size = file.tell()
         except StorageFailure as failure:
             with suppress(OSError):
-                if isinstance(failure, NoRoom):
+                if isinstance(failure, NoSpace):
                     failure.written_bytes = os.stat(unfinished, dir_fd=self._descriptor).st_size
                 os.unlink(unfinished, dir_fd=self._descriptor)
             raise
@@ -353,7 +353,7 @@ class DirectoryFiles(ReadOnlyDirectory):
             try:
                 return call()
             except OSError as error:
-                if error.errno not in NO_ROOM:
+                if error.errno not in NO_SPACE:
                     raise
                 self.ballast.make_room(size, spare=spare)
 

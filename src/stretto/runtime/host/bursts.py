@@ -23,7 +23,7 @@ from stretto.runtime.net.sockets import NodeSockets
 from stretto.runtime.system.histogram import Histogram
 from stretto.runtime.system.loop import DatagramLoop
 from stretto.security.layout import ALL
-from stretto.storage.files import NoRoom
+from stretto.storage.files import NoSpace
 
 _DATAGRAMS_A_CALL = 64
 _BYTES_A_CALL = 131_072
@@ -282,7 +282,7 @@ class Bursts:
         self.syncs = True
         try:
             self._sync_disk()
-        except NoRoom:  # the process has been told to end while it waited
+        except NoSpace:  # the process has been told to end while it waited
             self.wire.stopped = True
         except BaseException as error:
             self.fail(error)

@@ -7,7 +7,7 @@ from typing import Any
 
 from stretto.core.node import SkippingReplica
 from stretto.core.state_machine import name_in
-from stretto.runtime.admin.status import WAITING_FOR_DISK, WAITING_FOR_ROOM
+from stretto.runtime.admin.status import WAITING_FOR_DISK, WAITING_FOR_SPACE
 from stretto.runtime.host.node_host import NodeHost
 
 _SHOWN_BYTES = 48
@@ -20,7 +20,7 @@ def occupation(host: NodeHost) -> dict[str, Any]:
     """
     if host.bursts.syncs:
         waits = host.disk is not None and host.disk.ballast.waits
-        return {"with": WAITING_FOR_ROOM if waits else WAITING_FOR_DISK}
+        return {"with": WAITING_FOR_SPACE if waits else WAITING_FOR_DISK}
     if isinstance(host.node, SkippingReplica) and (operations := host.node.answering):
         return {"with": "a query", **_described(operations)}
     state = getattr(host.node, "state", None)

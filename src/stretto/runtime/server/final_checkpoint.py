@@ -12,7 +12,7 @@ from stretto.core.node import CheckpointingReplica, Node
 from stretto.runtime.datadir.disk import Disk
 from stretto.runtime.server.lifecycle import ended_by_signals, logger, report
 from stretto.runtime.server.sd_notify import extend_timeout
-from stretto.storage.files import NoRoom, StorageFailure
+from stretto.storage.files import NoSpace, StorageFailure
 
 _WRITING = "writes its final checkpoint"
 
@@ -37,7 +37,7 @@ async def write_final_checkpoint(node: Node, disk: Disk) -> None:
             disk.replace(node.final_records())
     except KeyboardInterrupt:
         _warn("interrupted by a signal")
-    except NoRoom:
+    except NoSpace:
         _warn("the disk is full")
     except StorageFailure:
         raise
