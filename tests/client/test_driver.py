@@ -24,7 +24,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.core.config import Timeouts
 from stretto.core.errors import ClusterClosed, OutcomeUnknown
 from stretto.runtime.net.mmsg import BATCHED
-from stretto.security.keys import new_ring, read_ring, rotated, write_keys
+from stretto.security.keys import new_keyring, read_keyring, rotated, write_keys
 from waiting import wait_for
 
 CALM = Timeouts(**{name: 50 * time_ms for name, time_ms in msgspec.structs.asdict(Timeouts()).items()})
@@ -50,7 +50,7 @@ def call_until_driven(cluster, key=b"warm"):
 
 
 def with_keys(config, folder):
-    write_keys(folder / "ring", new_ring())
+    write_keys(folder / "ring", new_keyring())
     return msgspec.structs.replace(config, keys=str(folder / "ring"))
 
 
@@ -317,7 +317,7 @@ def test_members_that_are_replaced_or_get_other_keys_lose_no_call(processes, tmp
         wait_for(lambda: cluster.wait_for(1)["in_service"], "the replica is back")
         call_until_driven(client)
         call(50)
-        ring, _ = rotated(read_ring(tmp_path / "ring"))
+        ring, _ = rotated(read_keyring(tmp_path / "ring"))
         write_keys(tmp_path / "ring", ring)
         former = client._connection._client.host.transport.encryption.keys
         while client._connection._client.host.transport.encryption.keys == former:

@@ -17,7 +17,7 @@ from stretto.lab.verify import files
 from stretto.multicast import groups, rules, topologies, topology
 from stretto.runtime.net.tls import tls_context
 from stretto.runtime.net.users import read_users
-from stretto.security.keys import new_ring, read_keys
+from stretto.security.keys import new_keyring, read_keys
 
 SAVED = {
     "as it is": str.encode,
@@ -53,7 +53,7 @@ FILES = {
     "groups": ('[[groups]]\naddress = "239.1.1.1"\nmembers = ["p0t0h1"]\n', lambda file: groups.load(file, TOPOLOGY)),
     "rules": ('{"switch": "root0", "match": {"group": "239.1.1.1"}, "out_ports": [1]}\n' * 2, rules.load),
     "users of a gateway": ("# who may connect\nann writer größe\n", lambda file: read_users(file).by_name),
-    "keys": (as_json(new_ring()), read_keys),
+    "keys": (as_json(new_keyring()), read_keys),
     "costs": (as_json(COSTS), costs.load),
     "corpus": (as_json(corpus.Entry("größe", SimulationSpec("adaptive"))), corpus_of),
     "history, jsonl": (

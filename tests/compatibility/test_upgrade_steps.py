@@ -18,7 +18,7 @@ from stretto.core.config import Timeouts
 from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.server.sd_notify import ANSWERS_S
-from stretto.security.keys import new_ring, write_keys
+from stretto.security.keys import new_keyring, write_keys
 from waiting import wait_for
 
 pytestmark = [pytest.mark.thorough, pytest.mark.own_python]
@@ -87,7 +87,7 @@ def old(tmp_path_factory):
 def cluster(request, tmp_path):
     made = Cluster(tmp_path)
     if request.param == "keys":
-        write_keys(tmp_path / "keys", new_ring())
+        write_keys(tmp_path / "keys", new_keyring())
         made.configure(keys=str(tmp_path / "keys"))
     yield made
     for process in made.processes.values():

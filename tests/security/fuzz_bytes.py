@@ -22,13 +22,13 @@ with atheris.instrument_imports(include=["stretto"]):
     from stretto.core.roles import Role
     from stretto.replication.messages import GetTime, Query, Request
     from stretto.security.channels import SecureChannels
-    from stretto.security.keys import Keys, Ring, client_key
+    from stretto.security.keys import Keyring, Keys, client_key
     from stretto.testing import RecordingPort
 
     PROTOCOL, SERVICE = protocol("adaptive"), service("stretto.apps.kv:KeyValueStore")  # imports more
 
 CONFIG = ClusterConfig(tuple(Member(f"replica-{index}", 1) for index in range(3)))
-RING = Ring(b"fuzz", {1: bytes(32)}, 1)
+RING = Keyring(b"fuzz", {1: bytes(32)}, 1)
 STRANGER, CLIENT, MEMBER = 66, 77, 1
 
 

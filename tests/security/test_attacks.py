@@ -32,7 +32,7 @@ from stretto.runtime.host import network_monitor
 from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.net.addresses import endpoint_of
 from stretto.runtime.net.mmsg import Datagram, send_many
-from stretto.security.keys import Ring, client_key, new_ring, revoked, rotated, write_keys
+from stretto.security.keys import Keyring, client_key, new_keyring, revoked, rotated, write_keys
 from waiting import wait_for
 
 pytestmark = pytest.mark.xdist_group("attacks")
@@ -50,7 +50,7 @@ class Sealed:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.ring = new_ring()
+        self.ring = new_keyring()
         self.file = folder / "ring"
         write_keys(self.file, self.ring)
         self.config = local_config(3, protocol="adaptive", keys=str(self.file))
@@ -58,7 +58,7 @@ class Sealed:
         self.processes = Processes(self.config, folder, partial(setattr, network_monitor, "_LOOKUPS_NS", SOON_NS))
         self.sent: list[Datagram] = []
 
-    def use(self, ring: Ring) -> None:
+    def use(self, ring: Keyring) -> None:
         """Give all members another ring."""
         self.ring = ring
         write_keys(self.file, ring)
@@ -135,7 +135,7 @@ def test_who_has_no_key_is_not_heard_and_learns_why(sealed: Sealed, caplog: pyte
         count(cluster)
     assert "does not hear this one: it has no keys" in caplog.text
     other = sealed.folder / "other.keys"
-    write_keys(other, client_key(new_ring(), Role.ADMIN, "eve"))
+    write_keys(other, client_key(new_keyring(), Role.ADMIN, "eve"))
     with stretto.connect(msgspec.structs.replace(without, keys=str(other))) as cluster, pytest.raises(OutcomeUnknown):
         count(cluster)
     assert "does not hear this one: its keys are those of another cluster" in caplog.text

@@ -12,7 +12,7 @@ import pytest
 from stretto.cli.main import run
 from stretto.core.config import KEYS_VARIABLE
 from stretto.core.errors import ConfigurationError
-from stretto.security.keys import read_keys, read_ring, write_keys
+from stretto.security.keys import read_keyring, read_keys, write_keys
 
 
 @pytest.fixture(autouse=True)
@@ -26,10 +26,10 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_a_rotation_has_three_steps(capsys: pytest.CaptureFixture[str]) -> None:
-    before = read_ring(Path("cluster.keys"))
+    before = read_keyring(Path("cluster.keys"))
     for _ in range(3):
         assert run(["keys", "rotate"]) == 0
-    after = read_ring(Path("cluster.keys"))
+    after = read_keyring(Path("cluster.keys"))
     assert (sorted(before.secrets), sorted(after.secrets), after.used) == ([1], [2], 2)
     assert [path.name for path in Path().iterdir() if os.stat(path).st_mode & 0o077] == []
     assert "run this again" in capsys.readouterr().out
@@ -95,7 +95,7 @@ def test_a_group_of_the_process_may_read_keys(monkeypatch):
     """As Kubernetes mounts them."""
     file = Path("cluster.keys")
     file.chmod(0o440)
-    assert read_keys(file) == read_ring(file)
+    assert read_keys(file) == read_keyring(file)
     file.chmod(0o460)
     with pytest.raises(ConfigurationError, match="can be read by others"):
         read_keys(file)
@@ -128,4 +128,4 @@ def test_a_revocation_is_not_lost_to_another_command(slow: list[str], monkeypatc
     monkeypatch.setattr("stretto.security.keys.write_keys", write_late)
     assert run(["keys", *slow]) == 0
     revoking.join()
-    assert read_ring(Path("cluster.keys")).is_revoked("shop")
+    assert read_keyring(Path("cluster.keys")).is_revoked("shop")

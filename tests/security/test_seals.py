@@ -15,11 +15,11 @@ from stretto.core.node import Address, Busy
 from stretto.core.roles import FIRST_READER, Role, role_of
 from stretto.security.channels import SecureChannels
 from stretto.security.frames import HEADER_BYTES, OVERHEAD_BYTES
-from stretto.security.keys import ClientKey, Keys, Ring, apart, client_key, new_ring, revoked, rotated
+from stretto.security.keys import ClientKey, Keyring, Keys, apart, client_key, new_keyring, revoked, rotated
 from stretto.security.layout import ALL, BY_STREAM, CHALLENGE, INTRODUCTION, START_BYTES, TO_ONE
 from stretto.security.member_table import MemberTable
 
-RING = new_ring()
+RING = new_keyring()
 ALICE = client_key(RING, Role.WRITER, "alice")
 SECOND_NS = 1_000_000_000
 
@@ -132,7 +132,7 @@ def test_an_observer_and_a_client_of_the_members_do_not_take_each_other_for_stra
     observer.say(1, b"too late")
     wire.member(1).receive(100, wire.recorded[-1].data)
     assert [process.warnings for process in wire.processes.values()] == [[], [], []]
-    stranger = wire.client(client_key(new_ring(), Role.WRITER, "stranger"), 2_000)
+    stranger = wire.client(client_key(new_keyring(), Role.WRITER, "stranger"), 2_000)
     stranger.say(0, b"hello")
     assert stranger.warnings == ["does not hear this one: its keys are those of another cluster"]
 
@@ -201,7 +201,7 @@ def test_a_record_is_worth_nothing(wire: Wire) -> None:
     play(member)
     play(client)
     play(wire.member(1))
-    play(wire.member(0, new_ring()))
+    play(wire.member(0, new_keyring()))
     play(wire.client(place=1_000))  # another process with the same key, in the same place
     wire.now_ns += 10 * SECOND_NS
     play(wire.member(0))
@@ -437,7 +437,7 @@ def test_a_thread_beside_the_node_never_repeats_a_number(wire: Wire) -> None:
 
 def test_key_files_show_no_secret(tmp_path: Path) -> None:
     for keys in (RING, ALICE):
-        secret = next(iter(keys.secrets.values())) if isinstance(keys, Ring) else keys.secret
+        secret = next(iter(keys.secrets.values())) if isinstance(keys, Keyring) else keys.secret
         shown = f"{keys!r} {keys}"
         assert secret.hex() not in shown
         assert repr(secret)[2:-1] not in shown

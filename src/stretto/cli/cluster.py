@@ -85,12 +85,12 @@ def _with_keys(directory: Path, config: ClusterConfig) -> ClusterConfig:
     """The configuration with a new ring, which is written into the directory. Raises ConfigurationError if one is there."""
     import msgspec
 
-    from stretto.cli.keys import RING_NAME
-    from stretto.security.keys import new_ring, write_keys
+    from stretto.cli.keys import KEYRING_NAME
+    from stretto.security.keys import new_keyring, write_keys
 
     directory.mkdir(parents=True, exist_ok=True)
-    write_keys(directory / RING_NAME, new_ring(), new=True)
-    return msgspec.structs.replace(config, keys=RING_NAME)
+    write_keys(directory / KEYRING_NAME, new_keyring(), new=True)
+    return msgspec.structs.replace(config, keys=KEYRING_NAME)
 
 
 @command.command()

@@ -15,10 +15,10 @@ from stretto.cli.options import json_option
 from stretto.cli.output import echo, print_json
 from stretto.core.errors import ConfigurationError
 
-RING_NAME = "cluster.keys"
+KEYRING_NAME = "cluster.keys"
 
-ring_option = click.option(
-    "--ring", type=click.Path(path_type=Path), default=RING_NAME, show_default=True, help="The members' key file.", metavar="FILE"
+keyring_option = click.option(
+    "--ring", type=click.Path(path_type=Path), default=KEYRING_NAME, show_default=True, help="The members' key file.", metavar="FILE"
 )
 
 
@@ -45,12 +45,12 @@ def command() -> None:
 
 
 @command.command()
-@click.argument("file", type=click.Path(path_type=Path), default=RING_NAME, metavar="[FILE]")
+@click.argument("file", type=click.Path(path_type=Path), default=KEYRING_NAME, metavar="[FILE]")
 def new(file: Path) -> None:
     """Make the ring of a new cluster. Copy it to all members, and to nobody else."""
-    from stretto.security.keys import new_ring, write_keys
+    from stretto.security.keys import new_keyring, write_keys
 
-    write_keys(file, new_ring(), new=True)
+    write_keys(file, new_keyring(), new=True)
     echo(f'{file} written. Copy it to all members, and write into their configurations: keys = "{file.name}"')
 
 
@@ -58,18 +58,18 @@ def new(file: Path) -> None:
 @click.argument("name")
 @click.option("--role", type=click.Choice(["admin", "writer", "reader"]), default="writer", show_default=True, help="What it may do.")
 @click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="The client's key file.  [default: NAME.keys]")
-@ring_option
+@keyring_option
 def client(name: str, role: str, out: Path | None, ring: Path) -> None:
     """Make the key of a client.
 
     A reader may call what changes nothing. A writer may call all methods of the service. An admin may also upgrade it and skip operations.
     """
     from stretto.core.roles import Role
-    from stretto.security.keys import client_key, read_ring, with_name, write_keys
+    from stretto.security.keys import client_key, read_keyring, with_name, write_keys
 
     file = Path(f"{name}.keys") if out is None else out
     with _changing(ring):
-        members = read_ring(ring)
+        members = read_keyring(ring)
         write_keys(file, client_key(members, Role[role.upper()], name), new=True)
         write_keys(ring, with_name(members, name))
     echo(f'{file} written, for the {role} {name!r}. Its configuration says: keys = "{file.name}"')
@@ -78,13 +78,13 @@ def client(name: str, role: str, out: Path | None, ring: Path) -> None:
 @command.command()
 @click.argument("name")
 @click.option("--unknown", is_flag=True, help="Also if no key was made for this name with this ring.")
-@ring_option
+@keyring_option
 def revoke(name: str, unknown: bool, ring: Path) -> None:
     """Do not hear a client any more. This takes effect where the changed ring is copied to, and cannot be taken back."""
-    from stretto.security.keys import OPERATOR, read_ring, revoked, write_keys
+    from stretto.security.keys import OPERATOR, read_keyring, revoked, write_keys
 
     with _changing(ring):
-        members = read_ring(ring)
+        members = read_keyring(ring)
         if not unknown and name not in (OPERATOR, *members.made):
             known = f"there are {', '.join(members.made)}" if members.made else "there are none"
             raise ConfigurationError(f"no key was made for {name!r} with it; {known}. If another copy of it made one: --unknown", file=ring)
@@ -93,32 +93,32 @@ def revoke(name: str, unknown: bool, ring: Path) -> None:
 
 
 @command.command()
-@ring_option
+@keyring_option
 def rotate(ring: Path) -> None:
     """Replace the keys in three steps, one with each call, while the cluster runs.
 
     Run it on one machine only. After each step, copy the ring to all members, sequencers and observers included, and wait until all have
     read it: the next step relies on that.
     """
-    from stretto.security.keys import read_ring, rotated, write_keys
+    from stretto.security.keys import read_keyring, rotated, write_keys
 
     with _changing(ring):
-        changed, done = rotated(read_ring(ring))
+        changed, done = rotated(read_keyring(ring))
         write_keys(ring, changed)
     last = len(changed.secrets) == 1
     echo(f"{done}. Copy {ring} to all members{'' if last else '; when all have read it, run this again'}")
 
 
 @command.command()
-@click.argument("file", type=click.Path(path_type=Path), default=RING_NAME, metavar="[FILE]")
+@click.argument("file", type=click.Path(path_type=Path), default=KEYRING_NAME, metavar="[FILE]")
 @json_option
 def show(file: Path, as_json: bool) -> None:
     """Show whose keys a file has, without the secrets."""
-    from stretto.security.keys import Ring, read_keys
+    from stretto.security.keys import Keyring, read_keys
 
     keys = read_keys(file)
-    shown: dict[str, Any] = {"cluster": keys.cluster.hex(), "kind": "ring" if isinstance(keys, Ring) else "client"}
-    if isinstance(keys, Ring):
+    shown: dict[str, Any] = {"cluster": keys.cluster.hex(), "kind": "ring" if isinstance(keys, Keyring) else "client"}
+    if isinstance(keys, Keyring):
         shown |= {"generations": sorted(keys.secrets), "used": keys.used, "clients": list(keys.made), "revoked": list(keys.revoked)}
     else:
         shown |= {"name": keys.name, "role": keys.role.name.lower(), "generation": keys.generation}

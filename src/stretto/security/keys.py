@@ -43,7 +43,7 @@ def derive(secret: bytes, *parts: Any) -> bytes:
     return blake2b(msgspec.msgpack.encode(parts), key=secret, digest_size=SECRET_BYTES).digest()
 
 
-class Ring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forbid_unknown_fields=True):
+class Keyring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forbid_unknown_fields=True):
     """The keys of the members.
 
     - `cluster`: tells rings apart, and is no secret;
@@ -116,15 +116,15 @@ class ClientKey(msgspec.Struct, frozen=True, tag_field="stretto", tag="client", 
         return self.secret if (generation, role, name) == (self.generation, self.role, self.name) else None
 
 
-Keys: TypeAlias = Ring | ClientKey
+Keys: TypeAlias = Keyring | ClientKey
 
 
-def new_ring() -> Ring:
+def new_keyring() -> Keyring:
     """A ring with a new secret."""
-    return Ring(secrets.token_bytes(CLUSTER_BYTES), {1: secrets.token_bytes(SECRET_BYTES)}, 1)
+    return Keyring(secrets.token_bytes(CLUSTER_BYTES), {1: secrets.token_bytes(SECRET_BYTES)}, 1)
 
 
-def client_key(ring: Ring, role: Role, name: str) -> ClientKey:
+def client_key(ring: Keyring, role: Role, name: str) -> ClientKey:
     """The key of a client, of the ring's newest generation. Raises ConfigurationError if the name cannot be used."""
     if not _NAME.fullmatch(name) or name == OPERATOR:
         taken = "is the name of whoever has the ring" if name == OPERATOR else "is no name; use up to 64 letters, digits and . _ @ -"
@@ -167,10 +167,10 @@ def read_keys(file: Path) -> Keys:
     raise ConfigurationError("is no key file, or a damaged one; copy it again, or make one with: stretto keys", file=file)
 
 
-def read_ring(file: Path) -> Ring:
+def read_keyring(file: Path) -> Keyring:
     """Read a ring. Raises ConfigurationError, also if the file is a client's."""
     keys = read_keys(file)
-    if not isinstance(keys, Ring):
+    if not isinstance(keys, Keyring):
         raise ConfigurationError(f"is the key of the client {keys.name!r}; here the members' ring is needed", file=file)
     return keys
 
@@ -185,7 +185,7 @@ def cluster_apart(cluster: bytes) -> bytes:
     return blake2b(cluster, digest_size=CLUSTER_BYTES, person=b"observer").digest()
 
 
-def rotated(ring: Ring) -> tuple[Ring, str]:
+def rotated(ring: Keyring) -> tuple[Keyring, str]:
     """The ring after the next of three steps that replace its keys, and what has to be done after it.
 
     The first adds a generation, the second uses it, the third removes the one before. So no member ever seals with keys that another member
@@ -201,12 +201,12 @@ def rotated(ring: Ring) -> tuple[Ring, str]:
     return msgspec.structs.replace(ring, secrets=left), f"generation {newest} is the only one; clients with older keys are not heard"
 
 
-def with_name(ring: Ring, name: str) -> Ring:
+def with_name(ring: Keyring, name: str) -> Keyring:
     """Return the ring with this name added to `made`."""
     return ring if name in ring.made else msgspec.structs.replace(ring, made=(*ring.made, name))
 
 
-def revoked(ring: Ring, name: str) -> Ring:
+def revoked(ring: Keyring, name: str) -> Keyring:
     """Return the ring with this client's name revoked. Raises ConfigurationError for a name that cannot be revoked."""
     if name == OPERATOR:
         raise ConfigurationError(

@@ -32,7 +32,7 @@ from stretto.runtime.admin.health import KINDS, Seen, alerts, completes_calls, i
 from stretto.runtime.admin.prometheus import Exposition
 from stretto.runtime.admin.status import ask_members
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
-from stretto.security.keys import new_ring, write_keys
+from stretto.security.keys import new_keyring, write_keys
 from waiting import wait_for
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
@@ -381,7 +381,7 @@ def test_an_observer_at_the_place_of_a_member_is_not_blamed_on_a_restore(monkeyp
 
 @pytest.mark.thorough
 def test_status_names_a_process_that_the_files_do_not_list(tmp_path, clusters, start_stretto, capsys):
-    write_keys(tmp_path / "ring", new_ring())
+    write_keys(tmp_path / "ring", new_keyring())
     config = msgspec.structs.replace(loopback_config(3, "adaptive", KV), keys=str(tmp_path / "ring"))
     cluster = LocalCluster.create(tmp_path / "cluster", config)
     clusters.append(cluster)

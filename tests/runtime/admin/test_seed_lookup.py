@@ -18,7 +18,7 @@ from stretto.runtime.admin import seeds
 from stretto.runtime.admin.config_reply import encode_config_reply
 from stretto.runtime.net.admin_frames import ANY_CLUSTER, Questions
 from stretto.runtime.net.tcp import with_length
-from stretto.security.keys import new_ring, write_keys
+from stretto.security.keys import new_keyring, write_keys
 
 ORDERS = ClusterConfig((Member("127.0.0.1", 1),), name="orders")
 MOVED = replace(ORDERS, replicas=(Member("127.0.0.1", 2),))
@@ -131,7 +131,7 @@ def test_unusable_reply_is_explained(seed, data, problem):
 
 
 def test_client_with_keys_rejects_an_unauthenticated_reply(seed, tmp_path):
-    write_keys(tmp_path / "keys", new_ring())
+    write_keys(tmp_path / "keys", new_keyring())
     await_problem(seed(reply(ORDERS)), "does not accept the key", str(tmp_path / "keys"))
 
 

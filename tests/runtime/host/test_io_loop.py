@@ -24,7 +24,7 @@ from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.key_file import keys_of
 from stretto.runtime.net.sockets import open_client_sockets, open_member_sockets
 from stretto.security.channels import SecureChannels
-from stretto.security.keys import new_ring, write_keys
+from stretto.security.keys import new_keyring, write_keys
 from stretto.security.layout import ALL, BY_STREAM
 
 pytestmark = pytest.mark.skipif(Wire is PlainWire, reason="the C extension is not built")
@@ -170,7 +170,7 @@ class Peer:
 
 def test_sealed_frames_are_heard_refused_and_answered_alike(tmp_path):
     """Frames come as they were sealed, changed, cut, twice, from another place, in another's name, and unsealed."""
-    write_keys(tmp_path / "ring", new_ring())
+    write_keys(tmp_path / "ring", new_keyring())
     config = local_config(3, keys=str(tmp_path / "ring"))
 
     def scenario(rig, rng):
@@ -200,7 +200,7 @@ def test_sealed_frames_are_heard_refused_and_answered_alike(tmp_path):
 @pytest.mark.parametrize("fate", ["lost", "refused", "failed", "waits"])
 def test_a_message_arrives_only_if_the_departures_have_changed(tmp_path, kind, fate):
     """A challenge makes a host send its last burst again. A client may have said by then that the operation was not sent."""
-    write_keys(tmp_path / "ring", new_ring())
+    write_keys(tmp_path / "ring", new_keyring())
     config = local_config(3, keys=str(tmp_path / "ring"))
     with rigged(kind, config) as rig:
         peer, before, pass_on = Peer(config, 1, rig.host.peers.endpoints[1], rig), rig.host.departures, rig.wire.pass_on
@@ -215,7 +215,7 @@ def test_a_message_arrives_only_if_the_departures_have_changed(tmp_path, kind, f
 
 
 def test_only_a_frame_that_was_sealed_for_a_stream_names_its_connection(tmp_path):
-    write_keys(tmp_path / "ring", new_ring())
+    write_keys(tmp_path / "ring", new_keyring())
     config = local_config(3, keys=str(tmp_path / "ring"))
     with rigged(Wire, config) as rig:
         client, transport = Peer(config, None, ENDPOINT, rig), rig.host.transport
@@ -229,7 +229,7 @@ def test_only_a_frame_that_was_sealed_for_a_stream_names_its_connection(tmp_path
 
 
 def test_the_usual_case_runs_no_python_but_the_node(tmp_path):
-    write_keys(tmp_path / "ring", new_ring())
+    write_keys(tmp_path / "ring", new_keyring())
     config = local_config(3, keys=str(tmp_path / "ring"))
     with rigged(Wire, config) as rig:
         rig.node.on_message = rig.host.send

@@ -28,7 +28,7 @@ from stretto.runtime.net.key_file import holding_keys, keys_of
 from stretto.runtime.net.ports import free_ports
 from stretto.runtime.net.resolver import Names
 from stretto.runtime.system import file_reload
-from stretto.security.keys import client_key, new_ring, revoked, rotated, write_keys
+from stretto.security.keys import client_key, new_keyring, revoked, rotated, write_keys
 from waiting import wait_for
 
 
@@ -82,12 +82,12 @@ def client_encryption(config, keys):
 
 
 def test_a_serving_process_keeps_its_keys_until_the_file_has_newer_ones(tmp_path):
-    file, ring = tmp_path / "ring", new_ring()
+    file, ring = tmp_path / "ring", new_keyring()
     config = ClusterConfig((Member("127.0.0.1", 7000),), keys=str(file))
     write_keys(file, ring)
     with holding_keys():
         assert keys_of(config) == ring
-        for spoil in (lambda: file.chmod(0o644), lambda: write_keys(file, new_ring()), lambda: file.write_text(""), file.unlink):
+        for spoil in (lambda: file.chmod(0o644), lambda: write_keys(file, new_keyring()), lambda: file.write_text(""), file.unlink):
             spoil()
             assert keys_of(config) == ring
         write_keys(file, newer := rotated(ring)[0])
@@ -98,7 +98,7 @@ def test_a_serving_process_keeps_its_keys_until_the_file_has_newer_ones(tmp_path
 
 
 def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
-    rings = [new_ring()]
+    rings = [new_keyring()]
     for _ in range(4):
         rings.append(rotated(rings[-1])[0])
     rings.append(revoked(rings[-1], "shop"))
@@ -123,7 +123,7 @@ def test_a_running_process_takes_newer_keys_and_never_older_ones(tmp_path):
 
 
 def test_rings_that_differ_in_anything_that_members_use_have_other_fingerprints():
-    ring = new_ring()
+    ring = new_keyring()
     added, added_elsewhere = rotated(ring)[0], rotated(ring)[0]
     rings = [ring, added, added_elsewhere, used := rotated(added)[0], rotated(used)[0], revoked(ring, "shop")]
     assert len({each.fingerprint for each in rings}) == len(rings)
@@ -134,7 +134,7 @@ def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkey
     """The side of an observer that answers reads and questions is such a member."""
     monkeypatch.setattr("stretto.runtime.host.network_monitor._AGAIN_NS", 10**7)
     monkeypatch.setattr("stretto.runtime.host.network_monitor._LOOKUPS_NS", 10**7)
-    write_keys(file := tmp_path / "ring", ring := new_ring())
+    write_keys(file := tmp_path / "ring", ring := new_keyring())
 
     async def scenario(hosting):
         hosting.replica(0)
@@ -147,7 +147,7 @@ def test_a_member_whose_node_has_no_timers_takes_new_keys(tmp_path, play, monkey
 
 @pytest.mark.thorough
 def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp_path, clusters):
-    write_keys(keys := tmp_path / "ring", new_ring())
+    write_keys(keys := tmp_path / "ring", new_keyring())
     config = replace(patient(loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore", http=True)), keys=str(keys))
     clusters.append(cluster := LocalCluster.create(tmp_path / "cluster", config))
     cluster.start()
@@ -171,7 +171,7 @@ def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp
 
 
 def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch):
-    write_keys(file := tmp_path / "ring", ring := new_ring())
+    write_keys(file := tmp_path / "ring", ring := new_keyring())
     config = replace(loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore"), keys=str(file))
     encryption, renewed = client_encryption(config, ring), file_reload.Renewed([file], file.read_text, Mock())
     former, answers, looks, mark = renewed.value, Event(), [], file_reload._mark

@@ -19,7 +19,7 @@ from stretto.runtime.admin.metrics import metrics_or_none
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.ports import free_ports, user_of
 from stretto.runtime.system.pid_file import PidFile
-from stretto.security.keys import new_ring, write_keys
+from stretto.security.keys import new_keyring, write_keys
 from stretto.storage.backup import read_header, read_records
 from waiting import wait_for
 
@@ -86,7 +86,7 @@ def start(tmp_path, till):
 @pytest.fixture(params=["no keys", "keys"])
 def keys(request, tmp_path, monkeypatch):
     if request.param == "keys":
-        write_keys(tmp_path / "ring", new_ring(), new=True)
+        write_keys(tmp_path / "ring", new_keyring(), new=True)
         monkeypatch.setenv("STRETTO_KEYS", str(tmp_path / "ring"))
 
 

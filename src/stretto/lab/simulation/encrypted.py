@@ -13,7 +13,7 @@ from stretto.core.node import Address
 from stretto.core.roles import Role
 from stretto.lab.simulation.network import GROUP, Recorded
 from stretto.security.channels import SecureChannels
-from stretto.security.keys import CLUSTER_BYTES, SECRET_BYTES, ClientKey, Ring, client_key
+from stretto.security.keys import CLUSTER_BYTES, SECRET_BYTES, ClientKey, Keyring, client_key
 from stretto.security.layout import ALL
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class EncryptedDelivery:
         self._world = world
         self._members = members
         self._random = random
-        self._ring = Ring(random.randbytes(CLUSTER_BYTES), {1: random.randbytes(SECRET_BYTES)}, 1)
+        self._ring = Keyring(random.randbytes(CLUSTER_BYTES), {1: random.randbytes(SECRET_BYTES)}, 1)
         self._processes: dict[Address, _Process] = {}
 
     def transmit(self, source: Address, destination: Address, encoded: bytes, leaves_ns: int) -> None:
@@ -72,7 +72,7 @@ class EncryptedDelivery:
             process = self._processes[address] = _Process(self, machine, self._keys_of(address), self._members, self._random)
         return process
 
-    def _keys_of(self, address: Address) -> Ring | ClientKey:
+    def _keys_of(self, address: Address) -> Keyring | ClientKey:
         return self._ring if address < self._members else client_key(self._ring, Role.WRITER, f"client-{address}")
 
     def now_ns(self) -> int:
@@ -83,7 +83,7 @@ class EncryptedDelivery:
 class _Process:
     """The seals of one incarnation of a machine. See `stretto.security.channels.ChannelOwner`."""
 
-    def __init__(self, post: EncryptedDelivery, machine: Machine, keys: Ring | ClientKey, members: int, random: Random) -> None:
+    def __init__(self, post: EncryptedDelivery, machine: Machine, keys: Keyring | ClientKey, members: int, random: Random) -> None:
         self.incarnation = machine.incarnation
         self.endpoints: dict[Address, int] = {member: member for member in range(members)}
         self._post = post

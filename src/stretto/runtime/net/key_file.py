@@ -8,7 +8,7 @@ from pathlib import Path
 
 from stretto.core.config import OBSERVER, ClusterConfig
 from stretto.core.errors import ConfigurationError
-from stretto.security.keys import Keys, Ring, apart, read_keys
+from stretto.security.keys import Keyring, Keys, apart, read_keys
 
 _held: list[dict[str, Keys]] = []
 """Inside `holding_keys`: the keys that each file had when it could last be used."""
@@ -61,11 +61,11 @@ def check_successor(file: Path, keys: Keys, former: Keys) -> None:
         raise ConfigurationError(f"has {keys!r} now, and this process is {former!r}; put the former file back", file=file)
     if _progress(keys) < _progress(former):
         raise ConfigurationError("is older than the keys of this process, which were rotated since; put the newest file back", file=file)
-    for name in former.revoked if isinstance(former, Ring) else ():
+    for name in former.revoked if isinstance(former, Keyring) else ():
         if not keys.is_revoked(name):
             raise ConfigurationError(f"is older than the revocation of {name!r}; put the newest file back, or revoke it again", file=file)
 
 
 def _progress(keys: Keys) -> tuple[int, ...]:
     """A value that each step of a rotation raises."""
-    return (max(keys.secrets), keys.used, min(keys.secrets)) if isinstance(keys, Ring) else (keys.generation,)
+    return (max(keys.secrets), keys.used, min(keys.secrets)) if isinstance(keys, Keyring) else (keys.generation,)

@@ -32,7 +32,7 @@ from stretto.runtime.server.sd_notify import tell_once_recovered
 from stretto.runtime.system.error_policy import Failures
 from stretto.runtime.system.gc_policy import collected_between_turns
 from stretto.runtime.system.loop import DatagramLoop
-from stretto.security.keys import read_ring
+from stretto.security.keys import read_keyring
 
 _SILENCE_S = 0.5
 """The silence after which an observer asks whether the members wait for a restore."""
@@ -161,7 +161,7 @@ async def _announce_to_empty_members(host: NodeHost, place: HostPort) -> None:
 def _check_member(config: ClusterConfig, place: HostPort) -> None:
     """Raise ConfigurationError if no replica could run here. This must be known before the process becomes a member."""
     if config.keys:
-        read_ring(Path(config.keys))
+        read_keyring(Path(config.keys))
     own = msgspec.structs.replace(config, replicas=(Member(*place),), sequencers=())
     try:
         open_member_sockets(own, 0).close()

@@ -16,7 +16,7 @@ _OF_PROCESSES = ("durability", "client_processes", "rate_ops_s", "seconds", "war
 
 def _measure(options: Options, progress: Progress) -> dict[str, Any]:
     from stretto.lab.bench.against import Side, both_in_clusters, both_in_one_process, own_side, source_of
-    from stretto.security.keys import new_ring, write_keys
+    from stretto.security.keys import new_keyring, write_keys
 
     given, against, other_order = options["given"], options["against"], options["other_order"]
     plan, protocol, replicas = plan_of(options), options["protocol"], options["replicas"]
@@ -26,7 +26,7 @@ def _measure(options: Options, progress: Progress) -> dict[str, Any]:
             sides = own_side()._replace(order=options["order"]), own_side()._replace(order=other_order)
         elif other is None:
             ring = Path(directory, "ring")
-            write_keys(ring, new_ring())
+            write_keys(ring, new_keyring())
             sides = own_side(ring), own_side()
         else:
             sides = own_side(), other

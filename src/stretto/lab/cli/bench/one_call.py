@@ -13,12 +13,12 @@ from stretto.lab.cli.bench.measurement import Measurement, Options, check_window
 def _measure(options: Options, progress: Progress) -> dict[str, Any]:
     from stretto.lab.bench.against import Side, own_side, source_of
     from stretto.lab.bench.one_call import compare
-    from stretto.security.keys import new_ring, write_keys
+    from stretto.security.keys import new_keyring, write_keys
 
     sides = {"put": own_side()}
     with TemporaryDirectory(prefix="stretto-bench-") as directory:
         if options["with_keys"]:
-            write_keys(Path(directory, "ring"), new_ring())
+            write_keys(Path(directory, "ring"), new_keyring())
             sides["put with keys"] = own_side(Path(directory, "ring"))
         if options["against"] is not None:
             sides[f"put of {options['against']}"] = Side(source_of(options["against"]))
