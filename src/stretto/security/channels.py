@@ -224,7 +224,7 @@ class SecureChannels:
         for sealers in self._sealers:
             sealers.clear()
         self._sealers[TO_ONE][ALL] = self._new_sealer(self._secret, TO_ALL, ALL)
-        self._drop_strangers()
+        self._drop_unknown_senders()
 
     @property
     def clients(self) -> int:
@@ -331,7 +331,7 @@ class SecureChannels:
                 self._owner.warn_of(place, f"does not hear this one: {why.text}")
         elif data[4:8] != self._keys.cluster:
             if self._keys.cluster == cluster_apart(data[4:8]):  # members count this observer's place as theirs
-                self.places.on_stranger(place)
+                self.places.on_unknown_sender(place)
             elif kind != TO_ALL and data[4:8] != cluster_apart(self._keys.cluster):  # a new member may still have an observer's keys
                 self._refuse(place, Why.OTHER_CLUSTER, process)
             raise Refused("sealed with the keys of another cluster")
@@ -401,7 +401,7 @@ class SecureChannels:
         if secret is None or not hmac.compare_digest(proof, _proof(secret, start, body)):
             self._refuse(place, why, data[8:START_BYTES])
             if told.role == _MEMBER and secret is None:
-                self.places.on_stranger(place)
+                self.places.on_unknown_sender(place)
             return
         process = data[8:START_BYTES]
         if process != _process_id(told.role, told.name, told.instance, told.generation):
@@ -413,19 +413,19 @@ class SecureChannels:
         """Whether this process is heard as the member. If another process holds the place, check whether that one is alive."""
         places = self.places
         verdict = places.judge(member, new)
-        self._drop_strangers()
+        self._drop_unknown_senders()
         if verdict is Verdict.HEARD:
             return True
         self._owner.warn_of(new.place, f"is not heard as member {member}: {verdict.value}")
         if verdict is not Verdict.TAKEN:
-            places.on_stranger(new.place)
+            places.on_unknown_sender(new.place)
         elif member in places.holders and places.is_to_be_asked(member, self._now_ns()):
             self._challenge(places.holders[member].place, places.holders[member].process)
         return False
 
-    def _drop_strangers(self) -> None:
+    def _drop_unknown_senders(self) -> None:
         """Stop hearing processes that have turned out to be of another life. Their members are expected at the listed places again."""
-        for member in self.places.drop_strangers():
+        for member in self.places.drop_unknown_senders():
             former = self._peers.pop(self._member_ids.pop(member, b""), None)
             if former is not None:
                 former.retire()

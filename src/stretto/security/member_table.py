@@ -89,15 +89,15 @@ class MemberTable:
 
     - `own_cluster_id`: this node's life, if it is a replica that knows its life; otherwise empty. `epoch`: the number of its epoch.
     - `holders`: by member, the process that is heard.
-    - `on_stranger(place)` is called when a process with our keys speaks as a member and is not heard: the members may have changed.
+    - `on_unknown_sender(place)` is called when a process with our keys speaks as a member and is not heard: the members may have changed.
     """
 
     def __init__(
-        self, listed: Callable[[Address], int | None], on_stranger: Callable[[int], None] = lambda place: None, epoch: int = 0
+        self, listed: Callable[[Address], int | None], on_unknown_sender: Callable[[int], None] = lambda place: None, epoch: int = 0
     ) -> None:
         self.epoch = epoch
         self.listed = listed
-        self.on_stranger = on_stranger
+        self.on_unknown_sender = on_unknown_sender
         self.own_cluster_id = b""
         self.holders: dict[Address, Holder] = {}
         self._named: dict[Address, bytes] = {}  # by member, the last life that was named at its listed place
@@ -179,7 +179,7 @@ class MemberTable:
         holder.unanswered += 1
         return True
 
-    def drop_strangers(self) -> list[Address]:
+    def drop_unknown_senders(self) -> list[Address]:
         """Forget the holders that have no claim, now that the life is known better. Returns their members."""
         if not (self.life or self._named):
             return []

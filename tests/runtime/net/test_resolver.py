@@ -261,7 +261,7 @@ def test_a_neighbour_in_the_group_does_not_become_a_member_whose_name_is_gone(ho
     async def is_believed():
         loop, types = asyncio.get_running_loop(), protocol_for(config).message_types
         with closing(NodeHost(loop, config, types, open_client_sockets(config), member=None, report=print)) as host:
-            host.peers.on_stranger(2, host.sockets.endpoint)
+            host.peers.on_unknown_sender(2, host.sockets.endpoint)
             return 2 in host.peers.endpoints
 
     assert asyncio.run(is_believed()) is (multicast is None)

@@ -47,7 +47,7 @@ class Resumption(Part):
 
     - `told`: the highest counter that each peer has reported, and the incarnation in which it did. `committed`: the position and hash that
       came with it.
-    - `found`: while this replica asks, its directory's counter before this start. `answered`: the members that answered. `strangers`: those
+    - `found`: while this replica asks, its directory's counter before this start. `answered`: the members that answered. `unknown_senders`: those
       that answered from another life of the cluster, with our incarnation there, which tells lives apart. They do not count.
     """
 
@@ -57,7 +57,7 @@ class Resumption(Part):
         self.committed: dict[Address, tuple[int, bytes]] = {}
         self.found: int | None = None
         self.answered: set[Address] = set()
-        self.strangers: dict[Address, int] = {}
+        self.unknown_senders: dict[Address, int] = {}
         self._nonce = 0
         self._ticks = 0
         self._resume: Callable[[], None] = ignore_event
@@ -124,11 +124,11 @@ class Resumption(Part):
             return self._refuse(f"{heard}, and this data has another history")
         if not group.epoch and group.last_normal_view < 0:
             return self._count(source)  # a first start that was interrupted compares the incarnations itself
-        if not message.incarnation and (self.strangers or self._ticks < _PATIENT_TICKS):
+        if not message.incarnation and (self.unknown_senders or self._ticks < _PATIENT_TICKS):
             return group.ignore("answer of a replica that knows no life")
         if not group.is_of_this_cluster([message.incarnation if member == group.index else 0 for member in range(group.n)]):
-            self.strangers[source] = message.incarnation
-            alike = sorted(peer for peer, known in self.strangers.items() if known == message.incarnation)
+            self.unknown_senders[source] = message.incarnation
+            alike = sorted(peer for peer, known in self.unknown_senders.items() if known == message.incarnation)
             if len(alike) >= group.quorums.majority and not group.epoch:  # a stop may start a repair; later epochs just wait
                 advice = "if theirs is the right state, --repair sets this data aside and recovers from them"
                 return self.port.stop(f"replicas {alike} go on without this data: {OTHER_CLUSTER}; {advice}", distrust=True)
@@ -164,7 +164,7 @@ class Resumption(Part):
             sorted(self.committed.items()),
             self.found,
             sorted(self.answered),
-            sorted(self.strangers.items()),
+            sorted(self.unknown_senders.items()),
             self._nonce,
             self._ticks >= _PATIENT_TICKS,
         ]

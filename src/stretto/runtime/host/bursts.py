@@ -249,7 +249,7 @@ class Bursts:
         except Refused as refused:
             return self._transport.on_undecodable(source, frame, refused.reason)
         if self._peers.endpoints.get(sender) != source and not self._peers.learn_client(sender, source):
-            return self._transport.refuse_stranger(sender, source)
+            return self._transport.refuse_unknown_sender(sender, source)
         self.wire.messages_received += len(messages)
         return self.wire.deliver(sender, messages)
 

@@ -138,7 +138,7 @@ class Upkeep:
         self._bursts.serve()
         if self._bursts.is_deaf:
             self._bursts.move(reopen_sockets(self._config, transport.sockets))
-        is_wrong = bool(self._peers.strangers) or wire.datagrams_dropped != self._refused or now_ns - self._heard_ns > _SILENCE_NS
+        is_wrong = bool(self._peers.unknown_senders) or wire.datagrams_dropped != self._refused or now_ns - self._heard_ns > _SILENCE_NS
         self._refused = wire.datagrams_dropped
         names = transport.sockets.names
         if names.answers != self._answers:
@@ -147,7 +147,7 @@ class Upkeep:
         self._place_members()
         if now_ns - self._looked_up_ns >= (_AGAIN_NS if is_wrong else _LOOKUPS_NS):
             self._looked_up_ns = now_ns
-            self._peers.warn_of_strangers()
+            self._peers.warn_of_unknown_senders()
             names.look_up()
             if transport.encryption is not None:
                 transport.encryption.read_again()
@@ -169,7 +169,7 @@ class Upkeep:
             self._to_ask |= dict.fromkeys(endpoints)
         if self._to_ask and now_ns - self._inquired_ns >= _SILENCE_NS:
             self._inquired_ns = now_ns
-            self.inquiry.begin(self._to_ask, strangers=self._to_ask.keys() - self._peers.others)
+            self.inquiry.begin(self._to_ask, unknown_senders=self._to_ask.keys() - self._peers.others)
             self._to_ask = {}
 
     # Where the members are
@@ -192,7 +192,7 @@ class Upkeep:
     def _has_stayed(self, member: Address, new: int) -> bool:
         """Whether a peer still answers at its former endpoint and is not heard from the `new` one, as after an edit that it refused."""
         answered_ns = self.probing.answered_ns.get(member)
-        if self._member is None or answered_ns is None or self._peers.strangers.get(member) == new:
+        if self._member is None or answered_ns is None or self._peers.unknown_senders.get(member) == new:
             return False
         return monotonic_ns() - answered_ns < _FORMER_NS
 

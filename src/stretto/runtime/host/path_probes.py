@@ -229,7 +229,7 @@ class Probing:
             if self._peers.endpoints.get(probe.address) == source or self._peers.learn_client(probe.address, source):
                 self._transport.limit_datagrams(probe.address, probe.largest)
         elif self._peers.endpoints.get(probe.address) != source:
-            self._peers.on_stranger(probe.address, source)
+            self._peers.on_unknown_sender(probe.address, source)
         elif probe.wants_stream:  # a caller's thread may be reading the socket, and streams belong to the loop's
             self._transport.loop.call_soon(self._transport.open_stream, probe.address)
         elif probe.address in self.paths and not probe.asks:

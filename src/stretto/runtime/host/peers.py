@@ -40,7 +40,7 @@ class Peers:
         self._clients: deque[Address] = deque()  # those without keys, the oldest first
         self.others: list[int] = []
         """The endpoints of `other_replicas`."""
-        self.strangers: dict[Address, int] = {}
+        self.unknown_senders: dict[Address, int] = {}
         """The unexpected endpoints that have used members' addresses since the last lookup."""
         self._former_strangers: dict[Address, int] = {}  # the same for the interval before
         self._failures = failures
@@ -61,7 +61,7 @@ class Peers:
         for member in range(len(previous.members)):
             self.endpoints.pop(member, None)
         self.others.clear()
-        self.strangers, self._former_strangers = {}, {}
+        self.unknown_senders, self._former_strangers = {}, {}
 
     def move(self, node: Address, endpoint: int) -> None:
         """Record a node's endpoint, and log the change if it is a member that had another."""
@@ -88,7 +88,7 @@ class Peers:
         self.endpoints[sender] = source
         return True
 
-    def on_stranger(self, sender: Address, source: int) -> None:
+    def on_unknown_sender(self, sender: Address, source: int) -> None:
         """Note that a frame from the endpoint `source` claims to be from the node `sender`, which is not known to be there.
 
         A member without a known endpoint is assumed to be at `source`, until a lookup of its name says otherwise. Without keys, other
@@ -98,13 +98,13 @@ class Peers:
         if sender >= len(self.config.members):
             return
         if sender in self.endpoints:
-            self.strangers[sender] = source
+            self.unknown_senders[sender] = source
         elif source & 0xFFFF and (self.config.keys or self.config.multicast is None):  # a stream gives no port
             self.place({sender: source})
 
-    def warn_of_strangers(self) -> None:
+    def warn_of_unknown_senders(self) -> None:
         """Warn of endpoints that still claim a member's address, although the last lookup has not placed the member there."""
-        for address, source in self.strangers.items():
+        for address, source in self.unknown_senders.items():
             if self._former_strangers.get(address) == source != self.endpoints[address]:
                 member, place = self.config.name_of(address), text_of(self.endpoints[address])
                 self._failures.warn(
@@ -112,7 +112,7 @@ class Peers:
                     f"{text_of(source)} speaks as {member}, and is not heard, since that is at {place} by this configuration:"
                     " its host is out of date here, or another cluster has the same name and multicast group",
                 )
-        self._former_strangers, self.strangers = self.strangers, {}
+        self._former_strangers, self.unknown_senders = self.unknown_senders, {}
 
     def metrics(self) -> dict[str, Any]:
         """The endpoints of the other replicas."""

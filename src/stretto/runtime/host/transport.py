@@ -227,9 +227,9 @@ class Transport:
         """Count input that was refused."""
         self.refused[reason] += 1
 
-    def refuse_stranger(self, sender: Address, source: int) -> None:
+    def refuse_unknown_sender(self, sender: Address, source: int) -> None:
         """Refuse a frame that came from another endpoint than its sender's."""
-        self.peers.on_stranger(sender, source)
+        self.peers.on_unknown_sender(sender, source)
         self.refuse("sender does not match its address")
 
     def on_undecodable(self, source: int, data: bytes, reason: str) -> None:
@@ -262,7 +262,7 @@ class Transport:
             if may_identify:
                 self.streams.identify(connection, sender)
         elif self.peers.endpoints.get(sender, 0) >> 16 != host:
-            return self.refuse_stranger(sender, host << 16)
+            return self.refuse_unknown_sender(sender, host << 16)
         return self.on_streamed(sender, messages)
 
     def is_from_member(self, header: bytes) -> bool:
