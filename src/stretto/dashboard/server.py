@@ -11,7 +11,7 @@ from stretto.dashboard.history import MAX_ROWS, History, Row
 from stretto.runtime.admin.health import completes_calls, warned
 from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
 from stretto.runtime.admin.status import described
-from stretto.runtime.net.http_server import JSON, NOT_FOUND, Page, WebServer
+from stretto.runtime.net.http_server import JSON, NOT_FOUND, Response, WebServer
 
 _FILES = {
     "/": ("page.html", "text/html; charset=utf-8"),
@@ -25,14 +25,14 @@ _FILES = {
 def serving_dashboard(place: tuple[str, int], history: History) -> WebServer:
     """The server of the page at (host, port). Raises ConfigurationError if it cannot listen there."""
     folder = files("stretto.dashboard")
-    pages = {page: Page(folder.joinpath(name).read_bytes(), kind) for page, (name, kind) in _FILES.items()}
+    pages = {page: Response(folder.joinpath(name).read_bytes(), kind) for page, (name, kind) in _FILES.items()}
 
-    def answer(path: str) -> Page:
+    def answer(path: str) -> Response:
         page, _, query = path.partition("?")
         if page == "/data":
-            return Page(data(history, _number(query.removeprefix("after="))), JSON)
+            return Response(data(history, _number(query.removeprefix("after="))), JSON)
         if page == "/metrics":
-            return Page(_exposed(history), CONTENT_TYPE)
+            return Response(_exposed(history), CONTENT_TYPE)
         return pages.get(page, NOT_FOUND)
 
     return WebServer(place, answer, logging.getLogger("stretto.dashboard"), key="--listen")

@@ -13,17 +13,17 @@ from random import Random
 import pytest
 
 from stretto.core.errors import ConfigurationError
-from stretto.runtime.net.http_server import Page, WebServer
+from stretto.runtime.net.http_server import Response, WebServer
 from stretto.runtime.net.tls import tls_context
 
 LOG = logging.getLogger("stretto.test")
 
 
-def page(path: str) -> Page:
+def page(path: str) -> Response:
     """What is asked for."""
     if path == "/bug":
         raise ValueError("a mistake of ours")
-    return Page(path.encode())
+    return Response(path.encode())
 
 
 @pytest.fixture

@@ -40,7 +40,7 @@ from stretto.runtime.admin.prometheus import METRICS, Exposition
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.message_versions import VersionGuard
 from stretto.runtime.net.ports import free_ports
-from stretto.runtime.server.http_routes import Pages, _NodePages
+from stretto.runtime.server.http_routes import HttpEndpoints, _NodeEndpoints
 from stretto.runtime.server.sd_notify import tell_once_recovered
 from stretto.runtime.system.histogram import Histogram
 from waiting import wait_for
@@ -251,7 +251,7 @@ def test_a_half_renewed_certificate_is_a_warning_and_ends_no_epoch(keys, renew):
         ssl.create_default_context(cafile=keys[0]),
         Path(keys[1]).read_text(),
     )
-    with closing(Pages(config, config.replicas[0].port)) as pages:
+    with closing(HttpEndpoints(config, config.replicas[0].port)) as pages:
         with pages.showing(first, config):
             renew()
             Path(keys[1]).write_text(former_key)
@@ -298,7 +298,7 @@ def test_many_who_ask_do_not_disturb_the_cluster(cluster: LocalCluster) -> None:
 def test_an_observer_that_has_an_old_state_or_should_be_a_member_is_not_ready(age_s, is_named, status):
     own = loopback_config(1, "adaptive", "stretto.apps.kv:KeyValueStore").observed_at(("127.0.0.1", 7000))
     metrics = {"status": "observer", "in_service": True, "age_s": age_s}
-    pages = _NodePages(Mock(address=0, awaits_membership=is_named), own)
+    pages = _NodeEndpoints(Mock(address=0, awaits_membership=is_named), own)
     page = pages._ready(metrics, warned(own, [{"state": "running", "metrics": metrics}]))
     assert (page.status, b"may be 40 s old" in page.content) == (status, age_s == 40)
 

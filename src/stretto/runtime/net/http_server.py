@@ -31,7 +31,7 @@ _SILENCE_SECONDS = 5.0
 TEXT, JSON = "text/plain; charset=utf-8", "application/json"
 
 
-class Page(NamedTuple):
+class Response(NamedTuple):
     """An answer: its content, the type of that, and the status."""
 
     content: bytes
@@ -39,7 +39,7 @@ class Page(NamedTuple):
     status: HTTPStatus = HTTPStatus.OK
 
 
-NOT_FOUND = Page(b"there is no such page\n", status=HTTPStatus.NOT_FOUND)
+NOT_FOUND = Response(b"there is no such page\n", status=HTTPStatus.NOT_FOUND)
 
 
 class WebServer:
@@ -54,7 +54,7 @@ class WebServer:
     def __init__(
         self,
         place: tuple[str, int],
-        answer: Callable[[str], Page],
+        answer: Callable[[str], Response],
         log: logging.Logger,
         *,
         key: str,
@@ -135,7 +135,7 @@ class _Server(ThreadingTCPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    answer: Callable[[str], Page]
+    answer: Callable[[str], Response]
     token: str
     probes: Collection[str]
     log: logging.Logger
@@ -148,9 +148,9 @@ class _Handler(BaseHTTPRequestHandler):
             page = self._page()
         elif not authorization and self.path.partition("?")[0] in self.probes:
             status = self._page().status
-            page = Page(f"{status.phrase}\n".encode(), status=status)
+            page = Response(f"{status.phrase}\n".encode(), status=status)
         else:
-            page = Page(b"show the token: Authorization: Bearer TOKEN\n", status=HTTPStatus.UNAUTHORIZED)
+            page = Response(b"show the token: Authorization: Bearer TOKEN\n", status=HTTPStatus.UNAUTHORIZED)
         self.send_response(page.status)
         if page.status == HTTPStatus.UNAUTHORIZED:
             self.send_header("WWW-Authenticate", "Bearer")
@@ -164,12 +164,12 @@ class _Handler(BaseHTTPRequestHandler):
 
     do_HEAD = do_GET  # noqa: N815, the name that the base class looks for
 
-    def _page(self) -> Page:
+    def _page(self) -> Response:
         try:
             return self.answer(self.path)
         except Exception:
             self.log.exception("a page failed", extra={"details": {"path": self.path}})
-            return Page(b"this page failed; the log has the reason\n", status=HTTPStatus.INTERNAL_SERVER_ERROR)
+            return Response(b"this page failed; the log has the reason\n", status=HTTPStatus.INTERNAL_SERVER_ERROR)
 
     def log_message(self, *arguments: object) -> None:
         """Requests are not logged."""

@@ -30,7 +30,7 @@ from stretto.runtime.admin.prometheus import CONTENT_TYPE, Exposition
 from stretto.runtime.admin.status import DOING, ask_present_members, role_of
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.addresses import endpoint_of
-from stretto.runtime.net.http_server import JSON, Page, WebServer
+from stretto.runtime.net.http_server import JSON, Response, WebServer
 from stretto.runtime.net.tls import tls_context
 
 _TOKEN_VARIABLE = "STRETTO_HTTP_TOKEN"
@@ -51,7 +51,7 @@ _READ_SECONDS = 60.0
 """The time after the last request for a page at which polling stops, in seconds."""
 
 
-class Pages:
+class HttpEndpoints:
     """The HTTP server of the member with this port, from the start of its process to the end.
 
     It serves while there is no node: the process reads its data, waits for room or for the network, or is between two epochs. So a
@@ -62,7 +62,7 @@ class Pages:
         self._config = config
         self._port = port
         self._token = _token_from_environment()
-        self._shown: _NodePages | None = None
+        self._shown: _NodeEndpoints | None = None
         self._problems: list[str] = []  # why a renewed certificate cannot be used
         self._is_listening = False
         self._opened = ExitStack()
@@ -78,7 +78,7 @@ class Pages:
         if not self._is_listening:
             self._listen()
         self._last.line = ""
-        self._shown, host.upkeep.other_problems = _NodePages(host, config), self._problems
+        self._shown, host.upkeep.other_problems = _NodeEndpoints(host, config), self._problems
         try:
             yield
         finally:
@@ -101,14 +101,14 @@ class Pages:
         self._opened.enter_context(WebServer(place, self._answer, log, key="http.listen", token=token, probes=_PROBES, tls=tls))
         self._is_listening = True
 
-    def _answer(self, path: str) -> Page:
+    def _answer(self, path: str) -> Response:
         page, shown = path.partition("?")[0], self._shown
         if page == "/livez":
-            return Page(b"alive\n")  # a replica that is busy, or loads much data, must not be restarted for that
+            return Response(b"alive\n")  # a replica that is busy, or loads much data, must not be restarted for that
         if shown is not None and shown.has_node:
             return shown.answer(page)
         text = f"not ready: the process starts, and loads its data\n{self._last.line}"
-        return Page(text.encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
+        return Response(text.encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
 
 
 def _token_from_environment() -> str | None:
@@ -179,7 +179,7 @@ class _Lookout:
         return msgspec.structs.replace(config, replicas=members[: config.n], sequencers=members[config.n :])
 
 
-class _NodePages:
+class _NodeEndpoints:
     def __init__(self, host: NodeHost, config: ClusterConfig) -> None:
         self._host = host
         self._config = config
@@ -195,21 +195,21 @@ class _NodePages:
         """Whether the node has loaded its state."""
         return self._host.node is not None
 
-    def answer(self, page: str) -> Page:
+    def answer(self, page: str) -> Response:
         """The page with this path."""
         make = {"/readyz": self._ready, "/metrics": self._exposed, "/status": self._status}.get(page)
         if make is None:
-            return Page(b"there are /metrics, /livez, /readyz and /status\n", status=HTTPStatus.NOT_FOUND)
+            return Response(b"there are /metrics, /livez, /readyz and /status\n", status=HTTPStatus.NOT_FOUND)
         with self._asking:
             try:
                 if monotonic() - self._asked >= _FRESH_SECONDS:
                     self._metrics = ask(self._config, self._name, endpoint_of(self._host.sockets.endpoint), _ANSWER_SECONDS)
                     self._asked = monotonic()
             except ClusterUnavailable as error:
-                return Page(f"{error}\n".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
+                return Response(f"{error}\n".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
             return make(self._metrics, self._lookout.warned())
 
-    def _ready(self, metrics: dict[str, Any], found: list[Warned]) -> Page:
+    def _ready(self, metrics: dict[str, Any], found: list[Warned]) -> Response:
         """The page `/readyz`. A member is ready if it serves in a cluster in which calls complete. All warnings follow the first line."""
         member = decode_status(metrics)
         role = role_of(self._config, self._host.address, member)
@@ -225,12 +225,12 @@ class _NodePages:
             is_ready = completes_calls(found) and all(kind.name != "observer_behind" for kind, _ in found)
             first = "ready" if is_ready else "not ready"
         status = HTTPStatus.OK if is_ready else HTTPStatus.SERVICE_UNAVAILABLE
-        return Page("".join(f"{line}\n" for line in (first, *texts)).encode(), status=status)
+        return Response("".join(f"{line}\n" for line in (first, *texts)).encode(), status=status)
 
-    def _exposed(self, metrics: dict[str, Any], found: list[Warned]) -> Page:
-        return Page(self._exposition.text(metrics, found).encode(), CONTENT_TYPE)
+    def _exposed(self, metrics: dict[str, Any], found: list[Warned]) -> Response:
+        return Response(self._exposition.text(metrics, found).encode(), CONTENT_TYPE)
 
-    def _status(self, metrics: dict[str, Any], found: list[Warned]) -> Page:
+    def _status(self, metrics: dict[str, Any], found: list[Warned]) -> Response:
         shown = {
             "name": self._name,
             "role": role_of(self._config, self._host.address, decode_status(metrics)),
@@ -238,4 +238,4 @@ class _NodePages:
             "warnings": [text for _, text in found],
             "metrics": metrics,
         }
-        return Page(msgspec.json.encode(shown), JSON)
+        return Response(msgspec.json.encode(shown), JSON)
