@@ -33,7 +33,7 @@ from stretto.core.errors import ConfigurationError, StrettoError
 from stretto.core.membership import Membership
 from stretto.replication.clients.admin import IN_DOUBT
 from stretto.replication.messages import ReconfigureReply
-from stretto.runtime.admin.discovery import Inquiry, life_in_earlier_epoch, members_to_follow, present_members
+from stretto.runtime.admin.discovery import Discovery, life_in_earlier_epoch, members_to_follow, present_members
 from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none
 from stretto.runtime.admin.status import former_leaders
@@ -510,7 +510,7 @@ def test_an_empty_member_follows_no_stranger_while_a_peer_may_have_another_life(
     first, third = map(told.get, peers.split())
     monkeypatch.setattr("stretto.runtime.admin.discovery.ask", lambda *_: {"epoch": 1, "membership": msgspec.to_builtins(later)})
     monkeypatch.setattr("stretto.runtime.admin.discovery._answers", lambda _: list(map(decode_status, [first, None, third])))
-    inquiry = Inquiry(SimpleNamespace(call_soon_threadsafe=lambda news: news()), config, followed.append, print, ("b", 2))
+    inquiry = Discovery(SimpleNamespace(call_soon_threadsafe=lambda news: news()), config, followed.append, print, ("b", 2))
     inquiry._ask([stranger], [stranger])
     assert followed == [later] * follows
 

@@ -181,7 +181,7 @@ class Driver:
             self.take_over()
         self._was_driven = False
         self.client.host.wire.turn()
-        self.client.host.upkeep.look()
+        self.client.host.network_monitor.look()
 
     def before_sleep(self) -> float | None:
         """Return the seconds until the node's next timer, if the network thread has to fire it."""

@@ -121,13 +121,13 @@ def test_a_client_sends_again_as_soon_as_it_knows_that_a_path_is_narrow(play: Pl
 
     async def scenario(hosting: Hosting) -> None:
         server, client = hosting.replica(0), ticking(hosting.client())
-        probing = server.port.upkeep.probing
+        probing = server.port.network_monitor.probing
         on_frame = probing.on_frame
         probing.on_frame = lambda source, frame: len(frame) > 1_400 or on_frame(source, frame)  # type: ignore[method-assign]
         sent_again: list[int] = []
         client.retransmissions = 1  # type: ignore[attr-defined]
         client.send_again = lambda: sent_again.append(client.port.transport.largest_datagram)  # type: ignore[attr-defined]
-        del client.port.upkeep._client  # cached at the start, when the node lacked these two
+        del client.port.network_monitor._client  # cached at the start, when the node lacked these two
         await hosting.until(lambda: sent_again)
         assert sent_again == [1_372]
 
@@ -172,7 +172,7 @@ def test_an_observer_that_is_taken_for_a_member_is_not_said_to_have_other_settin
 def test_a_client_of_a_later_epoch_asks_the_members_without_waiting_for_silence(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
     config, asked = local_config(1), []
     monkeypatch.setattr("stretto.runtime.host.network_monitor._SILENCE_NS", 1 << 62)
-    monkeypatch.setattr("stretto.runtime.host.network_monitor.Upkeep.inquire", lambda _, endpoints: asked.extend(endpoints))
+    monkeypatch.setattr("stretto.runtime.host.network_monitor.NetworkMonitor.inquire", lambda _, endpoints: asked.extend(endpoints))
 
     async def scenario(hosting: Hosting) -> None:
         hosting.replica(0)
@@ -185,10 +185,10 @@ def test_a_client_of_a_later_epoch_asks_the_members_without_waiting_for_silence(
 
 def test_probe_of_a_later_epoch_with_the_same_index_is_no_echo(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
     config, asked = local_config(1), []
-    monkeypatch.setattr("stretto.runtime.host.network_monitor.Upkeep.inquire", lambda _, endpoints: asked.extend(endpoints))
+    monkeypatch.setattr("stretto.runtime.host.network_monitor.NetworkMonitor.inquire", lambda _, endpoints: asked.extend(endpoints))
 
     async def scenario(hosting: Hosting) -> None:
-        probing, source = hosting.replica(0).port.upkeep.probing, endpoint_to_int(("127.0.0.9", 1))
+        probing, source = hosting.replica(0).port.network_monitor.probing, endpoint_to_int(("127.0.0.9", 1))
         probing.on_frame(source, frame_of(Probe(False, 0, 1_472, config.common() | {"epoch": 1}, message_version=VERSION), 0))
         assert (asked, probing.group.echoes) == ([source], 0)
 

@@ -20,7 +20,7 @@ from stretto.core.framing import VERSION
 from stretto.core.roles import Role
 from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.host.encryption import Encryption
-from stretto.runtime.host.network_monitor import Upkeep
+from stretto.runtime.host.network_monitor import NetworkMonitor
 from stretto.runtime.host.path_probes import Probe, frame_of
 from stretto.runtime.host.peers import Peers
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
@@ -61,19 +61,19 @@ def test_a_member_is_sought_at_its_former_address_while_it_answers_there(monkeyp
     transport = Mock(address=0, peers=peers, encryption=None, largest_datagram=1_400, overhead_bytes=0)
     transport.sockets.names = Mock(known=known.copy, problems=dict, refusals=[], answers=0)
     monkeypatch.setattr("stretto.runtime.host.network_monitor.open_again", lambda *_: None)
-    upkeep, former = Upkeep(transport, Mock(is_deaf=False), version_guard=Mock(), inquiry=Mock()), known[1]
+    network_monitor, former = NetworkMonitor(transport, Mock(is_deaf=False), version_guard=Mock(), inquiry=Mock()), known[1]
     answer = frame_of(Probe(False, 1, 1_400, config.common(), message_version=VERSION), 1_400)
     known[1] += 1
     for _ in range(20):
-        upkeep.probing.on_frame(former, answer)
+        network_monitor.probing.on_frame(former, answer)
         now_ns += 10**9
-        upkeep.run()
+        network_monitor.run()
         assert peers.endpoints[1] == former
     if then == "falls silent":
         now_ns += 10**10
     else:
-        upkeep.probing.on_frame(known[1], answer)
-    upkeep.run()
+        network_monitor.probing.on_frame(known[1], answer)
+    network_monitor.run()
     assert peers.endpoints == known
 
 
@@ -193,8 +193,8 @@ def test_a_client_with_short_calls_and_long_pauses_asks_for_the_members(monkeypa
     now_ns, asked, config = 10**12, [], loopback_config(3, "adaptive", "stretto.apps.kv:KeyValueStore")
     monkeypatch.setattr("stretto.runtime.host.network_monitor.monotonic_ns", lambda: now_ns)
     with closing(asyncio.new_event_loop()) as loop, closing(ClientHost(protocol_for(config), config, loop)) as client:
-        client.host.upkeep.inquire = asked.append
+        client.host.network_monitor.discover_members = asked.append
         for step_ms in (2_000, 100, 100) * 3:
             now_ns += step_ms * 1_000_000
-            client.host.upkeep.run()
+            client.host.network_monitor.run()
     assert asked

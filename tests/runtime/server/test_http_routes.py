@@ -257,7 +257,7 @@ def test_a_half_renewed_certificate_is_a_warning_and_ends_no_epoch(keys, renew):
             Path(keys[1]).write_text(former_key)
         with pages.showing(second, config), urlopen(f"https://127.0.0.1:{port}/livez", context=trust, timeout=60) as answer:
             assert answer.status == 200
-    (problem,) = second.upkeep.other_problems
+    (problem,) = second.network_monitor.other_problems
     assert "holds no certificate with its key" in problem
 
 

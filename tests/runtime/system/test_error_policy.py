@@ -69,7 +69,7 @@ def test_a_node_that_fails_is_told_and_sends_nothing_more(play, entry):
 def test_looks_at_the_network_that_fail_cost_no_timer(play, monkeypatch):
     async def scenario(hosting):
         node = hosting.replica(0)
-        node.port.upkeep.run = failing
+        node.port.network_monitor.run = failing
 
         def again(name):
             node.fired.append(name)

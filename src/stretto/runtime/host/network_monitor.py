@@ -25,7 +25,7 @@ from typing import Any
 from stretto.core.errors import ConfigurationError
 from stretto.core.framing import other_version_in
 from stretto.core.node import Address, RepeatingClient
-from stretto.runtime.admin.discovery import Inquiry
+from stretto.runtime.admin.discovery import Discovery
 from stretto.runtime.host.bursts import Bursts
 from stretto.runtime.host.path_probes import Probing
 from stretto.runtime.host.peers import logger_of
@@ -55,13 +55,13 @@ _CLIENT_PROBES_NS = 2_000 * _MS
 _LOOKUPS_NS = 10_000 * _MS
 
 
-class Upkeep:
+class NetworkMonitor:
     """The network monitor of a node, for one epoch. It registers with `transport` and `bursts`, in place of the previous monitor."""
 
-    def __init__(self, transport: Transport, bursts: Bursts, version_guard: VersionGuard, inquiry: Inquiry) -> None:
+    def __init__(self, transport: Transport, bursts: Bursts, version_guard: VersionGuard, inquiry: Discovery) -> None:
         self._due_ns = 0  # when `run` should be called next, by the monotonic clock
         self._timer: asyncio.TimerHandle | None = None
-        self.probing = Probing(transport, version_guard, self.inquire)
+        self.probing = Probing(transport, version_guard, self.discover_members)
         self.other_problems: list[str] = []
         """More lines for the metric `warnings`, which other parts of the process keep up to date."""
         self._transport = transport
@@ -89,7 +89,7 @@ class Upkeep:
         transport.on_unknown_frame = self._on_unknown_frame
         transport.on_stream_needed = self.probing.request_stream
         if transport.encryption is not None:
-            transport.encryption.on_unlisted = lambda endpoint: self.inquire([endpoint])
+            transport.encryption.on_unlisted = lambda endpoint: self.discover_members([endpoint])
 
     def _on_unknown_frame(self, source: int, frame: bytes) -> bool:
         if source in self._peers.others and (version := other_version_in(frame)) is not None:
@@ -152,7 +152,7 @@ class Upkeep:
             if transport.encryption is not None:
                 transport.encryption.read_again()
         if now_ns - self._heard_ns > _SILENCE_NS:
-            self.inquire(self._peers.others)
+            self.discover_members(self._peers.others)
         is_round_due = now_ns - self._probed_ns >= self._round_ns(is_wrong)
         if is_wrong or (self._member is not None and now_ns - self._placed_ns >= _AGAIN_NS):
             self._placed_ns = now_ns
@@ -162,7 +162,7 @@ class Upkeep:
             self._probe()
             self._due_ns = now_ns + _ANSWERS_NS
 
-    def inquire(self, endpoints: Sequence[int]) -> None:
+    def discover_members(self, endpoints: Sequence[int]) -> None:
         """Ask the members at these endpoints whether the members have changed, at most once in `_SILENCE_NS`."""
         now_ns = monotonic_ns()
         if len(self._to_ask) < _MAX_ASKED:

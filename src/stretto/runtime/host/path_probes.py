@@ -172,15 +172,15 @@ class Probing:
     - Nodes with other settings do not hear each other, and both log the setting.
     - A node of an earlier epoch asks for the present members, and so does a client of a later one.
 
-    `inquire(endpoints)` asks the nodes at these endpoints for the present members.
+    `discover_members(endpoints)` asks the nodes at these endpoints for the present members.
     """
 
-    def __init__(self, transport: Transport, version_guard: VersionGuard, inquire: Callable[[Sequence[int]], None]) -> None:
+    def __init__(self, transport: Transport, version_guard: VersionGuard, discover_members: Callable[[Sequence[int]], None]) -> None:
         config = transport.peers.config
         self._transport = transport
         self._peers = transport.peers
         self._version_guard = version_guard
-        self._inquire = inquire
+        self._inquire = discover_members
         self._settings = config.common()
         self._warn = transport.failures.warn
         others = (address for address in range(len(config.members)) if address != transport.address)

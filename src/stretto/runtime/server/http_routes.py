@@ -78,7 +78,7 @@ class HttpEndpoints:
         if not self._is_listening:
             self._listen()
         self._last.line = ""
-        self._shown, host.upkeep.other_problems = _NodeEndpoints(host, config), self._problems
+        self._shown, host.network_monitor.other_problems = _NodeEndpoints(host, config), self._problems
         try:
             yield
         finally:

@@ -17,7 +17,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.membership import HostPort, Membership
 from stretto.core.protocol import ObservingNode, ProtocolDefinition, Start
 from stretto.core.state_machine import StateMachine
-from stretto.runtime.admin.discovery import Inquiry
+from stretto.runtime.admin.discovery import Discovery
 from stretto.runtime.admin.status import ask_members, statuses_of
 from stretto.runtime.datadir.disk import Disk
 from stretto.runtime.host.client_host import ClientHost
@@ -131,7 +131,7 @@ class Observer:
         answering.awaits_membership = self.place in config.places or answering.sockets.endpoint in host.sockets.names.known().values()
         # Members that the file does not name may count this place as theirs. Their probes arrive there.
         warn = partial(answering.failures.warn, "unconfirmed members")
-        answering.upkeep.inquiry = Inquiry(loop, config, host.succeed, lambda life: None, self.place, warn=warn)
+        answering.network_monitor.inquiry = Discovery(loop, config, host.succeed, lambda life: None, self.place, warn=warn)
         client = opened.enter_context(closing(ClientHost(definition, config, loop, failed=failed)))
         self.failures.take_from(loop)
         node, answers = observer.observe(
