@@ -13,7 +13,7 @@ from stretto.core.errors import ClusterUnavailable, ConfigurationError
 if TYPE_CHECKING:
     from stretto.client.cluster import Cluster
     from stretto.core.config import ClusterConfig
-    from stretto.replication.clients.admin import Question, Reply
+    from stretto.replication.clients.admin import OperatorCommand, Reply
 
 
 def load_present(source: ConfigSource, *, must_answer: bool = True) -> ClusterConfig:
@@ -106,7 +106,7 @@ def await_client_network(config: ClusterConfig, host: str) -> None:
     await_network(attempt, lambda reason: echo(f"stretto: waits for the network: {reason}", err=True))
 
 
-async def ask_leader(config: ClusterConfig, ask: Callable[[int], Question], reply: type[Reply], timeout_s: float) -> Reply:
+async def ask_leader(config: ClusterConfig, ask: Callable[[int], OperatorCommand], reply: type[Reply], timeout_s: float) -> Reply:
     """Ask the question that `ask` makes with a nonce, until the leader answers. Raises ClusterUnavailable if it does not in time."""
     from stretto.catalog import protocol_for
     from stretto.replication.clients.admin import OperatorRequest

@@ -12,7 +12,7 @@ import pytest
 from stretto.core.node import Busy
 from stretto.lab.torture.namespaces import Network, host_address, replica_port
 from stretto.runtime.net.addresses import endpoint_to_int
-from stretto.runtime.net.admin_frames import Questions
+from stretto.runtime.net.admin_frames import AdminFrames
 from stretto.runtime.net.tcp import Streams, frame_prefix
 from stretto.runtime.system.error_policy import Failures
 
@@ -37,7 +37,7 @@ class Owner:
     def refuse(self, reason: str) -> None:
         raise AssertionError(reason)
 
-    questions = Questions(CLUSTER)
+    questions = AdminFrames(CLUSTER)
 
     def answer(self, asked: bytes) -> bytes:
         return b""

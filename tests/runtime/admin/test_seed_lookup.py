@@ -16,7 +16,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.framing import VERSION, Refused
 from stretto.runtime.admin import seeds
 from stretto.runtime.admin.config_reply import encode_config_reply
-from stretto.runtime.net.admin_frames import ANY_CLUSTER, Questions
+from stretto.runtime.net.admin_frames import ANY_CLUSTER, AdminFrames
 from stretto.runtime.net.tcp import with_length
 from stretto.security.keys import new_keyring, write_keys
 
@@ -136,7 +136,7 @@ def test_client_with_keys_rejects_an_unauthenticated_reply(seed, tmp_path):
 
 
 def test_only_the_configuration_is_served_without_the_cluster_digest():
-    member, client = Questions(ORDERS.cluster_digest()), Questions(ANY_CLUSTER)
+    member, client = AdminFrames(ORDERS.cluster_digest()), AdminFrames(ANY_CLUSTER)
     assert member.read(client.ask_for_config()[0]).wants_config
     with pytest.raises(Refused):
         member.read(client.ask((1, 1))[0])

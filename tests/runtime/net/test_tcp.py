@@ -20,7 +20,7 @@ from stretto.core.config import ClusterConfig, Limits
 from stretto.core.framing import Framing
 from stretto.runtime.net import tcp as streams_module
 from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, member_endpoint
-from stretto.runtime.net.admin_frames import Questions
+from stretto.runtime.net.admin_frames import AdminFrames
 from stretto.runtime.net.tcp import frame_prefix, with_length
 
 Play = Callable[[ClusterConfig, Scenario], None]
@@ -236,7 +236,7 @@ def test_foreign_connections_are_refused_and_closed(play: Play) -> None:
         (1 << 31).to_bytes(4, "big") + framed(elsewhere): "frame larger than max_stream_bytes",
         with_length(b""): "empty datagram",
         with_length(b"St"): "datagram cut short",
-        with_length(Questions(b"stranger").ask(None)[0]): "not a Stretto datagram",
+        with_length(AdminFrames(b"stranger").ask(None)[0]): "not a Stretto datagram",
     }
     kept = {
         with_length(framed(elsewhere)): "sender does not match its address",

@@ -21,7 +21,7 @@ from stretto.replication.messages import (
     UpgradeReply,
 )
 
-Question: TypeAlias = Upgrade | TransferLeadership | Reconfigure
+OperatorCommand: TypeAlias = Upgrade | TransferLeadership | Reconfigure
 Reply = TypeVar("Reply", UpgradeReply, TransferReply, ReconfigureReply)
 
 IN_DOUBT = "; but a leader that was asked before has not answered, and may have obeyed or obey yet"
@@ -42,7 +42,7 @@ class OperatorRequest(Generic[Reply]):
         self,
         port: Port,
         config: ClusterConfig,
-        ask: Callable[[int], Question],
+        ask: Callable[[int], OperatorCommand],
         reply: type[Reply],
         on_answer: Callable[[Reply], None],
         passed_over: Collection[Address] = (),

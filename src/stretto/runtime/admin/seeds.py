@@ -24,7 +24,7 @@ from stretto.core.errors import ClusterUnavailable, ConfigurationError
 from stretto.core.framing import VERSION, Refused
 from stretto.runtime.admin.config_reply import ConfigReply, SeededConfig
 from stretto.runtime.net.addresses import addresses_of
-from stretto.runtime.net.admin_frames import ANY_CLUSTER, questions_of
+from stretto.runtime.net.admin_frames import ANY_CLUSTER, admin_frames_of
 from stretto.runtime.net.message_versions import version_mismatch
 from stretto.runtime.net.tcp import LENGTH_BYTES, with_length
 from stretto.runtime.system.threads import aside, side_by_side
@@ -68,7 +68,7 @@ class SeedLookup:
     def __init__(self, url: ClusterUrl, key_file: str, timeout_s: float) -> None:
         self._url = url
         self._key_file = key_file
-        self._questions = questions_of(ANY_CLUSTER, read_keys(Path(key_file)) if key_file else None)
+        self._questions = admin_frames_of(ANY_CLUSTER, read_keys(Path(key_file)) if key_file else None)
         self._grace_s = min(_GRACE_S, timeout_s / 4)
         self._attempts: dict[tuple[str, int], Future[None]] = {}
         self._replies: list[_Reply] = []

@@ -14,7 +14,7 @@ from stretto.core.node import Address, Message
 from stretto.runtime.host.encryption import Encryption
 from stretto.runtime.host.peers import Peers
 from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, random_client_address, text_of
-from stretto.runtime.net.admin_frames import Question, Questions
+from stretto.runtime.net.admin_frames import AdminFrames, AdminRequest
 from stretto.runtime.net.mmsg import BATCHED, Datagram, Send
 from stretto.runtime.net.resolver import Names
 from stretto.runtime.net.sockets import NodeSockets
@@ -51,7 +51,7 @@ class Transport:
         *,
         keys: Keys | None,
         send: Send,
-        reply: Callable[[Question], bytes],
+        reply: Callable[[AdminRequest], bytes],
         report: Callable[..., None],
     ) -> None:
         self.loop = loop
@@ -74,7 +74,7 @@ class Transport:
         self._send = send
         self._reply = reply
         self._limits: dict[int, tuple[Address, int]] = {}  # by endpoint: the client and its largest datagram, in bytes after encryption
-        self._questions = Questions(peers.config.cluster_digest())
+        self._questions = AdminFrames(peers.config.cluster_digest())
         self.encryption: Encryption | None = None
         if keys is not None:
             self.encryption = Encryption(keys, peers, failures, send=self._send_datagram, listed=self._listed_endpoint, report=report)
@@ -277,10 +277,10 @@ class Transport:
             connection.close()
 
     @property
-    def questions(self) -> Questions:
+    def questions(self) -> AdminFrames:
         return self._questions if self.encryption is None else self.encryption.questions
 
-    def question_in(self, asked: bytes) -> Question | None:
+    def admin_request_in(self, asked: bytes) -> AdminRequest | None:
         """The question in a frame that begins like one; None if it is refused."""
         try:
             return self.questions.read(asked)
@@ -290,5 +290,5 @@ class Transport:
 
     def answer(self, asked: bytes) -> bytes:
         """The reply to an admin request; empty if the request is refused."""
-        question = self.question_in(asked)
+        question = self.admin_request_in(asked)
         return b"" if question is None else self._reply(question)

@@ -38,7 +38,7 @@ _LAYOUT_VERSION = 2
 """Independent of the message version, which the reply states. So a command can report that a replica runs another release."""
 
 
-class Question(NamedTuple):
+class AdminRequest(NamedTuple):
     """What is asked. `skipped`: the request that an operator gives up; `seal` prepares the answer for the asker."""
 
     skipped: tuple[int, int] | None
@@ -46,7 +46,7 @@ class Question(NamedTuple):
     wants_config: bool
 
 
-class Questions:
+class AdminFrames:
     """Questions of a cluster without keys. `cluster`: the digest of its configuration.
 
     All begin with one of the alternatives in `prefix`, and have at most `max_bytes`.
@@ -69,12 +69,12 @@ class Questions:
     def _frame(self, body: bytes) -> tuple[bytes, Callable[[bytes], bytes]]:
         return self._header + body, bytes
 
-    def read(self, frame: bytes) -> Question:
+    def read(self, frame: bytes) -> AdminRequest:
         """The question in a frame that begins with `prefix`. Raises Refused if it is none."""
         body = frame[len(self._header) :]
         if body != _CONFIG and not frame.startswith(self._header):
             raise Refused("question for another cluster")
-        return Question(_skipped_in(body), bytes, body == _CONFIG)
+        return AdminRequest(_skipped_in(body), bytes, body == _CONFIG)
 
 
 class _Asker(msgspec.Struct, frozen=True, array_like=True):
@@ -89,7 +89,7 @@ _MAX_ASKER_BYTES = 128
 _LENGTH = struct.Struct(">H")
 
 
-class SealedQuestions(Questions):
+class EncryptedAdminFrames(AdminFrames):
     """Questions of a cluster with keys."""
 
     def __init__(self, keys: Keys) -> None:
@@ -108,7 +108,7 @@ class SealedQuestions(Questions):
         sealed = seal_once(derive(secret, "question", asker.nonce), body, start)
         return start + sealed, partial(_open_answer, derive(secret, "answer", asker.nonce))
 
-    def read(self, frame: bytes) -> Question:
+    def read(self, frame: bytes) -> AdminRequest:
         try:
             (length,) = _LENGTH.unpack_from(frame, START_BYTES)
             end = START_BYTES + _LENGTH.size + length
@@ -123,7 +123,7 @@ class SealedQuestions(Questions):
         skipped = _skipped_in(body)
         if skipped is not None and asker.role is not Role.ADMIN:
             raise Refused("wish of a client that is no admin")
-        return Question(skipped, partial(_seal_answer, derive(secret, "answer", asker.nonce)), body == _CONFIG)
+        return AdminRequest(skipped, partial(_seal_answer, derive(secret, "answer", asker.nonce)), body == _CONFIG)
 
 
 def _seal_answer(secret: bytes, answer: bytes) -> bytes:
@@ -136,9 +136,9 @@ def _open_answer(secret: bytes, sealed: bytes) -> bytes:
     return open_once(derive(secret, sealed[:_NONCE_BYTES]), sealed[_NONCE_BYTES:])
 
 
-def questions_of(cluster: bytes, keys: Keys | None) -> Questions:
+def admin_frames_of(cluster: bytes, keys: Keys | None) -> AdminFrames:
     """The questions of a cluster with this digest, and these keys."""
-    return Questions(cluster) if keys is None else SealedQuestions(keys)
+    return AdminFrames(cluster) if keys is None else EncryptedAdminFrames(keys)
 
 
 def _skipped_in(body: bytes) -> tuple[int, int] | None:

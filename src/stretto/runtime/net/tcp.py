@@ -27,7 +27,7 @@ from typing import Any, Protocol, cast
 from stretto.core.framing import HEADER_BYTES, MAGIC, VERSION
 from stretto.core.node import Address, Message
 from stretto.runtime.net.addresses import FIRST_CLIENT, endpoint_of, endpoint_to_int
-from stretto.runtime.net.admin_frames import Questions
+from stretto.runtime.net.admin_frames import AdminFrames
 from stretto.runtime.net.listener import Accepting, allowed_connections, keep_alive
 from stretto.runtime.net.send_queue import LENGTH_BYTES as LENGTH_BYTES
 from stretto.runtime.net.send_queue import SendQueue
@@ -85,7 +85,7 @@ class StreamOwner(Protocol):
         """Whether a frame with this header claims to come from a member. That only decides how soon it is read."""
 
     @property
-    def questions(self) -> Questions:
+    def questions(self) -> AdminFrames:
         """The format of questions to the runtime."""
 
     @property
