@@ -323,7 +323,7 @@ def test_a_majority_is_needed_against_a_checkpoint() -> None:
     checkpoint = r0.state.checkpoint
     assert checkpoint is not None
     r0.outcomes.told.clear()
-    r0.outcomes.tell_checkpoint(checkpoint, 5)
+    r0.outcomes.announce_checkpoint(checkpoint, 5)
     told = StateDigest(r0.group.incarnations, checkpoint.position, checkpoint.hash, 6, 1)
     for source, digest in ((1, told), (2, msgspec.structs.replace(told, hash=b"another", copied_from=2))):
         r0.on_message(source, digest)
@@ -433,7 +433,7 @@ def test_a_copy_is_none_any_more_when_others_than_its_source_have_its_state(
     assert checkpoint is not None
     r2.outcomes.told.clear()
     r2.transfer.set_origin(copied_from)
-    r2.outcomes.tell_checkpoint(checkpoint, 5)
+    r2.outcomes.announce_checkpoint(checkpoint, 5)
     for source in (*equal, *other):
         digest = 5 if source in equal else 6
         r2.on_message(source, StateDigest(r2.group.incarnations, checkpoint.position, checkpoint.hash, digest, source))
@@ -496,7 +496,7 @@ def test_copies_get_their_votes_when_all_have_equal_checkpoints_and_else_say_who
     for replica, source, told in zip(replicas, sources, (5, 5, digest), strict=True):
         replica.outcomes.told.clear()
         replica.transfer.set_origin(source)
-        replica.outcomes.tell_checkpoint(replica.state.checkpoint, told)
+        replica.outcomes.announce_checkpoint(replica.state.checkpoint, told)
     stage.deliver(StateDigest)
     assert tuple(replica.transfer.copied_from for replica in replicas) == ((0, 1, 2) if digest == 5 else sources)
     assert [replica.metrics()["unequal"] for replica in replicas] == ([[], [], []] if digest == 5 else [[2], [2], [0, 1]])

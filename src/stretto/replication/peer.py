@@ -93,7 +93,7 @@ class PeerReplica(Replica):
         self.reader.begin()
 
     def on_checkpoint_read(self, checkpoint: Checkpoint, digest: int) -> None:
-        self.outcomes.tell_checkpoint(checkpoint, digest)
+        self.outcomes.announce_checkpoint(checkpoint, digest)
 
     def cut_off_ns(self) -> int:
         return max(self.detector.cut_off_ns(), self.detector.stalled_ns())

@@ -202,10 +202,10 @@ def test_a_replica_is_not_in_service_before_its_state_is_synced(play, synced, is
             node.port.bursts.sync()  # while it fetches the state
             node.metrics, node.standing = lambda: {"in_service": True}, object()
             disk.persist(Note(2))
-            assert not node.port.answer_while_busy(question, None)["in_service"]
+            assert not node.port.reply_while_busy(question, None)["in_service"]
             node.port.bursts.sync()
             disk.persist(Note(3))
-            assert node.port.answer_while_busy(question, None)["in_service"]
+            assert node.port.reply_while_busy(question, None)["in_service"]
 
     play(config, scenario)
 

@@ -41,7 +41,7 @@ from stretto.runtime.local.cluster import LocalCluster, loopback_config
 from stretto.runtime.net.message_versions import VersionGuard
 from stretto.runtime.net.ports import free_ports
 from stretto.runtime.server.http_routes import HttpEndpoints, _NodeEndpoints
-from stretto.runtime.server.sd_notify import tell_once_recovered
+from stretto.runtime.server.sd_notify import notify_once_recovered
 from stretto.runtime.system.histogram import Histogram
 from waiting import wait_for
 
@@ -368,7 +368,7 @@ def test_a_replica_that_recovers_is_not_ready_before_it_has_the_state(monkeypatc
     monkeypatch.setenv("NOTIFY_SOCKET", "@unused")
     monkeypatch.setattr("stretto.runtime.server.sd_notify.ANSWERS_S", 600)
     monkeypatch.setattr("stretto.runtime.server.sd_notify.tell_supervisor", lambda: told.append(list(statuses)))
-    asyncio.run(tell_once_recovered(statuses.pop, VersionGuard(lambda: False, print)))
+    asyncio.run(notify_once_recovered(statuses.pop, VersionGuard(lambda: False, print)))
     assert told == [[]]
 
 

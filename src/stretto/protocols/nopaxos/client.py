@@ -26,7 +26,7 @@ class ReplyTally:
         self.places: dict[Address, tuple[int, bytes, int]] = {}
         self.results: Results | None = None
 
-    def has_answer_of(self, leader: Address) -> bool:
+    def has_reply_from(self, leader: Address) -> bool:
         """Whether the leader has answered."""
         return leader in self.places
 

@@ -274,7 +274,7 @@ class SessionClient(ABC):
         if message.session != ANNOUNCEMENT:
             return self.ignore("answer to a finished request")
         for sent in self._sent.values():
-            if sent.tally is None or sent.tally.view < message.view or not sent.tally.has_answer_of(message.view % self.n):
+            if sent.tally is None or sent.tally.view < message.view or not sent.tally.has_reply_from(message.view % self.n):
                 self.transmit(sent)
         return None
 

@@ -266,7 +266,7 @@ class OutcomeComparison(Part):
 
     # Checkpoints
 
-    def tell_checkpoint(self, checkpoint: Checkpoint, digest: int) -> None:
+    def announce_checkpoint(self, checkpoint: Checkpoint, digest: int) -> None:
         """A checkpoint has been read: tell the others its digest, and compare it with theirs."""
         message = StateDigest(self.group.incarnations, checkpoint.position, checkpoint.hash, digest, self.transfer.copied_from)
         self.group.send_to_peers(message)

@@ -20,7 +20,7 @@ Show = Callable[[NodeHost, ClusterConfig], AbstractContextManager[None]]
 """Shows a host's node over HTTP while the context lasts."""
 
 
-def tell_of_waiting(reason: str) -> None:
+def log_waiting(reason: str) -> None:
     """Log why the process waits for the network."""
     logger.warning("waits for the network", extra={"details": {"reason": reason}})
 

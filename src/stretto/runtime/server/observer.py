@@ -27,8 +27,8 @@ from stretto.runtime.net.sockets import await_network, open_client_sockets, open
 from stretto.runtime.server.address_edits import confirmed
 from stretto.runtime.server.busy_responder import answering_on_a_full_disk
 from stretto.runtime.server.exit_detector import ExitDetector
-from stretto.runtime.server.lifecycle import Show, ended_by_signals, fail, report, resolve, stop, tell_of_waiting
-from stretto.runtime.server.sd_notify import tell_once_recovered
+from stretto.runtime.server.lifecycle import Show, ended_by_signals, fail, log_waiting, report, resolve, stop
+from stretto.runtime.server.sd_notify import notify_once_recovered
 from stretto.runtime.system.error_policy import Failures
 from stretto.runtime.system.gc_policy import collected_between_turns
 from stretto.runtime.system.loop import DatagramLoop
@@ -57,7 +57,7 @@ class Observer:
 
         Returns the configuration of that epoch, and how the replica starts there; None if a signal has ended the process before.
         """
-        await_network(partial(_check_member, config, self.place), tell_of_waiting)
+        await_network(partial(_check_member, config, self.place), log_waiting)
         name, has_observed = (None, False) if disk is None else disk.begin_observing()
         joined, node = runner.run(self._observe(config, disk, name))
         if joined is None:
@@ -101,7 +101,7 @@ class Observer:
                 opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
             opened.enter_context(collected_between_turns(loop))
             report("waits to become a member", {"place": f"{self.place[0]}:{self.place[1]}"})
-            opened.callback(loop.create_task(tell_once_recovered(status, host.version_guard)).cancel)
+            opened.callback(loop.create_task(notify_once_recovered(status, host.version_guard)).cancel)
             joined = await ended
         return None if signals else joined, node
 

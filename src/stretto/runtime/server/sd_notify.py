@@ -19,7 +19,7 @@ _RECOVERING = ("recovering", "storing")
 _WAITING_FOR_PEERS = ("lost state", "bootstrapping", "resuming")
 
 
-async def tell_once_recovered(status: Callable[[], str | None], guard: VersionGuard) -> None:
+async def notify_once_recovered(status: Callable[[], str | None], guard: VersionGuard) -> None:
     """Say that a replica is ready once it has recovered, so that a script which restarts the units in turn waits for each.
 
     A replica that finds nobody to recover from is ready too: it waits for an operator, and must not hold up the boot. One whose
