@@ -127,7 +127,7 @@ class Driver:
                         else:
                             wire.turn()
                     if is_due:
-                        client.host.bursts.call_as_turn(timers.fire, node.on_timer)
+                        client.host.bursts.call_as_iteration(timers.fire, node.on_timer)
                         due_ns = min(timers.due_ns, now_ns + self._grace_ns)  # a reply may set an earlier timer
                     failures.in_step = False
                 if is_due and now_ns - began_ns >= _MAX_DRIVE_NS:

@@ -55,7 +55,7 @@ class Rig:
 
     def turn(self, *datagrams):
         calls = iter([list(datagrams)])
-        self.wire.take_turn((lambda: next(calls, []),))
+        self.wire.run_iteration((lambda: next(calls, []),))
 
     def seen(self):
         counters = {name: getattr(self.wire, name) for name in COUNTERS}
@@ -101,7 +101,7 @@ def frame_of(config, sender, *notes):
 def test_a_turn_ends_though_datagrams_without_messages_keep_coming():
     def scenario(rig, rng):
         batches = iter([[(ENDPOINT, b"no frame")] * rig.wire.datagrams_a_call] * 500)
-        rig.wire.take_turn((lambda: next(batches, []),))
+        rig.wire.run_iteration((lambda: next(batches, []),))
         assert list(batches)
 
     both(scenario, local_config(3))
@@ -291,7 +291,7 @@ def test_a_flood_ends_a_turn():
 
     def scenario(rig, rng):
         flood = [(ENDPOINT, frame_of(config, CLIENT, Note(1)))] * rig.wire.datagrams_a_call
-        rig.wire.take_turn((lambda: flood,))
+        rig.wire.run_iteration((lambda: flood,))
 
     assert 1_024 <= len(both(scenario, config).node.got) < 1_100
 
@@ -322,7 +322,7 @@ def test_wrong_use_raises():
     del wire.receivers
     for call in (
         wire.turn,
-        wire.turn_of_group,
+        wire.on_multicast_readable,
         wire.send,
         lambda: wire.take_input([]),
         lambda: wire.deliver(0, ()),
@@ -333,4 +333,4 @@ def test_wrong_use_raises():
     wire.send(1, Note(1))
     for receivers in ((), (socket.socket,), (lambda: [b""],)):
         with pytest.raises(AttributeError):  # it has no owner to tell
-            wire.take_turn(receivers)
+            wire.run_iteration(receivers)

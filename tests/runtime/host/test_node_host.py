@@ -55,9 +55,9 @@ def test_multicasts_that_have_arrived_are_handled_before_other_datagrams(play: P
         replica, client = hosting.replica(0), hosting.client()
         await asyncio.sleep(0.02)
         client.port.send(0, Note(2))
-        client.port.wire.take_turn(())
+        client.port.wire.run_iteration(())
         client.port.multicast(Note(1))
-        client.port.wire.take_turn(())
+        client.port.wire.run_iteration(())
         await hosting.until(lambda: len(replica.got) == 2)
         assert replica.numbers() == [1, 2]
 

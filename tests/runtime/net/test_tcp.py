@@ -290,7 +290,7 @@ def test_frames_for_clients_that_have_left_are_bounded_and_expire(play: Play, mo
             client.port.close()
             one.port.send(client.port.address, Note(0, LARGE))
         one.port.send(1, Note(1, LARGE))
-        one.port.wire.take_turn(())
+        one.port.wire.run_iteration(())
         streams = one.port.transport.streams
         assert streams.counters["dropped"] == 2
         await hosting.until(lambda: other.got and len(streams.peers) == 1)
@@ -313,7 +313,7 @@ def test_a_client_connects_when_asked_even_if_the_first_request_is_lost(play: Pl
         client = await known_client(hosting, replica)
         with patch.object(replica.port.transport, "on_stream_needed") as lost:
             replica.port.send(client.port.address, Note(1, LARGE))
-            replica.port.wire.take_turn(())
+            replica.port.wire.run_iteration(())
         lost.assert_called_once()
         await hosting.until(lambda: client.got)
         client.port.send(0, Note(2, LARGE))

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from stretto.runtime.system.gc_policy import collected_between_turns
+from stretto.runtime.system.gc_policy import collected_between_iterations
 from stretto.runtime.system.loop import DatagramLoop
 
 
@@ -36,14 +36,14 @@ def play(turns: int, turn: Callable[[], None], handled: Callable[[], int] = lamb
         ours, theirs = socket.socketpair(type=socket.SOCK_DGRAM)
         taken = 0
 
-        def take_turn() -> None:
+        def run_iteration() -> None:
             nonlocal taken
             ours.recv(1)
             taken += 1
             turn()
 
-        with ours, theirs, collected_between_turns(loop, handled):
-            loop.serve(ours, take_turn)
+        with ours, theirs, collected_between_iterations(loop, handled):
+            loop.serve(ours, run_iteration)
             for number in range(turns):
                 theirs.send(b"x")
                 while taken <= number:

@@ -160,7 +160,7 @@ def test_work_between_turns_is_done_under_a_flood_and_not_after_each_turn(pair):
             loop.stop()
 
     loop.serve(here, partial(turns.append, None))
-    loop.after_turns(look)
+    loop.between_iterations(look)
     there.send(b"never read, so always readable")
     run(loop)
     assert 20 <= len(looks) < len(turns) / 2

@@ -36,7 +36,7 @@ from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.mmsg import send_many
 from stretto.runtime.net.sockets import open_member_sockets
-from stretto.runtime.system.loop import DatagramLoop, Turn
+from stretto.runtime.system.loop import DatagramLoop, Iteration
 
 OPERATIONS = 2_000
 """How many calls are made for one set of figures."""
@@ -54,9 +54,9 @@ class _TimedLoop(DatagramLoop):
     def __init__(self) -> None:
         super().__init__()
         self.spent_ns: dict[Any, int] = {}
-        self._timed: dict[Turn, Turn] = {}
+        self._timed: dict[Iteration, Iteration] = {}
 
-    def serve(self, sock: Any, turn: Turn) -> None:
+    def serve(self, sock: Any, turn: Iteration) -> None:
         if turn not in self._timed:
             self._timed[turn] = self._with_time(turn)
         super().serve(sock, self._timed[turn])
@@ -65,7 +65,7 @@ class _TimedLoop(DatagramLoop):
         """The time of this host's turns, in nanoseconds."""
         return self.spent_ns[getattr(host, "wire", host)]
 
-    def _with_time(self, turn: Turn) -> Turn:
+    def _with_time(self, turn: Iteration) -> Iteration:
         host = turn.__self__  # type: ignore[attr-defined]
         spent_ns = self.spent_ns
         spent_ns[host] = 0

@@ -484,7 +484,7 @@ count_turn(Wire *self, long long lasted_ns)
 }
 
 static PyObject *
-take_turn(Wire *self, PyObject *receivers, Py_ssize_t count)
+run_iteration(Wire *self, PyObject *receivers, Py_ssize_t count)
 {
     long long began_ns = monotonic_ns(), enough = self->messages_received + MESSAGES_A_BURST;
     int more;
@@ -501,7 +501,7 @@ take_turn(Wire *self, PyObject *receivers, Py_ssize_t count)
     Py_DECREF(receivers);
     if (more < 0 || count_turn(self, monotonic_ns() - began_ns) < 0)
         return NULL;
-    return PyList_GET_SIZE(self->to_self) ? call_owner(self, NAME(ask_for_turn), NULL, NULL) : Py_NewRef(Py_None);
+    return PyList_GET_SIZE(self->to_self) ? call_owner(self, NAME(request_iteration), NULL, NULL) : Py_NewRef(Py_None);
 }
 
 /* The methods */
@@ -515,21 +515,21 @@ is_tuple(PyObject *receivers)
 }
 
 static PyObject *
-Wire_take_turn(Wire *self, PyObject *receivers)
+Wire_run_iteration(Wire *self, PyObject *receivers)
 {
-    return is_tuple(receivers) ? take_turn(self, receivers, PyTuple_GET_SIZE(receivers)) : NULL;
+    return is_tuple(receivers) ? run_iteration(self, receivers, PyTuple_GET_SIZE(receivers)) : NULL;
 }
 
 static PyObject *
 Wire_turn(Wire *self, PyObject *Py_UNUSED(ignored))
 {
-    return Wire_take_turn(self, self->receivers);
+    return Wire_run_iteration(self, self->receivers);
 }
 
 static PyObject *
-Wire_turn_of_group(Wire *self, PyObject *Py_UNUSED(ignored))
+Wire_on_multicast_readable(Wire *self, PyObject *Py_UNUSED(ignored))
 {
-    return is_tuple(self->receivers) ? take_turn(self, self->receivers, Py_MIN(1, PyTuple_GET_SIZE(self->receivers))) : NULL;
+    return is_tuple(self->receivers) ? run_iteration(self, self->receivers, Py_MIN(1, PyTuple_GET_SIZE(self->receivers))) : NULL;
 }
 
 static PyObject *
@@ -554,7 +554,7 @@ add_message(Wire *self, PyObject *messages, PyObject *message)
 {
     if (messages == NULL || PyList_Append(messages, message) < 0)
         return NULL;
-    return self->in_burst ? Py_NewRef(Py_None) : call_owner(self, NAME(ask_for_turn), NULL, NULL);
+    return self->in_burst ? Py_NewRef(Py_None) : call_owner(self, NAME(request_iteration), NULL, NULL);
 }
 
 static PyObject *
@@ -583,8 +583,8 @@ static PyMethodDef Wire_methods[] = {
     {"send", (PyCFunction)(void (*)(void))Wire_send, METH_FASTCALL, "send(destination, message)"},
     {"multicast", (PyCFunction)Wire_multicast, METH_O, "multicast(message)"},
     {"turn", (PyCFunction)Wire_turn, METH_NOARGS, "turn()"},
-    {"turn_of_group", (PyCFunction)Wire_turn_of_group, METH_NOARGS, "turn_of_group()"},
-    {"take_turn", (PyCFunction)Wire_take_turn, METH_O, "take_turn(receivers)"},
+    {"on_multicast_readable", (PyCFunction)Wire_on_multicast_readable, METH_NOARGS, "on_multicast_readable()"},
+    {"run_iteration", (PyCFunction)Wire_run_iteration, METH_O, "run_iteration(receivers)"},
     {"take_input", (PyCFunction)Wire_take_input, METH_O, "take_input(receivers) -> bool"},
     {"deliver", (PyCFunction)Wire_deliver, METH_VARARGS, "deliver(sender, messages)"},
     {NULL, NULL, 0, NULL},

@@ -31,7 +31,7 @@ typedef struct {
 /* What is taken from Python once: the names of attributes, `stretto.security.layout.ALL`, and `stretto.runtime.system.histogram.BOUNDS_NS`. */
 
 #define NAMES(X)                                                                                                                          \
-    X(ask_for_turn) X(end_burst) X(fail) X(max_datagram_bytes) X(node) X(on_datagram) X(on_message) X(on_opened) X(on_receive_error)       \
+    X(request_iteration) X(end_burst) X(fail) X(max_datagram_bytes) X(node) X(on_datagram) X(on_message) X(on_opened) X(on_receive_error)       \
     X(on_send_error) X(open) X(openers) X(pack) X(parts) X(place) X(seal) X(channels) X(sync) X(begin_burst)
 #define NAME(name) names.name
 #define MAX_BOUNDS 32

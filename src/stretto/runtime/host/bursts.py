@@ -89,7 +89,7 @@ class Bursts:
 
     def turns(self) -> list[tuple[socket.socket, Callable[[], None]]]:
         """Each socket, and what to call when it is readable."""
-        return list(zip(self._readable, [self.wire.turn_of_group, self.wire.turn][-len(self._readable) :], strict=True))
+        return list(zip(self._readable, [self.wire.on_multicast_readable, self.wire.turn][-len(self._readable) :], strict=True))
 
     @property
     def is_deaf(self) -> bool:
@@ -132,7 +132,7 @@ class Bursts:
         self.serve()
         self.node = self.wire.node = node
         self.wire.in_burst = False
-        self.ask_for_turn()
+        self.request_iteration()
 
     def close(self) -> None:
         """Take no more turns, and close the transport."""
@@ -177,39 +177,39 @@ class Bursts:
 
     # Bursts that no socket begins
 
-    def ask_for_turn(self) -> None:
+    def request_iteration(self) -> None:
         if self._due is None:
             self._due = self._loop.call_soon(self._due_turn)
 
     def _due_turn(self) -> None:
         self._due = None
-        self.wire.take_turn(())
+        self.wire.run_iteration(())
 
     def call_between(self, call: Callable[..., object], *arguments: Any) -> None:
         """Call into the node between two turns, as a burst that the watchdog sees. Its messages leave in the next turn."""
         self.wire.in_burst = True
         self.call_node(call, *arguments)
         self.wire.in_burst = False
-        self.ask_for_turn()
+        self.request_iteration()
 
-    def call_as_turn(self, call: Callable[..., object], *arguments: Any) -> None:
+    def call_as_iteration(self, call: Callable[..., object], *arguments: Any) -> None:
         """Call into the node as `call_between` does, but send its messages at once."""
         self.wire.in_burst = True
         self.call_node(call, *arguments)
         self._fire_timers()
-        self.wire.take_turn(())
+        self.wire.run_iteration(())
 
     def on_timer(self, name: str) -> None:
         """A timer of the node fires."""
         if not self.wire.stopped:
             self.on_active()
-            self.call_as_turn(self.wire.node.on_timer, name)
+            self.call_as_iteration(self.wire.node.on_timer, name)
 
     def fire_at_end(self, name: str) -> None:
         """Fire this timer at the end of the burst."""
         self.wire.at_end[name] = None
         if not self.wire.in_burst:
-            self.ask_for_turn()
+            self.request_iteration()
 
     def catch_up(self) -> None:
         """Take the input that came while the node was busy, or stood still. Its messages leave in the next turn."""
@@ -222,11 +222,11 @@ class Bursts:
         finally:
             wire.in_burst = False
         if wire.outbox or wire.group_outbox:
-            self.ask_for_turn()
+            self.request_iteration()
 
     def _on_streamed(self, sender: Address, messages: Sequence[Message]) -> None:
         self.wire.messages_received += len(messages)
-        self.call_as_turn(self.wire.deliver, sender, messages)
+        self.call_as_iteration(self.wire.deliver, sender, messages)
 
     # Input
 

@@ -199,7 +199,7 @@ class ClientHost:
                 call.is_cancelled = is_cancelled
         finally:
             wire.in_burst = False
-        wire.take_turn(())
+        wire.run_iteration(())
 
     @property
     def may_flush(self) -> bool:
@@ -208,7 +208,7 @@ class ClientHost:
 
     def flush(self) -> None:
         """Send the calls so far without waiting for the end of the loop iteration. Only if `may_flush`."""
-        self.host.wire.take_turn(())
+        self.host.wire.run_iteration(())
 
     @property
     def is_idle(self) -> bool:

@@ -36,7 +36,7 @@ Receive = Callable[[], list[Datagram]]
 class WireOwner(Protocol):
     """What a wire leaves to Python; see `stretto.runtime.host.bursts.Bursts`."""
 
-    def ask_for_turn(self) -> None:
+    def request_iteration(self) -> None:
         """Schedule a turn: there is work, and no turn is running."""
 
     def on_datagram(self, source: int, data: bytes) -> None:
@@ -120,23 +120,23 @@ class PlainWire:
         """Send one message to one address, at the end of the burst."""
         self.outbox.setdefault(destination, []).append(message)
         if not self.in_burst:
-            self.owner.ask_for_turn()
+            self.owner.request_iteration()
 
     def multicast(self, message: Message) -> None:
         """Send one message to the replica group, at the end of the burst."""
         self.group_outbox.append(message)
         if not self.in_burst:
-            self.owner.ask_for_turn()
+            self.owner.request_iteration()
 
-    def turn_of_group(self) -> None:
+    def on_multicast_readable(self) -> None:
         """Take a turn for multicasts. Only the group's socket is read: requests come that way, and another socket costs a system call."""
-        self.take_turn(self.receivers[:1])
+        self.run_iteration(self.receivers[:1])
 
     def turn(self) -> None:
         """Take a turn for other datagrams. Messages from replicas refer to multicasts, so the group's socket is read first."""
-        self.take_turn(self.receivers)
+        self.run_iteration(self.receivers)
 
-    def take_turn(self, receivers: tuple[Receive, ...]) -> None:
+    def run_iteration(self, receivers: tuple[Receive, ...]) -> None:
         """Handle bursts while there is input, at most _BURSTS_A_TURN of them, and fewer if they are long."""
         self.in_burst = True
         began_ns, enough = monotonic_ns(), self.messages_received + MAX_BURST_MESSAGES
@@ -156,7 +156,7 @@ class PlainWire:
         self.turn_counts[bisect_left(BOUNDS_NS, lasted_ns)] += 1
         self.turns_ns += lasted_ns
         if self.to_self:
-            self.owner.ask_for_turn()
+            self.owner.request_iteration()
 
     def take_input(self, receivers: tuple[Receive, ...]) -> bool:
         """Handle the waiting input, then the work due at the end of the burst. Returns whether more input is likely."""

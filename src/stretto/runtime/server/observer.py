@@ -30,7 +30,7 @@ from stretto.runtime.server.exit_detector import ExitDetector
 from stretto.runtime.server.lifecycle import Show, ended_by_signals, fail, log_waiting, report, resolve, stop
 from stretto.runtime.server.sd_notify import notify_once_recovered
 from stretto.runtime.system.error_policy import Failures
-from stretto.runtime.system.gc_policy import collected_between_turns
+from stretto.runtime.system.gc_policy import collected_between_iterations
 from stretto.runtime.system.loop import DatagramLoop
 from stretto.security.keys import read_keyring
 
@@ -99,7 +99,7 @@ class Observer:
             opened.enter_context(self.show(answering, answering.config))
             if disk is not None:
                 opened.enter_context(answering_on_a_full_disk(answering, disk.ballast))
-            opened.enter_context(collected_between_turns(loop))
+            opened.enter_context(collected_between_iterations(loop))
             report("waits to become a member", {"place": f"{self.place[0]}:{self.place[1]}"})
             opened.callback(loop.create_task(notify_once_recovered(status, host.version_guard)).cancel)
             joined = await ended

@@ -39,7 +39,7 @@ call(PyObject *function)
 
 /* Returns 1 after the turn of this descriptor, 0 if it has none, -1 with an exception. */
 static int
-take_turn(PyObject *turns, int fd)
+run_iteration(PyObject *turns, int fd)
 {
     PyObject *number = PyLong_FromLong(fd), *turn = number == NULL ? NULL : PyDict_GetItemWithError(turns, number);
 
@@ -87,7 +87,7 @@ serve(PyObject *Py_UNUSED(module), PyObject *args)
         if (ready < 0 && (errno = error) != EINTR)
             return PyErr_SetFromErrno(PyExc_OSError);
         for (int i = 0; i < ready; i++) {
-            int taken = take_turn(turns, events[i].data.fd);
+            int taken = run_iteration(turns, events[i].data.fd);
             if (taken < 0)
                 return NULL;
             ends |= !taken;

@@ -38,7 +38,7 @@ def trim_heap() -> None:
 
 
 @contextmanager
-def collected_between_turns(
+def collected_between_iterations(
     loop: DatagramLoop, handled: Callable[[], int] = lambda: 0, then: Callable[[], None] = lambda: None
 ) -> Iterator[None]:
     """Collect cycles between turns while the context lasts. `handled`: how many messages and operations the node has handled so far.
@@ -58,9 +58,9 @@ def collected_between_turns(
         gc.collect()
         gc.freeze()
     gc.set_threshold(_MANY, _NEVER, _NEVER)
-    loop.after_turns(collect)
+    loop.between_iterations(collect)
     try:
         yield
     finally:
-        loop.after_turns(None)
+        loop.between_iterations(None)
         gc.set_threshold(*former)

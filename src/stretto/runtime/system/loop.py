@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 with suppress(RuntimeError):  # Python refuses it once the main thread has returned; a client in another thread does without
     import concurrent.futures.thread  # noqa: F401, asyncio would load it for the first compaction, when there may be no file to spare
 
-Turn = Callable[[], None]
+Iteration = Callable[[], None]
 
 _AFTER_TURNS_S = 0.001
 """The time after which `after_turn` is called again while turns follow each other, in seconds."""
@@ -41,19 +41,19 @@ class Poller(Protocol):
 class DatagramSelector(selectors.EpollSelector):
     """Waits on two levels: an outer epoll holds the served sockets and an inner epoll, in which the loop registers everything else.
 
-    `wanted`: the loop has a callback or timer that was added after it began to wait. `after_turn`: see `DatagramLoop.after_turns`.
+    `wanted`: the loop has a callback or timer that was added after it began to wait. `after_turn`: see `DatagramLoop.between_iterations`.
     """
 
     def __init__(self, on_error: Callable[[Exception], None]) -> None:
         super().__init__()
         self.wanted = False
-        self.after_turn: Turn | None = None
+        self.after_turn: Iteration | None = None
         self._on_error = on_error
-        self._turns: dict[int, Turn] = {}
+        self._turns: dict[int, Iteration] = {}
         self._outer = select.epoll()
         self._outer.register(self.fileno(), select.EPOLLIN)
 
-    def serve(self, sock: Readable, turn: Turn) -> None:
+    def serve(self, sock: Readable, turn: Iteration) -> None:
         """Call `turn` whenever `sock` is readable."""
         self._outer.register(sock, select.EPOLLIN)
         self._turns[sock.fileno()] = turn
@@ -71,14 +71,14 @@ class DatagramSelector(selectors.EpollSelector):
         """As in `selectors`, but serve the sockets meanwhile."""
         self.wanted = False
         try:
-            self.take_turns(timeout)
+            self.run_iterations(timeout)
             if self.after_turn is not None:
                 self.after_turn()
         except Exception as error:
             self._on_error(error)
         return super().select(0)
 
-    def take_turns(self, timeout: float | None) -> None:
+    def run_iterations(self, timeout: float | None) -> None:
         """Serve the sockets for `timeout` seconds, or until the loop has other work."""
         serve(self, self._outer, self._turns, timeout)
 
@@ -88,7 +88,7 @@ class DatagramSelector(selectors.EpollSelector):
         super().close()
 
 
-def plain_serve(selector: DatagramSelector, epoll: Poller, turns: dict[int, Turn], timeout: float | None) -> None:
+def plain_serve(selector: DatagramSelector, epoll: Poller, turns: dict[int, Iteration], timeout: float | None) -> None:
     """Take the turn of each readable descriptor, for `timeout` seconds, or until the loop has other work. `_loop.c` does the same."""
     now = looked = monotonic()
     until = None if timeout is None else now + timeout
@@ -126,7 +126,7 @@ class DatagramLoop(asyncio.SelectorEventLoop):
         self._datagrams = self.selector_type(self._on_error)
         super().__init__(self._datagrams)
 
-    def serve(self, sock: Readable, turn: Turn) -> None:
+    def serve(self, sock: Readable, turn: Iteration) -> None:
         """Call `turn` whenever `sock` is readable."""
         self._datagrams.serve(sock, turn)
 
@@ -142,7 +142,7 @@ class DatagramLoop(asyncio.SelectorEventLoop):
         """Watch `sock` again."""
         self._datagrams.watch(sock, select.EPOLLIN)
 
-    def after_turns(self, callback: Turn | None) -> None:
+    def between_iterations(self, callback: Iteration | None) -> None:
         """Call this between two turns, once a millisecond, and before the loop does other work; None for nothing."""
         self._datagrams.after_turn = callback
 

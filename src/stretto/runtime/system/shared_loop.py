@@ -64,7 +64,7 @@ class _UnlockingSelector(DatagramSelector):
         self.hooks: SleepHooks | None = None
         self.is_asleep = False
 
-    def take_turns(self, timeout: float | None) -> None:
+    def run_iterations(self, timeout: float | None) -> None:
         plain_serve(self, self, self._turns, timeout)
 
     def poll(self, timeout: float | None, /) -> list[tuple[int, int]]:
