@@ -114,7 +114,7 @@ def functions_of(module: str) -> Callable[[str], Any]:
     return find
 
 
-def with_former_keys(reported: Mapping[str, Any]) -> dict[str, Any]:
+def with_previous_keys(reported: Mapping[str, Any]) -> dict[str, Any]:
     """What is reported, with the values that have a former key under that too."""
     return {**reported, **{old: reported[new] for old, new in REPORTED if new in reported}}
 

@@ -36,7 +36,7 @@ from stretto.replication.messages import ReconfigureReply
 from stretto.runtime.admin.discovery import Discovery, life_in_earlier_epoch, members_to_follow, present_members
 from stretto.runtime.admin.member_status import decode_status
 from stretto.runtime.admin.metrics import fetch_metrics, metrics_or_none
-from stretto.runtime.admin.status import former_leaders
+from stretto.runtime.admin.status import deposed_leaders
 from stretto.runtime.local.cluster import loopback_config
 from stretto.runtime.net.ports import free_ports
 from stretto.storage.backup import read_header
@@ -130,7 +130,7 @@ def test_no_change_begins_while_a_replica_runs_with_addresses_from_before_an_edi
 def test_a_leader_is_passed_over_only_if_another_leads_a_later_view(monkeypatch, views, former):
     said = [None if view is None else {"view": view, "leader": view % 3} for view in views]
     monkeypatch.setattr("stretto.runtime.admin.status.ask_members", lambda *_: [{"index": at, "metrics": said[at]} for at in range(3)])
-    assert former_leaders(parse(tomllib.loads(TABLES))) == former
+    assert deposed_leaders(parse(tomllib.loads(TABLES))) == former
 
 
 SILENCE = "no member (that .* )?answers|no process waits at|nothing is heard of|hears no majority|no follower is ready"

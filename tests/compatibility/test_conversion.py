@@ -10,7 +10,7 @@ from stretto.apps.kv import KeyValueStore
 from stretto.cli.backup import backup_for
 from stretto.cli.log import read_directory, records_of
 from stretto.cli.main import run
-from stretto.cli.old_data import convert, former_digests
+from stretto.cli.old_data import convert, previous_digests
 from stretto.core.config import load_config
 from stretto.core.node import Message
 from stretto.protocols.adaptive import ADAPTIVE
@@ -66,8 +66,8 @@ def test_data_is_known_by_the_former_name_of_its_service(tmp_path):
     config = load_config(unpacked("a670420-adaptive.tar.xz", tmp_path) / "cluster.toml")
     names = ("stretto.bench.large_map:LargeMap", "stretto.lab.bench.large_map:LargeMap")
     old, new = (msgspec.structs.replace(config, service=name) for name in names)
-    assert old.data_digest() in former_digests(new)
-    assert new.data_digest() in former_digests(old)
+    assert old.data_digest() in previous_digests(new)
+    assert new.data_digest() in previous_digests(old)
     for name, cluster in (("old", new), ("new", old)):  # a backup of one begins the other
         write(tmp_path / name, Header("", (old if name == "old" else new).service, "adaptive", "00", 1, 0), [])
         assert backup_for(cluster, tmp_path / name).life == bytes(1)

@@ -110,11 +110,11 @@ async def ask_leader(config: ClusterConfig, ask: Callable[[int], OperatorCommand
     """Ask the question that `ask` makes with a nonce, until the leader answers. Raises ClusterUnavailable if it does not in time."""
     from stretto.catalog import protocol_for
     from stretto.replication.clients.admin import OperatorRequest
-    from stretto.runtime.admin.status import former_leaders
+    from stretto.runtime.admin.status import deposed_leaders
     from stretto.runtime.host.node_host import NodeHost
     from stretto.runtime.net.sockets import open_client_sockets
 
-    loop, passed_over = asyncio.get_running_loop(), former_leaders(config)
+    loop, passed_over = asyncio.get_running_loop(), deposed_leaders(config)
     answered: asyncio.Future[Reply] = loop.create_future()
     host = NodeHost(loop, config, protocol_for(config).message_types, open_client_sockets(config), member=None, report=_report)
     try:

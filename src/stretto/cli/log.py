@@ -12,7 +12,7 @@ from stretto.cli.options import json_option
 from stretto.cli.output import echo, print_json
 from stretto.cli.skip import command as skip
 from stretto.core.errors import ConfigurationError
-from stretto.moved import with_former_keys
+from stretto.moved import with_previous_keys
 
 if TYPE_CHECKING:
     from stretto.storage.contents import File
@@ -52,7 +52,7 @@ def inspect(directory: Path, as_json: bool) -> None:
     entered, covered = last_entered(records), Positions().after(records).covered
     if as_json:
         shown = {"directory": str(directory), "replica": owner.index, "protocol": owner.protocol, "cluster": owner.cluster.hex()}
-        print_json({**shown, **entered._asdict(), "covered": covered, "files": [with_former_keys(row) for row in rows]})
+        print_json({**shown, **entered._asdict(), "covered": covered, "files": [with_previous_keys(row) for row in rows]})
     else:
         echo(f"replica {owner.index}, protocol {owner.protocol}, {entered}")
         _print(rows)

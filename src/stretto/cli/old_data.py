@@ -40,7 +40,7 @@ def convert(data: Path, config: ClusterConfig, index: int) -> bool:
     Data that is damaged, or of another replica, stays as it is. Raises StorageFailure, and ConfigurationError if the directory is in use or
     its layout is not known.
     """
-    former = former_digests(config)
+    former = previous_digests(config)
     if not data.is_dir() or former.isdisjoint(_owners(data)):
         return False
     files = DirectoryFiles(data)
@@ -85,7 +85,7 @@ def is_of_first_format(files: ReadableFiles, contents: Sequence[File], config: C
     return codec_of([first, today] if is_named_so else [today, first], files, contents) is first
 
 
-def former_digests(config: ClusterConfig) -> set[bytes]:
+def previous_digests(config: ClusterConfig) -> set[bytes]:
     """What files of this cluster may name in place of its `data_digest`: the first format had another one, or the service another name."""
     spelled = [msgspec.structs.replace(config, service=name) for name in names_of(config.service)]
     digests = {digest(one) for one in spelled for digest in (_first_digest, ClusterConfig.data_digest, ClusterConfig.former_data_digest)}

@@ -64,12 +64,12 @@ def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, resc
 
 def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -> list[Survivor]:
     """These survivors, each given with its life, in one history. Raises ConfigurationError if they have none in common."""
-    from stretto.cli.old_data import former_digests
+    from stretto.cli.old_data import previous_digests
     from stretto.replication.legacy_records import is_converted
 
     if len({life for life, _ in logs}) == 1:
         return [survivor for _, survivor in logs]
-    if all(any(is_converted(survivor.log, life, digest, config.n) for digest in former_digests(config)) for life, survivor in logs):
+    if all(any(is_converted(survivor.log, life, digest, config.n) for digest in previous_digests(config)) for life, survivor in logs):
         return [survivor.before_conversion(life) for life, survivor in logs]
     raise ConfigurationError("these survivors are of different lives, as before and after a restore; name only those of the last one")
 
@@ -144,7 +144,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     Raises Corrupt if it is damaged, and ConfigurationError if a replica uses it or it belongs to another cluster.
     """
     from stretto.catalog import protocol_for
-    from stretto.cli.old_data import former_digests, records_of_today
+    from stretto.cli.old_data import previous_digests, records_of_today
     from stretto.replication.group import cluster_id_of
     from stretto.replication.records import Known
     from stretto.replication.recovery.stale_disk import MERELY_OLD
@@ -168,7 +168,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
     if is_in_use(directory):
         advice = "name its HOST:PORT instead, or use stretto backup make. If it runs as an observer, name a copy of this directory too"
         raise ConfigurationError(f"is in use by a running replica; {advice}", file=directory)
-    if contents[0].header.identity.cluster not in {config.data_digest(), config.former_data_digest(), owner, *former_digests(config)}:
+    if contents[0].header.identity.cluster not in {config.data_digest(), config.former_data_digest(), owner, *previous_digests(config)}:
         raise ConfigurationError(
             "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's",
             file=directory,

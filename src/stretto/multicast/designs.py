@@ -29,7 +29,7 @@ from stretto.multicast.topology import Topology
 
 DESIGNS = ("plain", "topology_aware", "prioritised", "serialised")
 MERGES = ("one_tree", "per_root")
-FORMER_MERGES = {"early": "one_tree"}
+MERGE_ALIASES = {"early": "one_tree"}
 """Other names of merge rules, which are accepted for ever."""
 FIRST_TREE = 1
 FIRST_ROOT = 256
@@ -47,7 +47,7 @@ class Design(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         if self.name not in DESIGNS:
             raise ConfigurationError(f"{self.name!r} is not a design; one of {', '.join(DESIGNS)}", key="design")
-        msgspec.structs.force_setattr(self, "merge", FORMER_MERGES.get(self.merge, self.merge))
+        msgspec.structs.force_setattr(self, "merge", MERGE_ALIASES.get(self.merge, self.merge))
         if self.merge not in MERGES:
             raise ConfigurationError(f"{self.merge!r} is not a merge rule; one of {', '.join(MERGES)}", key="merge")
 

@@ -29,7 +29,7 @@ from stretto.lab.simulation.result import FoundViolation, SimulationResult
 from stretto.lab.simulation.run import Simulation
 from stretto.lab.simulation.spec import NULL_SERVICE, SimulationSpec
 from stretto.lab.verify import history
-from stretto.moved import with_former_keys
+from stretto.moved import with_previous_keys
 from stretto.services.service import ServiceMachine
 from stretto.services.versions import previous_of
 
@@ -123,7 +123,7 @@ def command(
             history_lines.writelines(history.to_lines(simulation.history))
     speed = round(result.messages_delivered / seconds)
     if as_json:
-        metrics = [with_former_keys(each) for each in result.metrics]
+        metrics = [with_previous_keys(each) for each in result.metrics]
         print_json({**msgspec.to_builtins(result), "metrics": msgspec.to_builtins(metrics), "messages_per_second": speed})
     else:
         _print(result, speed)

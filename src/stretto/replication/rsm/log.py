@@ -29,7 +29,7 @@ def chain(previous: bytes, request: Request) -> bytes:
     return summary.digest()
 
 
-def hash_of_former(life: bytes, summary: bytes) -> bytes:
+def restored_hash(life: bytes, summary: bytes) -> bytes:
     """The hash at position 1 of a life that is restored from a former life; `summary`: the last hash of the former log."""
     return blake2b(life + summary, digest_size=HASH_BYTES).digest()
 

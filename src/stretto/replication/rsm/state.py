@@ -36,7 +36,7 @@ from stretto.replication.rsm.checkpoint_policy import BYTES_PER_OPERATION, BYTES
 from stretto.replication.rsm.config_entries import configuration_in
 from stretto.replication.rsm.effects import CommitBatch, Effects
 from stretto.replication.rsm.execution import execute
-from stretto.replication.rsm.log import Log, hash_of_former
+from stretto.replication.rsm.log import Log, restored_hash
 from stretto.replication.rsm.sessions import SessionRecord, SessionTable, SessionUndo, session_name
 
 _FEW_ENTRIES = 16
@@ -579,7 +579,7 @@ class ReplicatedState:
         if isinstance(self.machine, RestoredMachine):
             self.machine.restored(former.time_ns, int.from_bytes(self.life))
         head = Head(former.time_ns, 1, 0, msgspec.structs.replace(former.configuration, memory_alarm=False), former.attempted)
-        self._begin_after(1, hash_of_former(self.life, former.log.last_hash), 0, head, former.checkpoints.size)
+        self._begin_after(1, restored_hash(self.life, former.log.last_hash), 0, head, former.checkpoints.size)
         if self.persist is not None:
             for piece in self.pieces():
                 self.persist(piece)

@@ -57,7 +57,7 @@ def present_config(config: ClusterConfig, place: HostPort, known: LastEpoch, dat
     return config
 
 
-def refuse_former_address(config: ClusterConfig, place: HostPort, membership: Membership) -> None:
+def refuse_previous_address(config: ClusterConfig, place: HostPort, membership: Membership) -> None:
     """Raise ConfigurationError if the log names a member at `place`, and another member's file has moved it elsewhere. Asks them.
 
     With keys, a process that starts empty there would be heard as that member, and take its vote.

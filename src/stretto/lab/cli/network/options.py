@@ -9,7 +9,7 @@ import click
 
 from stretto.cli.options import Option, together
 from stretto.lab.cli.options import CommaSeparated, seed_option
-from stretto.multicast.designs import DESIGNS, FORMER_MERGES, MERGES
+from stretto.multicast.designs import DESIGNS, MERGE_ALIASES, MERGES
 
 if TYPE_CHECKING:
     from stretto.multicast.groups import Group
@@ -37,7 +37,7 @@ designs_option = click.option(
 
 merge_option = click.option(
     "--merge",
-    type=click.Choice((*MERGES, *FORMER_MERGES)),
+    type=click.Choice((*MERGES, *MERGE_ALIASES)),
     default="one_tree",
     show_default=True,
     help="Where paths over different roots meet; early is another name of one_tree.",
