@@ -20,7 +20,7 @@ EVERY = "every protocol"
 STATUSES = {ANY_STATUS: "any", IN_SERVICE: "in service", IN_VIEW: "in its view", HAS_STATE: "in service, BOOTSTRAPPING"}
 NOT_FOR_REPLICAS = {
     "BeginReply",
-    "TicketReply",
+    "NonceReply",
     "UpgradeReply",
     "TransferReply",
     "ReconfigureReply",

@@ -24,8 +24,8 @@ from stretto.replication.messages import (
     Fetch,
     FetchCheckpoint,
     Follow,
+    GetNonce,
     GetStartView,
-    GetTicket,
     Join,
     Prepare,
     PrepareOk,
@@ -219,9 +219,9 @@ def test_the_first_starts_of_two_lives_differ_whatever_the_lives_are_called() ->
 
 def test_what_is_for_an_operator_to_ask_is_not_for_a_replica() -> None:
     gate = Recorder(PEER_RULES)
-    assert gate.take(FIRST_CLIENT, GetTicket(1)) == gate.take(CLIENT, GetTicket(1)) == ["handle"]
+    assert gate.take(FIRST_CLIENT, GetNonce(1)) == gate.take(CLIENT, GetNonce(1)) == ["handle"]
     for source in (0, 2, SEQUENCER):
-        assert gate.take(source, GetTicket(1)) == "from a sender that may not send it"
+        assert gate.take(source, GetNonce(1)) == "from a sender that may not send it"
 
 
 @pytest.mark.parametrize("role", Role)

@@ -40,14 +40,14 @@ class NextStage(Stage):
 
 def order(replica, source, message):
     """Deliver an operator's order with a valid ticket."""
-    replica.on_message(source, replace(message, ticket=replica.group.tickets.give(source)))
+    replica.on_message(source, replace(message, server_nonce=replica.group.server_nonces.give(source)))
 
 
 def join(replica, place, incarnation):
     """A new process that has caught up announces itself, and returns the replica's ticket."""
     message = Join(place, incarnation, replica.state.committed)
     replica.on_message(OPERATOR, message)
-    replica.on_message(OPERATOR, replace(message, ticket=replica.reconfiguration._tickets.give(place)))
+    replica.on_message(OPERATOR, replace(message, server_nonce=replica.reconfiguration._server_nonces.give(place)))
 
 
 class Epochs:

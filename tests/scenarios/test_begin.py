@@ -108,7 +108,7 @@ def test_no_order_is_given_until_all_members_have_answered():
     made_new(stage, 0, 1)
     node = operator(stage, lost=True)
     stage.run(500 * MS, without(2))
-    assert (node.tickets, statuses(stage)[:2]) == ({}, [WAITING] * 2)
+    assert (node.server_nonces, statuses(stage)[:2]) == ({}, [WAITING] * 2)
     stage.run(100 * MS)
     assert "replica 2 has state" in node.objections[0]
     made_new(stage, 2)
@@ -121,11 +121,11 @@ def test_a_replica_with_state_ignores_its_own_ticket():
     made_new(stage, 2)
     operator(stage)
     stage.deliver(Begin)
-    ticket = stage.replicas[2].startup.ticket
+    server_nonce = stage.replicas[2].startup.server_nonce
     stage.run(500 * MS)
-    assert ticket
+    assert server_nonce
     assert have_the_order(stage)
-    stage.replicas[2].on_message(CLIENT_BASE, Begin(0, ticket))
+    stage.replicas[2].on_message(CLIENT_BASE, Begin(0, server_nonce))
     assert have_the_order(stage)
 
 
@@ -135,7 +135,7 @@ def test_a_late_order_begins_no_process_that_was_started_since():
     stage.deliver(Begin)
     stage.deliver(BeginReply)
     orders = stage.waiting(Begin)
-    assert first.tickets
+    assert first.server_nonces
     with_an_order(stage)
     stage.crash(orders[0].source)
     made_new(stage, 0, 1, 2)
@@ -151,7 +151,7 @@ def test_a_member_is_watched_for_a_while_and_anew_after_a_restart():
     stage.run(250 * MS)
     made_new(stage, 1)
     stage.run(250 * MS)
-    assert not node.tickets
+    assert not node.server_nonces
     stage.run(250 * MS)
     assert statuses(stage) == [SERVING] * 3
 
@@ -207,7 +207,7 @@ def test_a_first_start_that_cannot_complete_is_begun_anew(durable):
     stage = blank(durable=durable)
     node = operator(stage)
     stage.settle(lambda flight: not isinstance(flight.message, BootstrapReply) or flight.destination == 0)
-    assert (bool(node.tickets), [bool(replica.group.life) for replica in stage.replicas]) == (True, [True, False, False])
+    assert (bool(node.server_nonces), [bool(replica.group.life) for replica in stage.replicas]) == (True, [True, False, False])
     made_new(stage, 1, 2)
     stage.run(300 * MS)
     assert SERVING not in statuses(stage)
@@ -265,7 +265,7 @@ def test_a_replica_with_remains_of_a_state_takes_part_in_no_first_start(remains)
     if remains == "entry":
         replica.state.append(Request(CLIENT_BASE, OPEN_SESSION, 7, 0, 0, ()))
     replica.on_message(CLIENT_BASE, Begin(1))
-    assert [flight.message.ticket for flight in stage.waiting(BeginReply)] == [0]
+    assert [flight.message.server_nonce for flight in stage.waiting(BeginReply)] == [0]
 
 
 def test_a_replica_with_remains_of_a_state_does_not_join_a_first_start_of_the_others():
@@ -377,7 +377,7 @@ def test_no_life_begins_without_an_operator_whatever_is_replaced(seed):
         for index in set(range(3)) - stage.nodes.keys():  # a supervisor
             stage.restart(index)
         lives |= {replica.group.life for replica in stage.replicas if replica.group.in_service}
-        assert len(lives) <= sum(bool(node.tickets) for node in operators)
+        assert len(lives) <= sum(bool(node.server_nonces) for node in operators)
 
 
 def test_a_cluster_that_an_operator_has_begun_does_not_count_as_begun_by_a_start_line():
@@ -396,7 +396,7 @@ def test_an_order_that_comes_after_a_replica_has_joined_the_first_start_changes_
     node = operator(stage)
 
     def is_late(flight):
-        return flight.destination == 2 and isinstance(flight.message, Begin) and flight.message.ticket
+        return flight.destination == 2 and isinstance(flight.message, Begin) and flight.message.server_nonce
 
     def is_lost(flight):
         is_reply = isinstance(flight.message, BootstrapReply)
@@ -423,7 +423,7 @@ def test_an_order_that_comes_after_a_replica_has_joined_the_first_start_changes_
 def test_an_observer_with_state_stops_an_operator_who_listens(position, options, status):
     stage = blank()
     node = operator(stage, **{"listen_ns": 100 * MS, **options})
-    stage.replicas[1].on_message(address_for(Role.ADMIN, CLIENT_BASE), Join(("10.0.0.4", 7000), 1, position, ticket=b""))
+    stage.replicas[1].on_message(address_for(Role.ADMIN, CLIENT_BASE), Join(("10.0.0.4", 7000), 1, position, server_nonce=b""))
     assert not stage.waiting(JoinReply)
     stage.run(500 * MS)
     assert statuses(stage) == [status] * 3

@@ -156,13 +156,13 @@ def test_late_joins_do_not_make_a_start_that_is_over_a_member(is_started_again):
 
 def test_a_ticket_that_was_long_on_its_way_shows_nothing():
     leader, place = Growing(3).replica(places(0)[0]), places(3)[0]
-    stage, join = leader.port._stage, Join(place, 1 << 41, leader.state.committed, ticket=b"")
+    stage, join = leader.port._stage, Join(place, 1 << 41, leader.state.committed, server_nonce=b"")
     leader.on_message(OPERATOR, join)
     [answer] = stage.waiting(JoinReply)
     for _ in range(12):
         stage.run(500 * MS)
         leader.on_message(OPERATOR, join)
-    leader.on_message(OPERATOR, replace(join, ticket=answer.message.ticket))
+    leader.on_message(OPERATOR, replace(join, server_nonce=answer.message.server_nonce))
     assert "has yet to answer" in leader.change_members(0, places(0, 1, 3))
 
 

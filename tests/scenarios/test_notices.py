@@ -170,7 +170,9 @@ def test_a_replica_that_recovers_is_not_waited_for_before_it_is_in_the_view():
 def test_a_replica_that_is_back_can_be_made_the_leader_and_a_dead_one_cannot():
     stage, _ = cluster("multipaxos")
     kill(stage, 1)
-    stage.deliver_one(InFlight(CLIENT_BASE, 0, TransferLeadership(1, 1, stage.replicas[0].group.tickets.give(CLIENT_BASE))), again=True)
+    stage.deliver_one(
+        InFlight(CLIENT_BASE, 0, TransferLeadership(1, 1, stage.replicas[0].group.server_nonces.give(CLIENT_BASE))), again=True
+    )
     assert [flight.message.reason for flight in stage.waiting(TransferReply)] == ["the process of replica 1 has ended"]
     stage.restart(1)
     stage.run(50 * MS)

@@ -24,16 +24,16 @@ _SECONDS_A_YEAR = 31_556_952
 
 
 class Begin(Message, frozen=True, array_like=True, tag=120, gc=False):
-    """An operator asks whether a member has state. A member without state makes a first start if `ticket` is the one it issued."""
+    """An operator asks whether a member has state. A member without state makes a first start if `server_nonce` is the one it issued."""
 
     nonce: int
-    ticket: int = 0
+    server_nonce: int = 0
 
 
 class BeginReply(Message, frozen=True, array_like=True, tag=121, gc=False):
     """A member's answer to `Begin`.
 
-    - `ticket`: the number that makes this process begin; 0 if it has state. `status`: as in its metrics.
+    - `server_nonce`: the number that makes this process begin; 0 if it has state. `status`: as in its metrics.
     - `knows_of_state`: whether the member has been in service, or has heard of one that is.
     - `backup`: the backup with which it would begin, in words; empty for none. `problem`: why it cannot use that backup; empty if it can.
     - `wall_s`: its clock, in seconds since 1970; None if it has none.
@@ -41,7 +41,7 @@ class BeginReply(Message, frozen=True, array_like=True, tag=121, gc=False):
     """
 
     nonce: int
-    ticket: int
+    server_nonce: int
     status: str
     knows_of_state: bool = False
     backup: str = ""
@@ -56,7 +56,7 @@ def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool, hee
     for member, answer in sorted(answers.items()):
         if answer.status == "recovering":
             found.append(f"replica {member} recovers from others that had state; if theirs is lost for good, start it again")
-        elif not answer.ticket:
+        elif not answer.server_nonce:
             found.append(f"replica {member} has state, or a part of it (its status is {answer.status})")
         elif answer.problem:
             found.append(f"replica {member} cannot begin with its backup: {answer.problem}")
@@ -119,13 +119,13 @@ class Beginning:
     which counts it as a member, or an observer, has had time to contact it. With 0, observers do not count: chance would decide.
 
     - `answers`: each member's last answer. `ready`: the members that have been without state for long enough.
-    - `tickets`: the tickets sent with the order; empty until then. `backup`: the backup that the cluster begins with, in words.
+    - `server_nonces`: the tickets sent with the order; empty until then. `backup`: the backup that the cluster begins with, in words.
     - `objections`: why the order is not given. They are final: a member with state that ends meanwhile changes nothing.
     """
 
     def __init__(self, port: Port, n: int, *, lost: bool = False, listen_ns: int = 0) -> None:
         self.answers: dict[Address, BeginReply] = {}
-        self.tickets: dict[Address, int] = {}
+        self.server_nonces: dict[Address, int] = {}
         self.ready: set[Address] = set()
         self.backup = ""
         self.objections: list[str] = []
@@ -140,12 +140,14 @@ class Beginning:
     @property
     def is_obeyed(self) -> bool:
         """Whether the order is given, and no member waits for it any more."""
-        return bool(self.tickets) and all(self.answers[member].ticket != ticket for member, ticket in self.tickets.items())
+        return bool(self.server_nonces) and all(
+            self.answers[member].server_nonce != server_nonce for member, server_nonce in self.server_nonces.items()
+        )
 
     def on_timer(self, name: str) -> None:
         """Ask all members, or give them the order."""
         for member in range(self._n):
-            self._port.send(member, Begin(self._nonce, self.tickets.get(member, 0)))
+            self._port.send(member, Begin(self._nonce, self.server_nonces.get(member, 0)))
         self._port.set_timer("ask", _AGAIN_NS)
 
     def on_message(self, source: Address, message: Any) -> None:
@@ -153,9 +155,9 @@ class Beginning:
         if type(message) is not BeginReply or message.nonce != self._nonce or source >= self._n:
             return
         former, self.answers[source] = self.answers.get(source), message
-        if self.tickets or self.objections:
+        if self.server_nonces or self.objections:
             return
-        if former is None or former.ticket != message.ticket:
+        if former is None or former.server_nonce != message.server_nonce:
             self._since_ns[source] = self._port.now_ns
             self.ready.discard(source)
         if self._port.now_ns - self._since_ns[source] >= self._listen_ns:
@@ -163,12 +165,12 @@ class Beginning:
         self.objections = objections(self.answers, self._n, lost=self._lost, heeds_observers=self._listen_ns > 0)
         if not self.objections and len(self.ready) == self._n:
             self.backup = message.backup
-            self.tickets = {member: answer.ticket for member, answer in self.answers.items()}
+            self.server_nonces = {member: answer.server_nonce for member, answer in self.answers.items()}
             self.on_timer("ask")
 
     def snapshot(self) -> Any:
-        answers = () if self.tickets or self.objections else sorted(self.answers.items())  # later answers decide nothing
-        return [self._nonce, answers, sorted(self.ready), sorted(self.tickets.items()), bool(self.objections)]
+        answers = () if self.server_nonces or self.objections else sorted(self.answers.items())  # later answers decide nothing
+        return [self._nonce, answers, sorted(self.ready), sorted(self.server_nonces.items()), bool(self.objections)]
 
     def check_invariants(self) -> None:
         """See `stretto.core.node.Node`."""

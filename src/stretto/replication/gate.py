@@ -33,9 +33,9 @@ from stretto.replication.messages import (
     Forward,
     GetIncarnations,
     GetLog,
+    GetNonce,
     GetResult,
     GetStartView,
-    GetTicket,
     GetTime,
     GetWritten,
     Heard,
@@ -185,7 +185,7 @@ PEER_RULES: Rules = {
     Heard: Rule(FROM_REPLICA, IN_SERVICE),
     GetWritten: Rule(FROM_REPLICA, ANY_STATUS),
     WrittenReply: Rule(FROM_REPLICA, (Status.RESUMING,)),
-    GetTicket: Rule(FROM_CLIENT, NORMAL, to_leader=True),
+    GetNonce: Rule(FROM_CLIENT, NORMAL, to_leader=True),
     Upgrade: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
     TransferLeadership: Rule(FROM_CLIENT, NORMAL, to_leader=True, is_order=True),
     Join: Rule((Sender.ADMIN,), (*IN_SERVICE, Status.LOST_STATE)),
@@ -301,7 +301,7 @@ class Gate:
             return group.ignore("of another life of the cluster")
         if rule.names_life and message.life != group.life:
             return group.ignore("of another life of the cluster")
-        if rule.is_order and group.tickets.take(source, message.ticket) is None:
+        if rule.is_order and group.server_nonces.take(source, message.server_nonce) is None:
             return group.ignore("a late or repeated order")
         if status not in IN_SERVICE and status not in rule.statuses:
             if status is Status.RECOVERING and is_peer_message:

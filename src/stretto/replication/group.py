@@ -14,7 +14,7 @@ from stretto.core.incarnations import CLUSTER_TAG_BITS, FIRST, RANDOM_BITS, merg
 from stretto.core.membership import Membership
 from stretto.core.node import Address, Message, Port
 from stretto.replication.messages import HASH_BYTES, NewEpoch
-from stretto.replication.nonces import Tickets
+from stretto.replication.nonces import ServerNonces
 from stretto.replication.quorums import Quorums
 from stretto.replication.records import Known
 from stretto.replication.rsm.state import ReplicatedState
@@ -72,7 +72,7 @@ class Group:
     - `ended`: the other replicas and the sequencers whose processes have ended, by a notice, and that have not taken part in a view since.
       Each has the time until which its messages do not disprove the notice: a process that is leaving still serves.
     - `quiescent`: whether this replica rests; see `stretto.replication.views.quiescence`.
-    - `tickets`: by operator, the ticket with which its next order counts.
+    - `server_nonces`: by operator, the ticket with which its next order counts.
     - `ignored`: how many messages have changed nothing, by reason.
     - `membership`: the members of this epoch; None in the first one. It names their first incarnations.
     """
@@ -101,7 +101,7 @@ class Group:
             self.incarnations = self.first = membership.incarnations
         self.ended: dict[Address, int] = {}
         self.quiescent = False
-        self.tickets = Tickets(port)
+        self.server_nonces = ServerNonces(port)
         self.ignored: dict[str, int] = {}
 
     # Views
@@ -265,5 +265,5 @@ class Group:
     def snapshot(self) -> Any:
         """The fields as canonical plain data."""
         ended = [[member, self.port.now_ns < until_ns] for member, until_ns in sorted(self.ended.items())]
-        others = self.quiescent, ended, self.tickets.snapshot()
+        others = self.quiescent, ended, self.server_nonces.snapshot()
         return [self.view, self.last_normal_view, self.status.value, self.incarnations, self.first, self.life, self.successor, *others]

@@ -37,7 +37,7 @@ ClusterId: TypeAlias = bytes
 """The life of the cluster to which a message belongs. The network may delay a message until the cluster has begun again on the same
 addresses, so a node of another life ignores it."""
 
-Ticket: TypeAlias = bytes
+ServerNonce: TypeAlias = bytes
 """See `stretto.replication.nonces`."""
 
 MAX_OPERATIONS = 1_024
@@ -271,17 +271,17 @@ class MemoryLow(PeerMessage, frozen=True, array_like=True, tag=116, gc=False):
     """A replica to all, repeatedly: I am near my memory limit."""
 
 
-class GetTicket(Message, frozen=True, array_like=True, tag=109, gc=False):
+class GetNonce(Message, frozen=True, array_like=True, tag=109, gc=False):
     """An operator to all replicas: if you lead, give me a ticket for one order. `nonce` is repeated by the reply."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
 
 
-class TicketReply(Message, frozen=True, array_like=True, tag=110, gc=False):
-    """The leader's reply to GetTicket."""
+class NonceReply(Message, frozen=True, array_like=True, tag=110, gc=False):
+    """The leader's reply to GetNonce."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
-    ticket: Ticket
+    server_nonce: ServerNonce
 
 
 class Upgrade(Message, frozen=True, array_like=True, tag=75, gc=False):
@@ -290,7 +290,7 @@ class Upgrade(Message, frozen=True, array_like=True, tag=75, gc=False):
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     without: tuple[Address, ...]
-    ticket: Ticket = b""
+    server_nonce: ServerNonce = b""
 
 
 class UpgradeReply(Message, frozen=True, array_like=True, tag=76, gc=False):
@@ -306,7 +306,7 @@ class TransferLeadership(Message, frozen=True, array_like=True, tag=88, gc=False
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     successor: Annotated[Address, Meta(ge=0, lt=1 << 62)]
-    ticket: Ticket = b""
+    server_nonce: ServerNonce = b""
 
 
 class TransferReply(Message, frozen=True, array_like=True, tag=89, gc=False):
@@ -323,7 +323,7 @@ class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
     - `position`: the end of its committed log;
     - `fetched_bytes`: how much it has of the last checkpoint that it began to fetch;
     - `is_in_memory`: whether its durability is "memory";
-    - `ticket`: from the receiver's last JoinReply; empty before the first.
+    - `server_nonce`: from the receiver's last JoinReply; empty before the first.
     """
 
     place: HostPort
@@ -331,14 +331,14 @@ class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
     position: Position = 0
     fetched_bytes: Position = 0
     is_in_memory: bool = False
-    ticket: Ticket = b""
+    server_nonce: ServerNonce = b""
 
 
 class JoinReply(Message, frozen=True, array_like=True, tag=108, gc=False):
     """The answer: show with this ticket that the process in this incarnation still runs."""
 
     incarnation: Incarnation
-    ticket: Ticket
+    server_nonce: ServerNonce
 
 
 class Reconfigure(Message, frozen=True, array_like=True, tag=93, gc=False):
@@ -347,7 +347,7 @@ class Reconfigure(Message, frozen=True, array_like=True, tag=93, gc=False):
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     epoch: int
     replicas: tuple[HostPort, ...]
-    ticket: Ticket = b""
+    server_nonce: ServerNonce = b""
 
 
 class ReconfigureReply(Message, frozen=True, array_like=True, tag=94, gc=False):
@@ -755,7 +755,7 @@ PEER_MESSAGES: tuple[type[Message], ...] = (
     Fetch, Entries, CheckpointChunk, FetchCheckpoint, Bootstrap, BootstrapReply, GetIncarnations, IncarnationsReply, Recover,
     Suspect, StartViewChange, DoViewChange, StartView, GetStartView, ViewEntered, ViewBegins, Commit, WrongCluster,
     MemoryLow,
-    CompareOutcomes, Outcomes, StateDigest, CodeVersion, GetTicket, TicketReply, Upgrade, UpgradeReply, TransferLeadership, TransferReply,
+    CompareOutcomes, Outcomes, StateDigest, CodeVersion, GetNonce, NonceReply, Upgrade, UpgradeReply, TransferLeadership, TransferReply,
     Join, JoinReply, Follow, Origin, Reconfigure, ReconfigureReply, NewEpoch,
     Remember, Written, GetWritten, WrittenReply, Heard, Busy, Ended, Quiesce, Wake, *COMMON_MESSAGES,
 )  # fmt: skip

@@ -11,13 +11,13 @@ from typing import Any
 
 from stretto.core.node import Port
 
-_TICKET_BYTES = 8
+_NONCE_BYTES = 8
 
 _MAX_HOLDERS = 1_024
 """The number of tickets that are kept. The oldest goes first, and its holder gets another when it asks again."""
 
 
-class Tickets:
+class ServerNonces:
     """The tickets that a process has given out, at most one for each holder."""
 
     def __init__(self, port: Port) -> None:
@@ -29,12 +29,12 @@ class Tickets:
         if holder not in self._given:
             if len(self._given) >= _MAX_HOLDERS:
                 del self._given[next(iter(self._given))]
-            self._given[holder] = self._port.random.randbytes(_TICKET_BYTES), self._port.now_ns
+            self._given[holder] = self._port.random.randbytes(_NONCE_BYTES), self._port.now_ns
         return self._given[holder][0]
 
-    def take(self, holder: Hashable, ticket: bytes) -> int | None:
+    def take(self, holder: Hashable, server_nonce: bytes) -> int | None:
         """Use up the holder's ticket, and return when it was made. Returns None, and changes nothing, if this is not its ticket."""
-        if holder not in self._given or self._given[holder][0] != ticket:
+        if holder not in self._given or self._given[holder][0] != server_nonce:
             return None
         return self._given.pop(holder)[1]
 
@@ -44,4 +44,4 @@ class Tickets:
 
     def snapshot(self) -> Any:
         """The tickets as canonical plain data."""
-        return [[holder, ticket] for holder, (ticket, _) in self._given.items()]
+        return [[holder, server_nonce] for holder, (server_nonce, _) in self._given.items()]

@@ -7,7 +7,7 @@ import pytest
 from stretto.core.config import ClusterConfig, Member
 from stretto.core.membership import Membership
 from stretto.replication.clients.admin import IN_DOUBT, OperatorRequest
-from stretto.replication.messages import GetTicket, TicketReply, TransferLeadership, TransferReply
+from stretto.replication.messages import GetNonce, NonceReply, TransferLeadership, TransferReply
 from stretto.testing import RecordingPort
 
 
@@ -22,7 +22,7 @@ def lead(node: OperatorRequest[TransferReply], port: RecordingPort, leader: int)
     node.on_timer("ask")
     probe = dict(port.take_sent())[leader]
     for _ in range(2):
-        node.on_message(leader, TicketReply(probe.nonce, b"ticket"))
+        node.on_message(leader, NonceReply(probe.nonce, b"ticket"))
     ((asked, question),) = port.take_sent()
     assert (asked, question) == (leader, TransferLeadership(question.nonce, 2, b"ticket"))
     return question.nonce
@@ -31,7 +31,7 @@ def lead(node: OperatorRequest[TransferReply], port: RecordingPort, leader: int)
 def test_it_probes_all_and_asks_the_one_that_answers() -> None:
     node, port, answers = request(3)
     ((_, probe), *_) = port.sent
-    assert isinstance(probe, GetTicket)
+    assert isinstance(probe, GetNonce)
     assert port.take_sent() == [(replica, probe) for replica in range(3)]
     reply = TransferReply(lead(node, port, 1), 2, "no")
     for source, message in ((0, probe), (3, reply), (1, TransferReply(reply.nonce + 1, 2, ""))):

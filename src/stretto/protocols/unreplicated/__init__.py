@@ -9,17 +9,17 @@ from stretto.replication.messages import (
     Entries,
     Fetch,
     FetchCheckpoint,
-    GetTicket,
+    GetNonce,
+    NonceReply,
     Reply,
     Request,
-    TicketReply,
     Upgrade,
     UpgradeReply,
     WrongCluster,
 )
 from stretto.replication.records import RECORDS
 
-_OF_OPERATORS = (Fetch, Entries, FetchCheckpoint, CheckpointChunk, GetTicket, TicketReply, Upgrade, UpgradeReply)
+_OF_OPERATORS = (Fetch, Entries, FetchCheckpoint, CheckpointChunk, GetNonce, NonceReply, Upgrade, UpgradeReply)
 """The messages of `stretto backup` and `stretto upgrade`."""
 
 UNREPLICATED = ProtocolDefinition(

@@ -20,7 +20,7 @@ from stretto.replication.messages import (
     CONFIGURATION,
     Fetch,
     FetchCheckpoint,
-    GetTicket,
+    GetNonce,
     Reply,
     Request,
     Results,
@@ -49,7 +49,7 @@ class Server(Replica):
     It has views like every replica, since it uses the same clients and data format. A new configuration starts a new view.
     """
 
-    rules = REQUEST_RULES | COMMON_RULES | {kind: PEER_RULES[kind] for kind in (Fetch, FetchCheckpoint, GetTicket, Upgrade)}
+    rules = REQUEST_RULES | COMMON_RULES | {kind: PEER_RULES[kind] for kind in (Fetch, FetchCheckpoint, GetNonce, Upgrade)}
 
     def __init__(self, port: Port, config: ClusterConfig, index: int, machine: StateMachine, start: Start) -> None:
         super().__init__(port, config, index, machine, start)

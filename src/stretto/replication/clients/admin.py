@@ -11,10 +11,10 @@ from stretto.core.config import ClusterConfig
 from stretto.core.membership import Membership
 from stretto.core.node import Address, Port
 from stretto.replication.messages import (
-    GetTicket,
+    GetNonce,
+    NonceReply,
     Reconfigure,
     ReconfigureReply,
-    TicketReply,
     TransferLeadership,
     TransferReply,
     Upgrade,
@@ -34,7 +34,7 @@ class OperatorRequest(Generic[Reply]):
     `ask` makes the question with a nonce; `reply` is the type of its answer. The replicas that are `passed_over` are not asked.
 
     A replica that was paused may obey a copy of the question after another copy was refused. So the node retransmits only its probe,
-    `GetTicket`. A leader that replies gets one copy of the question, with a nonce of its own and that ticket, so a duplicate does not
+    `GetNonce`. A leader that replies gets one copy of the question, with a nonce of its own and that ticket, so a duplicate does not
     count. A refusal is final if all copies have been refused; otherwise its reason ends with `IN_DOUBT`.
     """
 
@@ -61,15 +61,15 @@ class OperatorRequest(Generic[Reply]):
         """Probe, until there is an answer. A leader answers the question before a later probe, unless a message was lost."""
         if self._on_answer is not None:
             for replica in self._replicas:
-                self._port.send(replica, GetTicket(self._nonce))
+                self._port.send(replica, GetNonce(self._nonce))
             self._port.set_timer("ask", self._interval_ns)
 
     def on_message(self, source: Address, message: Any) -> None:
         """Ask the leader that has answered a probe, or take the first answer to our question."""
         if source not in self._replicas or self._on_answer is None:
             return
-        if isinstance(message, TicketReply) and message.nonce == self._nonce:
-            self._port.send(source, replace(self._ask(self._nonce + 1), ticket=message.ticket))
+        if isinstance(message, NonceReply) and message.nonce == self._nonce:
+            self._port.send(source, replace(self._ask(self._nonce + 1), server_nonce=message.server_nonce))
             self._port.set_timer("ask", self._interval_ns)
             self._unanswered.add(self._nonce + 1)
             self._nonce += 2

@@ -44,7 +44,7 @@ from stretto.core.node import Address
 from stretto.core.roles import Role, role_of
 from stretto.replication.clocks.clock_sync import ClusterClock
 from stretto.replication.messages import Join, JoinReply, NewEpoch, Reconfigure, ReconfigureReply
-from stretto.replication.nonces import Tickets
+from stretto.replication.nonces import ServerNonces
 from stretto.replication.part import Part, Shared
 from stretto.replication.records import Known
 from stretto.replication.rsm.config_entries import configuration_in, is_sealed
@@ -121,7 +121,7 @@ class Reconfiguration(Part):
         self._heard_since = heard_since
         self._on_observer = on_observer
         self.joining: dict[HostPort, Joining] = {}
-        self._tickets = Tickets(self.port)  # by place
+        self._server_nonces = ServerNonces(self.port)  # by place
         self._is_leaving = False
         self._unsynced: int | None = None  # `Port.written` when the end of the epoch was persisted
         self._config = shared.config
@@ -145,15 +145,15 @@ class Reconfiguration(Part):
         if not self.group.in_service:
             self._on_observer(_text(message.place))
         else:
-            self.port.send(source, JoinReply(message.incarnation, self._tickets.give(message.place)))
+            self.port.send(source, JoinReply(message.incarnation, self._server_nonces.give(message.place)))
 
     def _alive_ns(self, message: Join) -> int | None:
         """The latest time at which the sender of this Join is known to have run. Another start at its place has to show that anew."""
         former = self.joining.get(message.place)
         if former is None or former.join.incarnation != message.incarnation:
-            self._tickets.revoke(message.place)
+            self._server_nonces.revoke(message.place)
             return None
-        made_ns = self._tickets.take(message.place, message.ticket)
+        made_ns = self._server_nonces.take(message.place, message.server_nonce)
         return former.alive_ns if made_ns is None else made_ns
 
     def _lacking_after(self, position: int) -> tuple[int, int]:
@@ -324,7 +324,7 @@ class Reconfiguration(Part):
 
     def snapshot(self) -> Any:
         joining = [(place, each.join.incarnation, self._is_ready(each), self._is_joining(place)) for place, each in self.joining.items()]
-        return [joining, self._tickets.snapshot()]
+        return [joining, self._server_nonces.snapshot()]
 
 
 def _text(place: HostPort) -> str:

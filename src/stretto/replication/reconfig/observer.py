@@ -119,7 +119,7 @@ class Observer:
         self._place = place
         self._is_in_memory = config.durability == "memory"
         self._on_joined: Callable[[Membership, int], None] | None = on_joined
-        self._tickets: dict[Address, bytes] = {}  # by replica, for the next Join
+        self._server_nonces: dict[Address, bytes] = {}  # by replica, for the next Join
         self._source = port.random.randrange(config.n)
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
         self._early = EarlyChunks()
@@ -172,7 +172,7 @@ class Observer:
             fetched_bytes = state.checkpoints.size if state.arrival is None else state.arrival.size
             told = self._place, self._incarnation, state.committed, fetched_bytes, self._is_in_memory
             for replica in range(self._n):
-                self._port.send(replica, Join(*told, self._tickets.get(replica, b"")))
+                self._port.send(replica, Join(*told, self._server_nonces.get(replica, b"")))
             self._port.set_timer("join", JOIN_INTERVAL_NS)
 
     def on_message(self, source: Address, message: Any) -> None:
@@ -189,7 +189,7 @@ class Observer:
                 if self._is_next(chunk):
                     self._take(source, chunk)
         elif type(message) is JoinReply and message.incarnation == self._incarnation:
-            self._tickets[source] = message.ticket
+            self._server_nonces[source] = message.server_nonce
         elif type(message) is Origin and message.position == self.state.log.last and message.hash == self.state.log.last_hash:
             self._begin(message.life)
         elif type(message) is NewEpoch and self._life in (b"", message.membership.life):
@@ -312,7 +312,7 @@ class Observer:
             self._incarnation,
             self._on_joined is None,
             self._source,
-            sorted(self._tickets.items()),
+            sorted(self._server_nonces.items()),
             self.state.snapshot(),
             self._next,
             self._early.snapshot(),

@@ -21,7 +21,7 @@ from stretto.core.roles import Role, role_of
 from stretto.core.state_machine import FAILURE, VersionedMachine
 from stretto.replication.clocks.clock_sync import ClusterClock
 from stretto.replication.group import Status
-from stretto.replication.messages import CodeVersion, Configuration, GetTicket, TicketReply, Upgrade, UpgradeReply
+from stretto.replication.messages import CodeVersion, Configuration, GetNonce, NonceReply, Upgrade, UpgradeReply
 from stretto.replication.part import Part, Shared
 from stretto.replication.rsm.effects import CommitBatch
 
@@ -56,7 +56,7 @@ class Versions(Part):
         self._limits = shared.config.limits
         self._has_reported = False
         self._entered_ns: int | None = None  # when this process first entered a view
-        self.handlers = {CodeVersion: self.on_code_version, GetTicket: self.on_get_ticket, Upgrade: self.on_upgrade}
+        self.handlers = {CodeVersion: self.on_code_version, GetNonce: self.on_get_nonce, Upgrade: self.on_upgrade}
         self.timers = {"versions": self.on_timer}
 
     def awaits_configuration(self) -> bool:
@@ -179,9 +179,9 @@ class Versions(Part):
                 common[name] = values.pop()
         return msgspec.structs.replace(present, version=version, **common)
 
-    def on_get_ticket(self, source: Address, message: GetTicket) -> None:
+    def on_get_nonce(self, source: Address, message: GetNonce) -> None:
         """Give an operator the ticket without which the gate refuses an upgrade, or any other order."""
-        self.port.send(source, TicketReply(message.nonce, self.group.tickets.give(source)))
+        self.port.send(source, NonceReply(message.nonce, self.group.server_nonces.give(source)))
 
     def on_upgrade(self, source: Address, message: Upgrade) -> None:
         """An operator asks for the newest version, without some members, or once more after an upgrade that failed."""

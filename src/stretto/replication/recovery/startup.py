@@ -39,7 +39,7 @@ from stretto.replication.part import Part, Shared
 from stretto.replication.records import Known
 
 _NONCE_BITS = 32
-_TICKET_BITS = 62
+_SERVER_NONCE_BITS = 62
 _UNATTENDED = 1 << RANDOM_BITS
 """The bit of a first incarnation that says that only a command line began it, empty. A first incarnation has no bits of a life there."""
 _TICKS_PER_REPORT = 100
@@ -54,7 +54,7 @@ class Startup(Part):
     - `told`: in status LOST_STATE, the answers.
     - `installing`: the view whose log is about to be installed; -1 if there is none.
     - `backup`: the backup with which the first start begins; None if there is none.
-    - `ticket`: the number with which an operator can make this process begin; 0 until one has asked.
+    - `server_nonce`: the number with which an operator can make this process begin; 0 until one has asked.
 
     Parameters: `on_first_start` is called when all members have said the same first incarnations.
     """
@@ -66,7 +66,7 @@ class Startup(Part):
         self._is_unattended = False  # whether only its command line has said so
         self._knows_of_state = False  # whether it has been in service, or has heard of a member that is
         self._observer = ""  # see `BeginReply`
-        self.ticket = 0
+        self.server_nonce = 0
         self._began_empty_ns: int | None = None
         self.answered: set[Address] = set()
         self.told: dict[Address, IncarnationsReply] = {}
@@ -127,7 +127,7 @@ class Startup(Part):
                 "its first start was interrupted, and began with another backup than this one, or only one of them with any: start it"
                 " with the same --restore as then, or move its data away"
             )
-        self.ticket = 0  # if this replica has joined the others before its own order comes, that order must not begin again
+        self.server_nonce = 0  # if this replica has joined the others before its own order comes, that order must not begin again
         self.group.change_status(Status.BOOTSTRAPPING)
         if not self.bootstrapping:
             self._take_incarnation(FIRST)
@@ -248,14 +248,14 @@ class Startup(Part):
     def on_begin(self, source: Address, message: Begin) -> None:
         """Tell an operator whether a cluster could begin here, and begin if the message has our ticket."""
         group = self.group
-        if self._is_blank and self.ticket and message.ticket == self.ticket:
+        if self._is_blank and self.server_nonce and message.server_nonce == self.server_nonce:
             self._may_begin, self._is_unattended, self._knows_of_state, self._observer = True, False, False, ""
             if group.life:  # otherwise nothing has been said yet that could contradict the others
                 self._forget()
             self._bootstrap()
         if not self._is_blank:
             return self.port.send(source, BeginReply(message.nonce, 0, group.status.value))
-        self.ticket = self.ticket or self.port.random.getrandbits(_TICKET_BITS) + 1
+        self.server_nonce = self.server_nonce or self.port.random.getrandbits(_SERVER_NONCE_BITS) + 1
         try:
             backup, problem = self._read_backup(), ""
         except ConfigurationError as error:
@@ -264,7 +264,7 @@ class Startup(Part):
         wall_s = None if self.port.wall_ns is None else self.port.wall_ns // 1_000_000_000
         has_served = self._knows_of_state or (self.shared.config.is_recreating and backup is None)  # its members have changed
         known = has_served, description, problem, wall_s, self._observer
-        return self.port.send(source, BeginReply(message.nonce, self.ticket, group.status.value, *known))
+        return self.port.send(source, BeginReply(message.nonce, self.server_nonce, group.status.value, *known))
 
     def _read_backup(self) -> Backup | None:
         return self._to_restore() if callable(self._to_restore) else self._to_restore
@@ -455,7 +455,7 @@ class Startup(Part):
     def snapshot(self) -> Any:
         return [
             self.bootstrapping,
-            [self._may_begin, self._is_unattended, self._knows_of_state, self._observer, self.ticket],
+            [self._may_begin, self._is_unattended, self._knows_of_state, self._observer, self.server_nonce],
             sorted(self.answered),
             sorted(self.told.items()),
             self.installing,

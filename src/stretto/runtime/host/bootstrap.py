@@ -40,7 +40,7 @@ def begin(
             sleep(_PAUSE_S)
     if node.objections:
         raise StrettoError(f"nothing begins: {'; '.join(node.objections)}")
-    if not node.tickets:
+    if not node.server_nonces:
         silent = "; ".join(_why_not_ready(config, node, member) for member in range(config.n) if member not in node.ready)
         raise ClusterUnavailable(f"nothing begins until all replicas answer: {silent}")
     if not node.is_obeyed:

@@ -96,7 +96,7 @@ class LateBegin(Fault):
 
 
 def _order(machine: Machine, operator: Address) -> None:
-    machine.node.on_message(operator, Begin(0, machine.node.startup.ticket))
+    machine.node.on_message(operator, Begin(0, machine.node.startup.server_nonce))
 
 
 class Kill(MachineFault):
