@@ -54,6 +54,7 @@ MODULES = {
     "stretto.runtime.metrics": "stretto.runtime.admin.metrics",
     "stretto.runtime.replica": "stretto.runtime.server.replica",
     "stretto.services.combining": "stretto.services.combine",
+    "stretto.security.seals": "stretto.security.channels",
     "stretto.simulation": "stretto.lab.simulation",
     "stretto.testbed": "stretto.lab.testbed",
     "stretto.torture": "stretto.lab.torture",

@@ -47,8 +47,9 @@ class Resumption(Part):
 
     - `told`: the highest counter that each peer has reported, and the incarnation in which it did. `committed`: the position and hash that
       came with it.
-    - `found`: while this replica asks, its directory's counter before this start. `answered`: the members that answered. `unknown_senders`: those
-      that answered from another life of the cluster, with our incarnation there, which tells lives apart. They do not count.
+    - `found`: while this replica asks, its directory's counter before this start. `answered`: the members that answered.
+    - `unknown_senders`: those that answered from another life of the cluster, with our incarnation there, which tells lives apart. They
+      do not count.
     """
 
     def __init__(self, shared: Shared) -> None:

@@ -200,7 +200,7 @@ class Ballast:
     def make_room(self, wanted: int, *, spare: bool) -> None:
         """Release ballast or wait, after a write of `wanted` bytes has found the disk full. Returns when the write should be retried.
 
-        `spare`: the write belongs to a checkpoint. It uses the room for the copy first, and raises NoSpace rather than wait or take the last
+        `spare`: the write belongs to a checkpoint. It uses the copy's space first, and raises NoSpace rather than wait or take the last
         of the reserve.
         """
         with self._changing:

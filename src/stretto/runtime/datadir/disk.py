@@ -237,7 +237,7 @@ class Disk:
 
         A compaction continues in a thread of `loop`, in which `on_failure` is called if it fails.
 
-        If there is no room on the disk, this waits for it, until `ballast.end` is called: then it raises NoSpace, and does nothing any more.
+        If the disk is full, this waits for free space, until `ballast.end` is called: then it raises NoSpace, and does nothing any more.
         """
         store = self._store
         if self._is_given_up:

@@ -67,7 +67,7 @@ class WireOwner(Protocol):
 class PlainWire:
     """Takes the turns of the node at `address`.
 
-    Parameters: `endpoints` and `encryption`, those of the host; `group`, the endpoints that get a multicast; `has_disk`, whether messages wait
+    Parameters: `endpoints` and `encryption`, the host's; `group`, the endpoints that get a multicast; `has_disk`, whether messages wait
     for `owner.sync`; `max_messages`, the most messages in a datagram; `needs_copy`, whether the node is a member of the group, so that
     the owner has to look at each of its multicasts.
 
