@@ -245,8 +245,8 @@ def test_the_service_is_watched_in_each_weather(capsys: pytest.CaptureFixture[st
     assert report["faults"] == {}
     assert set(report["weather"]) == {"slow_operations", "cpu_quota"}
     assert "no disk" in report["skipped"]["slow_disks"]
-    assert all(spells["spells"] and spells["gone_ms"] > 0 and spells["gone_after_ms"] > 0 for spells in report["weather"].values())
-    assert status == int(any(spells["is_bad"] for spells in report["weather"].values()) or report["back_in_service_ms"] is None)
+    assert all(summary["spells"] and summary["gone_ms"] > 0 and summary["gone_after_ms"] > 0 for summary in report["weather"].values())
+    assert status == int(any(summary["is_bad"] for summary in report["weather"].values()) or report["back_in_service_ms"] is None)
     assert report["command"].endswith(f"--seconds {seconds} --seed 1 --durability memory --rate 2000 --degrade {','.join(names)}")
     check_nothing_is_left(place)
 

@@ -23,10 +23,10 @@ def test_every_draw_makes_sense_and_all_that_there_is_is_drawn() -> None:
     assert {spec.replicas for spec in specs} == {3, 5, 7}
     assert {spec.durability for spec in specs} == {"memory", "disk"}
     assert {spec.identity_files for spec in specs if spec.durability == "memory"} == {False, True}
-    struck = Counter(fault for spec in specs for fault in spec.faults)
-    assert min(struck[name] for name in faults_for("disk") if name not in OF_SECONDS) > 20
-    assert min(struck[name] for name in OF_SECONDS) > 1
-    assert "sequencer_restart" not in struck
+    injected = Counter(fault for spec in specs for fault in spec.faults)
+    assert min(injected[name] for name in faults_for("disk") if name not in OF_SECONDS) > 20
+    assert min(injected[name] for name in OF_SECONDS) > 1
+    assert "sequencer_restart" not in injected
     with_sequencers = [draw_spec("nopaxos", SERVICE, seed, sequencers=2).validate() for seed in range(50)]
     assert {spec.sequencers for spec in with_sequencers} == {2}
     assert sum("sequencer_restart" in spec.faults for spec in with_sequencers) > 5

@@ -11,7 +11,7 @@ from stretto.lab.simulation.network import Links
 from stretto.lab.simulation.spec import SimulationSpec
 from stretto.lab.simulation.world import Costs
 
-SPELL_NS = 4_000_000
+PERIOD_NS = 4_000_000
 
 
 def samples(active: str, rates: tuple[int, ...] = (9, 9, 2, 1, 2, 1)) -> list[Sample]:
@@ -24,7 +24,7 @@ def samples(active: str, rates: tuple[int, ...] = (9, 9, 2, 1, 2, 1)) -> list[Sa
 
 
 def test_the_first_two_spells_do_not_count() -> None:
-    figures = figures_of(samples("....xxxx..........xx...x"), SPELL_NS)
+    figures = figures_of(samples("....xxxx..........xx...x"), PERIOD_NS)
     assert figures["operations"] == 4 * (2 + 1 + 2 + 1)
     assert figures["good_ops_s"] == 2_000
     assert figures["bad_ops_s"] == 1_000
@@ -32,7 +32,7 @@ def test_the_first_two_spells_do_not_count() -> None:
 
 
 def test_times_are_from_the_beginning_of_the_spell() -> None:
-    figures = figures_of(samples("....xxxxx....xxxxx...xxx"), SPELL_NS)
+    figures = figures_of(samples("....xxxxx....xxxxx...xxx"), PERIOD_NS)
     assert figures["slow_path_after_ms"] == 2
     assert figures["fast_path_after_ms"] == 2.5
     assert figures["slow_path_share"] == 9 / 16
@@ -40,16 +40,16 @@ def test_times_are_from_the_beginning_of_the_spell() -> None:
 
 
 def test_beginning_again_within_a_spell_is_flapping() -> None:
-    assert figures_of(samples("............x.x.......x."), SPELL_NS)["activations_per_bad_spell"] == 1.5
+    assert figures_of(samples("............x.x.......x."), PERIOD_NS)["activations_per_bad_spell"] == 1.5
 
 
 def test_a_protocol_that_never_adapts_has_no_times() -> None:
-    figures = figures_of(samples("." * 24), SPELL_NS)
+    figures = figures_of(samples("." * 24), PERIOD_NS)
     assert figures["slow_path_after_ms"] is figures["fast_path_after_ms"] is None
 
 
 def test_a_spell_that_was_cut_short_does_not_count() -> None:
-    assert figures_of(samples("." * 22), SPELL_NS)["operations"] == 4 * (2 + 1 + 2)
+    assert figures_of(samples("." * 22), PERIOD_NS)["operations"] == 4 * (2 + 1 + 2)
 
 
 @pytest.mark.parametrize("protocol", ["adaptive", "speculative"])

@@ -18,7 +18,7 @@ from stretto.core.trace import Delivered, Dropped, FaultBegun, FaultEnded, Repor
 from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.faults import FAULTS, OF_SECONDS, Faults, check_names, faults_for
-from stretto.lab.simulation.faults.base import FaultyNetwork, Strength, Stricken
+from stretto.lab.simulation.faults.base import FaultTargets, FaultyNetwork, Strength
 from stretto.lab.simulation.lifecycle import Lifecycle
 from stretto.lab.simulation.network import Delay, DirectNetwork, Links
 from stretto.lab.simulation.world import Costs, Machine, World
@@ -91,8 +91,8 @@ class Stricter:
         sequencers = [self.world.add(self._machine(address, False)) for address in (5, 6) if "sequencer_restart" in names]
         for machine in sequencers:
             self._begin_sequencer(machine)
-        stricken = Stricken(self.world, self.network, self.lifecycle, [], sequencers, self._begin_sequencer)
-        self.faults = Faults(dict.fromkeys(names, strength), stricken, f"{seed}")
+        targets = FaultTargets(self.world, self.network, self.lifecycle, [], sequencers, self._begin_sequencer)
+        self.faults = Faults(dict.fromkeys(names, strength), targets, f"{seed}")
         self.world.on_report = lambda *_: self.faults.noticed()
         self.world.run(500_000_000, 1_000_000)
         self.faults.heal()
@@ -188,7 +188,7 @@ def test_every_fault_strikes_and_is_healed(name: str) -> None:
     begun, ended = run.of(FaultBegun), run.of(FaultEnded)
     assert begun
     assert {record.fault for record in begun} == {name}
-    assert run.faults.struck == {name: len(begun)}
+    assert run.faults.injected == {name: len(begun)}
     assert max(record.time_ns for record in begun + ended) <= run.healed_ns
     assert run.network.tamperings == []
     if name != "crash":
@@ -205,10 +205,10 @@ def test_every_fault_strikes_and_is_healed(name: str) -> None:
 def test_no_mix_of_faults_makes_more_than_f_replicas_lose_their_state(durable: bool) -> None:
     """The assertion is in `Stricter`."""
     names = [name for name in faults_for("disk" if durable else "memory") if name not in ELSEWHERE]
-    struck = Counter[str]()
+    injected = Counter[str]()
     for seed in range(8):
-        struck.update(Stricter(*names, seed=seed, durable=durable, strength=Strength(frequency=20)).faults.struck)
-    assert all(struck[name] for name in names), struck
+        injected.update(Stricter(*names, seed=seed, durable=durable, strength=Strength(frequency=20)).faults.injected)
+    assert all(injected[name] for name in names), injected
 
 
 def test_loss() -> None:
@@ -236,13 +236,13 @@ def test_partition(name: str) -> None:
     run = Stricter(name)
     side: set[Address] | None = None
     crossings = Counter[str]()
-    struck_ns = 0
+    begun_ns = 0
     for record in run.records:
         if isinstance(record, FaultBegun):
-            side, struck_ns = set(record.details["side"]), record.time_ns
+            side, begun_ns = set(record.details["side"]), record.time_ns
         elif isinstance(record, FaultEnded):
             side = None
-        elif side is not None and isinstance(record, Delivered) and record.time_ns > struck_ns + 20_000:
+        elif side is not None and isinstance(record, Delivered) and record.time_ns > begun_ns + 20_000:
             inside = record.source in side, record.node in side
             crossings[{(True, False): "out", (False, True): "in"}.get(inside, "within")] += 1
     assert lost(run)
@@ -256,12 +256,12 @@ def test_a_deaf_replica_hears_only_other_replicas_and_is_never_healed() -> None:
     mute = set()
     for seed in range(6):
         run = Stricter("deaf", "sequencer_restart", seed=seed)
-        (struck,) = [record for record in run.of(FaultBegun) if record.fault == "deaf"]
-        after = [record for record in run.of(Delivered) if record.time_ns > struck.time_ns + 20_000]
-        heard = {record.source for record in after if record.node == struck.node}
-        assert heard == {0, 1, 2, 3, 4} - {struck.node}
+        (injected,) = [record for record in run.of(FaultBegun) if record.fault == "deaf"]
+        after = [record for record in run.of(Delivered) if record.time_ns > injected.time_ns + 20_000]
+        heard = {record.source for record in after if record.node == injected.node}
+        assert heard == {0, 1, 2, 3, 4} - {injected.node}
         assert {record.node for record in after if record.source >= 5} == heard
-        mute.add(struck.details["mute"])
+        mute.add(injected.details["mute"])
     assert mute == {True, False}
 
 
@@ -371,7 +371,7 @@ def test_pause() -> None:
 
 @pytest.mark.thorough
 def test_strengths_set_frequency_duration_and_severity() -> None:
-    often, seldom = (Stricter("loss", strength=Strength(frequency=frequency)).faults.struck["loss"] for frequency in (1, 0.01))
+    often, seldom = (Stricter("loss", strength=Strength(frequency=frequency)).faults.injected["loss"] for frequency in (1, 0.01))
     assert often > 4 * seldom > 0
     briefly = Stricter("pause", strength=Strength(duration=0.01))
     assert max(map(max, briefly.silences().values())) <= 10_000_000 + INTERVAL_NS
@@ -388,10 +388,10 @@ def test_many_strikes_come_right_after_a_report() -> None:
     """Beacons report every 10 ms, so a tenth of all strikes would come within 1 ms by chance."""
     run = Stricter("slow", strength=Strength(duration=0.05))
     reported = [record.time_ns for record in run.reported("twenty")]
-    struck = [record.time_ns for record in run.of(FaultBegun)]
-    close = sum(any(0 <= time_ns - earlier <= 1_000_000 for earlier in reported) for time_ns in struck)
-    assert len(struck) > 50
-    assert 0.25 < close / len(struck) < 0.75
+    injected = [record.time_ns for record in run.of(FaultBegun)]
+    close = sum(any(0 <= time_ns - earlier <= 1_000_000 for earlier in reported) for time_ns in injected)
+    assert len(injected) > 50
+    assert 0.25 < close / len(injected) < 0.75
 
 
 @pytest.mark.thorough

@@ -20,8 +20,8 @@ OUTAGE_NS = 1_200 * MS
 def test_only_the_first_calls_are_slow_and_clients_return_to_multicast(protocol, monkeypatch):
     for bound in ("shortest_ns", "longest_ns", "max_interval_ns"):
         monkeypatch.setattr(NoMulticast, bound, OUTAGE_NS)
-    strikes = [NoMulticast.begin]
-    monkeypatch.setattr(NoMulticast, "begin", lambda fault: strikes.pop()(fault) if strikes else None)
+    begins = [NoMulticast.begin]
+    monkeypatch.setattr(NoMulticast, "begin", lambda fault: begins.pop()(fault) if begins else None)
     strengths = {"no_multicast": Strength(frequency=4)}
     spec = SimulationSpec(protocol.name, clients=2, sessions=2, operations=400, think_ns=20 * MS, queries=0.5)
     simulation = Simulation(replace(spec, faults=tuple(strengths), strengths=strengths, fault_ns=2 * OUTAGE_NS), protocol)

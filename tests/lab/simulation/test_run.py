@@ -336,7 +336,7 @@ def test_a_power_cut_loses_nothing_that_was_acknowledged() -> None:
     assert result.recoveries == 0
 
 
-def struck_by(fault: str, durability: Literal["memory", "disk"] = "memory", frequency: float = 5) -> SimulationResult:
+def run_with_fault(fault: str, durability: Literal["memory", "disk"] = "memory", frequency: float = 5) -> SimulationResult:
     """A run of the key-value store with only this fault, which strikes a few times. The run found no violation."""
     strengths = {fault: Strength(frequency)}
     spec = msgspec.structs.replace(RESTARTS, service=KEY_VALUE_STORE, durability=durability, faults=(fault,), strengths=strengths)
@@ -348,25 +348,25 @@ def struck_by(fault: str, durability: Literal["memory", "disk"] = "memory", freq
 
 @pytest.mark.thorough
 def test_a_replica_with_an_old_copy_of_its_disk_stops_and_recovers() -> None:
-    result = struck_by("old_copy", "disk")
+    result = run_with_fault("old_copy", "disk")
     assert result.recoveries > 2
     assert "older data refused" in result.events
 
 
 def test_a_replica_whose_state_was_damaged_stops_and_recovers() -> None:
-    result = struck_by("damaged_state")
+    result = run_with_fault("damaged_state")
     assert result.recoveries > 1
     assert any(event.startswith("stopped: the state of replica N") for event in result.events)
 
 
 def test_newer_code_is_rolled_out() -> None:
-    result = struck_by("roll_out")
+    result = run_with_fault("roll_out")
     assert {metrics["version"] for metrics in result.metrics} == {2}
 
 
 def test_skipped_operations_have_not_happened() -> None:
     """The run compares what clients hear with the log."""
-    assert "operation skipped" in struck_by("skip", frequency=0.2).events
+    assert "operation skipped" in run_with_fault("skip", frequency=0.2).events
 
 
 class AmnesiaCheck:

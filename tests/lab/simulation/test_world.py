@@ -317,7 +317,7 @@ def test_disturbances_in_spells_end_between_them() -> None:
     links = Links(loss=0.5, spell_ns=2_000_000)
     network = DisturbedNetwork(DirectNetwork(EXACT, range(3), Random(1)), links, Random(2))
     arrived = Counter(number // 2_000 for number, _, _ in copies_of(network, 1))
-    assert [arrived[spell] for spell in (0, 2, 4)] == [2_000] * 3
+    assert [arrived[period] for period in (0, 2, 4)] == [2_000] * 3
     assert arrived[1] + arrived[3] == pytest.approx(2_000, rel=0.1)
 
 

@@ -15,7 +15,7 @@ from stretto.lab.models import kv_torture
 from stretto.lab.torture.faults import Faults
 from stretto.lab.torture.load import Load
 from stretto.lab.torture.overload import Overload
-from stretto.lab.torture.schedule import MILLISECOND, NO_MULTICAST, OVERLOAD, Strike
+from stretto.lab.torture.schedule import MILLISECOND, NO_MULTICAST, OVERLOAD, ScheduledFault
 from stretto.lab.torture.stalls import Cause, Span, Stalls, by_cause
 from stretto.services.service import ServiceMachine
 
@@ -81,7 +81,7 @@ def test_other_faults_go_on_during_a_background_fault():
 
     cluster = SimpleNamespace(config=SimpleNamespace(n=3), pid_files=[None] * 3)
     faults = Faults(cluster, SimpleNamespace(cut=cuts.__setitem__, mend=cuts.pop), (), over, note)
-    lasting = Strike(0, NO_MULTICAST, (0, 1, 2), 30_000 * MILLISECOND, False, 1, 0)
+    lasting = ScheduledFault(0, NO_MULTICAST, (0, 1, 2), 30_000 * MILLISECOND, False, 1, 0)
     asyncio.run(faults.run([lasting, lasting, lasting._replace(kind="mute", lasts_ns=0)]))
     assert events == [("begun", NO_MULTICAST), ("begun", "mute"), ("ended", "mute"), ("ended", NO_MULTICAST)]
     assert not cuts

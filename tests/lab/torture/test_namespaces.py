@@ -14,7 +14,7 @@ from stretto.lab.support.netns import WHERE, NoNetwork
 from stretto.lab.torture import namespaces
 from stretto.lab.torture.faults import cut_rules
 from stretto.lab.torture.namespaces import ALL_MULTICAST, CLIENTS, Network, host_address, replica_port
-from stretto.lab.torture.schedule import Strike
+from stretto.lab.torture.schedule import ScheduledFault
 from waiting import wait_for
 
 GROUP = "239.83.84.1"
@@ -75,8 +75,8 @@ def hosts(network: Network) -> Hosts:
     return Hosts(network)
 
 
-def strike(kind: str) -> Strike:
-    return Strike(0, kind, (1,), 1, False, 2, 0.5)
+def fault(kind: str) -> ScheduledFault:
+    return ScheduledFault(0, kind, (1,), 1, False, 2, 0.5)
 
 
 @pytest.mark.parametrize("multicast", [False, True])
@@ -94,7 +94,7 @@ def test_a_cut_drops_exactly_its_packets_until_it_is_mended(
     network: Network, hosts: Hosts, kind: str, cut: set[tuple[int, int]], multicast: bool
 ) -> None:
     assert hosts.reach(EVERYONE, multicast=multicast) == EVERYONE
-    network.cut(1, cut_rules(strike(kind), 1, 3))
+    network.cut(1, cut_rules(fault(kind), 1, 3))
     assert hosts.reach(EVERYONE - cut, multicast=multicast) == EVERYONE - cut
     network.mend(1)
     assert hosts.reach(EVERYONE, multicast=multicast) == EVERYONE
@@ -102,7 +102,7 @@ def test_a_cut_drops_exactly_its_packets_until_it_is_mended(
 
 
 def test_loss_drops_some_packets_from_and_to_one_replica_and_no_others(network: Network, hosts: Hosts) -> None:
-    network.cut(1, cut_rules(strike("lose"), 1, 3))
+    network.cut(1, cut_rules(fault("lose"), 1, 3))
     for sock in hosts.sockets:
         sock.settimeout(0.5)  # on a busy machine the last packet may be late
     arrived = hosts.heard(copies=50)
@@ -121,8 +121,8 @@ def test_loss_of_all_multicast_leaves_unicast_working(network: Network, hosts: H
 
 
 def test_mending_one_cut_leaves_another_in_place(network: Network, hosts: Hosts) -> None:
-    network.cut(0, cut_rules(strike("mute"), 0, 3))
-    network.cut(1, cut_rules(strike("mute"), 1, 3))
+    network.cut(0, cut_rules(fault("mute"), 0, 3))
+    network.cut(1, cut_rules(fault("mute"), 1, 3))
     network.mend(0)
     expected = {(0, 1), (0, 2), (2, 0), (2, 1)}
     assert hosts.reach(expected) == expected

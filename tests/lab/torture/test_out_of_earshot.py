@@ -54,8 +54,8 @@ def test_a_replica_that_a_switch_has_forgotten_says_that_it_hears_no_multicast(n
     with cluster_in(network, "adaptive", tmp_path) as cluster, stretto.connect(cluster.file) as connected:
         store = connected.service(KeyValueStore)
         assert put(store, 5)
-        struck = (metrics(cluster, 1)["leader"] + 1) % 3
-        network.cut("forgotten", [f'oifname "{replica_port(struck)}"{ALL_MULTICASTS}'])
-        wait_for(lambda: put(store, 20) and metrics(cluster, struck).get("hears_multicast") is False, "it has not noticed")
+        target = (metrics(cluster, 1)["leader"] + 1) % 3
+        network.cut("forgotten", [f'oifname "{replica_port(target)}"{ALL_MULTICASTS}'])
+        wait_for(lambda: put(store, 20) and metrics(cluster, target).get("hears_multicast") is False, "it has not noticed")
         network.mend("forgotten")
-        wait_for(lambda: put(store, 20) and metrics(cluster, struck).get("hears_multicast"), "it says that it hears none")
+        wait_for(lambda: put(store, 20) and metrics(cluster, target).get("hears_multicast"), "it says that it hears none")

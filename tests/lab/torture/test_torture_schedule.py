@@ -8,38 +8,48 @@ from random import Random
 
 import pytest
 
-from stretto.lab.torture.schedule import KINDS, OF_ALL, POWER_CUT, RESTORE, WEATHERS, Impaired, Strike, spells, strikes
+from stretto.lab.torture.schedule import (
+    DEGRADATION_KINDS,
+    KINDS,
+    OF_ALL,
+    POWER_CUT,
+    RESTORE,
+    Impaired,
+    ScheduledFault,
+    periods,
+    scheduled_faults,
+)
 
 ALL = tuple(KINDS)
 
 
-def strike(kind: str, *targets: int, disturbs: bool = False) -> Strike:
-    return Strike(0, kind, targets, 1, disturbs, 1, 0.1)
+def fault(kind: str, *targets: int, disturbs: bool = False) -> ScheduledFault:
+    return ScheduledFault(0, kind, targets, 1, disturbs, 1, 0.1)
 
 
 def test_equal_seeds_give_equal_strikes_and_different_seeds_different_ones() -> None:
-    first, again, other = (list(islice(strikes(seed, 5, ALL), 100)) for seed in (7, 7, 8))
+    first, again, other = (list(islice(scheduled_faults(seed, 5, ALL), 100)) for seed in (7, 7, 8))
     assert first == again
     assert first != other
 
 
 def test_every_kind_occurs_once_before_any_kind_occurs_again() -> None:
-    kinds = [one.kind for one in islice(strikes(3, 5, ALL), 3 * len(ALL))]
+    kinds = [one.kind for one in islice(scheduled_faults(3, 5, ALL), 3 * len(ALL))]
     assert [set(kinds[at : at + len(ALL)]) for at in range(0, len(kinds), len(ALL))] == [set(ALL)] * 3
 
 
 def test_only_the_named_kinds_occur() -> None:
-    assert {one.kind for one in islice(strikes(3, 3, ("kill", "pause")), 50)} == {"kill", "pause"}
+    assert {one.kind for one in islice(scheduled_faults(3, 3, ("kill", "pause")), 50)} == {"kill", "pause"}
 
 
 def test_every_replica_is_hit() -> None:
-    first = Counter(one.targets[0] for one in islice(strikes(1, 5, ALL), 2_000))
+    first = Counter(one.targets[0] for one in islice(scheduled_faults(1, 5, ALL), 2_000))
     assert sorted(first) == [0, 1, 2, 3, 4]
     assert min(first.values()) > 200
 
 
 def test_durations_are_within_the_limit_of_the_kind_and_peers_are_other_replicas() -> None:
-    for one in islice(strikes(1, 3, ALL), 1_000):
+    for one in islice(scheduled_faults(1, 3, ALL), 1_000):
         assert 0 < one.lasts_ns <= KINDS[one.kind].longest_ns
         assert one.peer in (1, 2)
         assert 0 < one.loss < 1
@@ -51,24 +61,24 @@ def test_at_most_f_replicas_are_impaired_in_random_sequences_of_events() -> None
         random = Random(seed)
         replicas = random.choice((3, 5, 7))
         impaired = Impaired(replicas)
-        struck: set[int] = set()
+        faulty: set[int] = set()
         away: set[int] = set()
-        for one in islice(strikes(seed, replicas, tuple(kind for kind in ALL if kind not in OF_ALL)), 100):
+        for one in islice(scheduled_faults(seed, replicas, tuple(kind for kind in ALL if kind not in OF_ALL)), 100):
             target = impaired.target_of(one)
             if target is not None:
                 assert target in one.targets
-                assert target not in struck
+                assert target not in faulty
                 assert one.disturbs or target not in away
                 impaired.begin(one.kind, target)
-                struck.add(target)
-            assert len(struck | away) <= (replicas - 1) // 2, seed
-            for replica in sorted(struck):
+                faulty.add(target)
+            assert len(faulty | away) <= (replicas - 1) // 2, seed
+            for replica in sorted(faulty):
                 if random.random() < 0.3:
                     restarted = random.random() < 0.5
                     impaired.end(replica, restarted=restarted)
-                    struck.remove(replica)
+                    faulty.remove(replica)
                     away |= {replica} if restarted else set()
-            for replica in sorted(away - struck):
+            for replica in sorted(away - faulty):
                 if random.random() < 0.3:
                     impaired.back(replica)
                     away.remove(replica)
@@ -77,48 +87,48 @@ def test_at_most_f_replicas_are_impaired_in_random_sequences_of_events() -> None
 def test_a_strike_waits_for_a_target_that_may_be_hit() -> None:
     impaired = Impaired(5)
     impaired.begin("pause", 0)
-    assert impaired.target_of(strike("kill", 0, 3, 1)) == 3
+    assert impaired.target_of(fault("kill", 0, 3, 1)) == 3
     impaired.begin("kill", 3)
-    assert impaired.target_of(strike("cut_link", 1, 2)) is None
+    assert impaired.target_of(fault("cut_link", 1, 2)) is None
     impaired.end(0, restarted=False)
-    assert impaired.target_of(strike("cut_link", 1, 2)) == 1
+    assert impaired.target_of(fault("cut_link", 1, 2)) == 1
 
 
 def test_only_a_disturbing_strike_may_hit_a_recovering_replica() -> None:
     impaired = Impaired(3)
     impaired.begin("kill", 1)
     impaired.end(1, restarted=True)
-    assert impaired.target_of(strike("kill", 1, 2)) is None
-    assert impaired.target_of(strike("kill", 2, 1, disturbs=True)) == 1
+    assert impaired.target_of(fault("kill", 1, 2)) is None
+    assert impaired.target_of(fault("kill", 2, 1, disturbs=True)) == 1
     impaired.back(1)
-    assert impaired.target_of(strike("kill", 2, 1)) == 2
+    assert impaired.target_of(fault("kill", 2, 1)) == 2
 
 
 @pytest.mark.parametrize("disturbs", [False, True])
 def test_a_power_cut_hits_all_replicas_and_waits_until_no_other_fault_is_active(disturbs: bool) -> None:
     impaired = Impaired(3)
     impaired.begin("pause", 2)
-    assert impaired.target_of(strike(POWER_CUT, 0, disturbs=disturbs)) is None
+    assert impaired.target_of(fault(POWER_CUT, 0, disturbs=disturbs)) is None
     impaired.end(2, restarted=True)
-    assert (impaired.target_of(strike(POWER_CUT, 0, disturbs=disturbs)) is not None) is disturbs
+    assert (impaired.target_of(fault(POWER_CUT, 0, disturbs=disturbs)) is not None) is disturbs
     impaired.begin(POWER_CUT, 0)
-    assert set(impaired.struck) == {0, 1, 2}
+    assert set(impaired.faulty) == {0, 1, 2}
 
 
 def test_a_restore_waits_until_all_replicas_serve():
     impaired = Impaired(3)
     impaired.begin("kill", 2)
     impaired.end(2, restarted=True)
-    assert impaired.target_of(strike(RESTORE, 0, disturbs=True)) is None
+    assert impaired.target_of(fault(RESTORE, 0, disturbs=True)) is None
     impaired.back(2)
-    assert impaired.target_of(strike(RESTORE, 0)) == 0
+    assert impaired.target_of(fault(RESTORE, 0)) == 0
 
 
 def test_spells_of_weather_are_drawn_from_the_seed_and_each_kind_comes_in_turn() -> None:
-    names = tuple(WEATHERS)
-    drawn = list(islice(spells(7, 3, names), 3 * len(names)))
-    assert drawn == list(islice(spells(7, 3, names), 3 * len(names)))
-    assert drawn != list(islice(spells(8, 3, names), 3 * len(names)))
+    names = tuple(DEGRADATION_KINDS)
+    drawn = list(islice(periods(7, 3, names), 3 * len(names)))
+    assert drawn == list(islice(periods(7, 3, names), 3 * len(names)))
+    assert drawn != list(islice(periods(8, 3, names), 3 * len(names)))
     assert [{one.kind for one in drawn[at : at + len(names)]} for at in range(0, len(drawn), len(names))] == [set(names)] * 3
     assert {sorted(one.targets) == [0, 1, 2] for one in drawn} == {True}
     assert all(1 <= one.between(1, 100) <= 100 for one in drawn)

@@ -22,7 +22,7 @@ from stretto.runtime.local.cluster import ClusterFailure, LocalCluster, in_servi
 Progress = Callable[[str, float | None], None]
 """Called with the present step, and the part of it that is done, from 0 to 1; None if that is not known."""
 
-Strike = Callable[[], str]
+NetworkFault = Callable[[], str]
 """Stops a part of the network and returns its name."""
 
 _LEAD_NS = 20_000_000
@@ -76,14 +76,14 @@ def measure(
     progress: Progress,
     *,
     on_host: OnHost = nullcontext,
-    strike: Strike | None = None,
+    network_fault: NetworkFault | None = None,
     profile: Path | None = None,
 ) -> Measurement:
     """Put the running cluster of `config` under load and measure it.
 
     `cluster`: given if this process started it; it is then watched, and replicas of it can be killed. `on_host`: where each client process
-    is started. `strike`: stops a part of the network half-way, instead of the kill in the plan. `profile`: a directory for flame graphs of
-    the replicas and client processes.
+    is started. `network_fault`: stops a part of the network half-way, instead of the kill in the plan.
+    `profile`: a directory for flame graphs of the replicas and client processes.
 
     Raises LoadFailure if a client fails, and ClusterFailure if a replica of `cluster` dies.
     """
@@ -92,7 +92,7 @@ def measure(
         _wait_until_open(clients, cluster)
         progress("warming up", None)
         time.sleep(plan.warm_up_s)
-        watch = _Watch(plan, config, cluster, clients, strike)
+        watch = _Watch(plan, config, cluster, clients, network_fault)
         before = _all_metrics(config)
         start_ns = time.monotonic_ns() + _LEAD_NS
         end_ns = start_ns + round(plan.seconds * 1e9)
@@ -111,7 +111,9 @@ def measure(
 class _Watch:
     """Watches that all processes live. Half-way, it kills and restarts a replica if the plan says so, or strikes the network."""
 
-    def __init__(self, plan: Plan, config: ClusterConfig, cluster: LocalCluster | None, clients: Clients, strike: Strike | None) -> None:
+    def __init__(
+        self, plan: Plan, config: ClusterConfig, cluster: LocalCluster | None, clients: Clients, network_fault: NetworkFault | None
+    ) -> None:
         self.kill: Kill | None = None
         self.memory: list[tuple[int, list[int | None]]] = []
         self._next_memory_ns = 0
@@ -120,11 +122,11 @@ class _Watch:
         self._config = config
         self._cluster = cluster
         self._clients = clients
-        self._strike = strike
+        self._network_fault = network_fault
 
     def next_event_ns(self, elapsed_ns: int) -> int:
         """When `look` has something to do next, counted from the start."""
-        if (self._plan.kill or self._strike) and elapsed_ns < self._kill_after_ns:
+        if (self._plan.kill or self._network_fault) and elapsed_ns < self._kill_after_ns:
             return self._kill_after_ns
         return elapsed_ns + _POLL_NS if self._awaited() is not None else 1 << 62
 
@@ -138,10 +140,10 @@ class _Watch:
             return
         refuse_the_dead(self._cluster, self.kill.replica if self.kill else None)
         if self.kill is None and elapsed_ns >= self._kill_after_ns:
-            if self._strike is not None:
+            if self._network_fault is not None:
                 at_ns = time.monotonic_ns()
                 self._clients.split(at_ns)
-                self.kill = Kill(self._strike(), None, at_ns)
+                self.kill = Kill(self._network_fault(), None, at_ns)
             elif self._plan.kill == "each":
                 self.kill = self._restart_each(self._cluster)
             elif self._plan.kill is not None:

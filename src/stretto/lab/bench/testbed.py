@@ -168,7 +168,7 @@ def measure_on(
                 cluster,
                 progress,
                 on_host=lambda process: fabric.entered(places.clients[process]),
-                strike=kill if setting.kill_root else None,
+                network_fault=kill if setting.kill_root else None,
             )
     finally:
         if setting.kill_root:

@@ -19,7 +19,7 @@ from stretto.cli.output import Fact, echo, exit_status, print_facts, print_json
 from stretto.core.config import DEFAULT_PROTOCOL
 from stretto.core.protocol import ProtocolDefinition
 from stretto.lab.cli.bars import Bars
-from stretto.lab.cli.options import NumberRange, faults_option, seed_option, settings_option, weather_option, workers_option
+from stretto.lab.cli.options import NumberRange, degrade_option, faults_option, seed_option, settings_option, workers_option
 from stretto.lab.cli.simulate import print_violation, simulation_of
 from stretto.lab.fuzzing import corpus
 from stretto.lab.fuzzing.hunt import Finding, Hunt
@@ -27,7 +27,7 @@ from stretto.lab.fuzzing.plan import Plan
 from stretto.lab.fuzzing.swarm import Fixed, draw_spec
 from stretto.lab.fuzzing.totals import Totals
 from stretto.lab.simulation.faults import check_names, faults_for
-from stretto.lab.simulation.faults.weather import weather_for
+from stretto.lab.simulation.faults.degradations import degradations_for
 from stretto.lab.simulation.result import SimulationResult
 from stretto.lab.simulation.spec import SimulationSpec
 
@@ -75,7 +75,7 @@ def run_spec(spec: SimulationSpec) -> SimulationResult:
 @click.option("--operations-per-run", "operations", type=click.IntRange(min=1), help="Always this many calls.  [default: drawn]")
 @click.option("--durability", type=click.Choice(("memory", "disk")), help="Always this.  [default: drawn]")
 @faults_option("In each run most of these.  [default: some of all]")
-@weather_option("In each run most of these, or all: what is not healed.  [default: rarely some]")
+@degrade_option("In each run most of these, or all: what is not healed.  [default: rarely some]")
 @click.option("--overload", is_flag=True, help="In each run, more calls than the replicas can execute.  [default: in some]")
 @settings_option("A setting of stretto simulate, which is not drawn.")
 @json_option
@@ -101,7 +101,7 @@ def command(
     first. Exit status 1 if there was a violation. Ctrl-C ends the runs and prints the totals until then.
     """
     if fixed["weather"] == ("all",):
-        fixed["weather"] = weather_for(fixed["durability"] or "disk")
+        fixed["weather"] = degradations_for(fixed["durability"] or "disk")
     common = Fixed(settings=changes, **fixed)
     named = list(catalog.protocol_names()) if "all" in protocol_names else list(dict.fromkeys(protocol_names))
     protocols = [catalog.protocol(name) for name in named]

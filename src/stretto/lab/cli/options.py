@@ -96,7 +96,7 @@ def faults_option(what: str) -> Option[Any]:
     return click.option("--faults", type=CommaSeparated(str), default="", metavar="NAME,...", help=what)
 
 
-def weather_option(what: str) -> Option[Any]:
+def degrade_option(what: str) -> Option[Any]:
     """`weather`, a tuple of names."""
     return click.option("--degrade", "--weather", "weather", type=CommaSeparated(str), default="", metavar="NAME,...", help=what)
 

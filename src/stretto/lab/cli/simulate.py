@@ -20,10 +20,10 @@ from stretto.cli.output import print_facts, print_json, writing
 from stretto.core import trace as traces
 from stretto.core.state_machine import StateMachine
 from stretto.lab.calibration import costs
-from stretto.lab.cli.options import faults_option, seed_option, settings_option, weather_option
+from stretto.lab.cli.options import degrade_option, faults_option, seed_option, settings_option
 from stretto.lab.simulation.fabric import Fabric
 from stretto.lab.simulation.faults import FAULTS
-from stretto.lab.simulation.faults.weather import BEGIN, weather_for
+from stretto.lab.simulation.faults.degradations import BEGIN, degradations_for
 from stretto.lab.simulation.load import short_bytes
 from stretto.lab.simulation.result import FoundViolation, SimulationResult
 from stretto.lab.simulation.run import Simulation
@@ -59,7 +59,7 @@ def _releases(service: str) -> tuple[Callable[[], StateMachine], Callable[[], St
 @click.option("--sessions", type=int, default=16, show_default=True, help="Calls outstanding at a time, over all clients.")
 @click.option("--operations", type=int, default=1_000, show_default=True, help="Calls in all.")
 @faults_option(f"Any of {', '.join(FAULTS)}.")
-@weather_option(f"Any of {', '.join(BEGIN)}, or all. It is not healed, and every call must complete in it.")
+@degrade_option(f"Any of {', '.join(BEGIN)}, or all. It is not healed, and every call must complete in it.")
 @durability_option
 @seed_option("Decides everything that is random.", 0)
 @click.option("--topology", default="", help="Run over this data-centre network instead of plain links; see stretto network.")
@@ -104,7 +104,7 @@ def command(
     if sequencers is None:
         sequencers = definition.usual_sequencers
     if sizes["weather"] == ("all",):
-        sizes["weather"] = weather_for(sizes["durability"])
+        sizes["weather"] = degradations_for(sizes["durability"])
     fabric = Fabric(topology, design, merge, load, bursts, jitter_us)
     spec = SimulationSpec(protocol, service, replicas, sequencers=sequencers, fabric=fabric, **sizes)
     if costs_file is not None:

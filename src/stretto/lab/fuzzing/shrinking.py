@@ -14,7 +14,7 @@ import msgspec
 
 from stretto.lab.simulation.faults import faults_for
 from stretto.lab.simulation.faults.base import Strength
-from stretto.lab.simulation.faults.weather import weather_for
+from stretto.lab.simulation.faults.degradations import degradations_for
 from stretto.lab.simulation.spec import SimulationSpec
 
 Fails: TypeAlias = Callable[[SimulationSpec], bool]
@@ -78,11 +78,11 @@ def _only(spec: SimulationSpec, faults: tuple[str, ...]) -> dict[str, Any]:
 def _without_disks(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
     if spec.durability != "memory":
         possible = faults_for("memory", spec.sequencers)
-        weather = tuple(name for name in spec.weather if name in weather_for("memory"))
-        yield {"durability": "memory", "weather": weather, **_only(spec, tuple(fault for fault in spec.faults if fault in possible))}
+        degradations = tuple(name for name in spec.weather if name in degradations_for("memory"))
+        yield {"durability": "memory", "weather": degradations, **_only(spec, tuple(fault for fault in spec.faults if fault in possible))}
 
 
-def _less_weather(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
+def _fewer_degradations(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
     """None; all but one."""
     if spec.weather:
         yield {"weather": ()}
@@ -129,7 +129,7 @@ _MIN_FAULT_NS = 1_000_000
 
 MOVES: tuple[Move, ...] = (
     _fewer_faults,
-    _less_weather,
+    _fewer_degradations,
     _without_disks,
     _fewer_replicas,
     partial(_less, "operations", 1),

@@ -21,8 +21,8 @@ from stretto.lab.simulation.faults import (
     OF_SECONDS,
     OLD_FILE,
     RESTORE,
+    degradations,
     faults_for,
-    weather,
 )
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.network import Delay, Links
@@ -87,7 +87,7 @@ def draw_spec(
     `max_replicas`, `sequencers`: how many the protocol can use at most, and how many it has; `has_deadlines`: as in its definition.
     Raises ConfigurationError if a fault or a setting that is fixed does not exist.
     """
-    weather.check_names(fixed.weather, fixed.durability or "disk")
+    degradations.check_names(fixed.weather, fixed.durability or "disk")
     random = Random(f"spec/{seed}")
 
     def between(low: float, high: float) -> float:
@@ -127,7 +127,7 @@ def draw_spec(
         keys=round(between(1, 1_000)),
         costs=costs,
         disk=_draw_disk(random, pace),
-        weather=_draw_weather(random, fixed.weather, durability),
+        weather=_draw_degradations(random, fixed.weather, durability),
         queries=random.choice((0.0, 0.0, 0.5, 1.0)),
     )
     if "cpu_quota" in spec.weather:  # what comes while a machine stands still must have room, or hardly anything else gets in
@@ -139,25 +139,25 @@ def draw_spec(
 def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixed: Fixed, *, has_deadlines: bool) -> SimulationSpec:
     """Add what only some runs have, such as changes of members, another order, a crowd, faults of time, a restore, or overload."""
     seed, likely = spec.seed, _likelihood(fixed)
-    if MEMBER in possible and (strike := Random(f"{MEMBER}/{seed}")).random() < likely:
-        spec = _with_fault(_without(spec, APART_FROM_MEMBER), MEMBER, strike, fixed)
-        if OLD_FILE in possible and strike.random() < _SHARE_OF_OLD_FILES:
-            spec = _with_fault(spec, OLD_FILE, strike, fixed)
-    if NO_MULTICAST in possible and (strike := Random(f"{NO_MULTICAST}/{seed}")).random() < (likely if fixed.faults else likely / 2):
-        spec = _with_fault(spec, NO_MULTICAST, strike, fixed)
+    if MEMBER in possible and (stream := Random(f"{MEMBER}/{seed}")).random() < likely:
+        spec = _with_fault(_without(spec, APART_FROM_MEMBER), MEMBER, stream, fixed)
+        if OLD_FILE in possible and stream.random() < _SHARE_OF_OLD_FILES:
+            spec = _with_fault(spec, OLD_FILE, stream, fixed)
+    if NO_MULTICAST in possible and (stream := Random(f"{NO_MULTICAST}/{seed}")).random() < (likely if fixed.faults else likely / 2):
+        spec = _with_fault(spec, NO_MULTICAST, stream, fixed)
     if has_deadlines and not fixed.faults:
         spec = msgspec.structs.replace(spec, order=Random(f"order/{seed}").choice(("arrival", "arrival", "deadline", "auto")))
     if spec.durability == "memory" and not fixed.faults:
         spec = msgspec.structs.replace(spec, identity_files=Random(f"identity_files/{seed}").random() < 0.5)
     if random.random() < 0.5 and "slow_operations" not in spec.weather:  # hundreds of callers would need many minutes
         spec = _crowded(spec, random, fixed.operations)
-    if LOW_MEMORY in possible and (strike := Random(f"{LOW_MEMORY}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_ALARMS):
-        spec = _with_fault(spec, LOW_MEMORY, strike, fixed)
+    if LOW_MEMORY in possible and (stream := Random(f"{LOW_MEMORY}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_ALARMS):
+        spec = _with_fault(spec, LOW_MEMORY, stream, fixed)
     slow = Random(f"seconds/{seed}")
     if slow.random() < (1 if fixed.faults else _SHARE_OF_SECONDS):
         spec = _with_seconds(spec, tuple(name for name in OF_SECONDS if name in possible and slow.random() < 0.7), slow, fixed)
-    if RESTORE in possible and (strike := Random(f"{RESTORE}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
-        spec = _with_fault(spec, RESTORE, strike, fixed)
+    if RESTORE in possible and (stream := Random(f"{RESTORE}/{seed}")).random() < (likely if fixed.faults else _SHARE_OF_RESTORES):
+        spec = _with_fault(spec, RESTORE, stream, fixed)
     load = Random(f"overload/{seed}")
     if load.random() < (0 if fixed.faults else _SHARE_OF_OVERLOAD) or fixed.overload:
         spec = _overloaded(spec, load, fixed.operations)
@@ -272,10 +272,10 @@ _SURVIVED = ("slow_operations", "slow_disks", "slow_links", "cpu_quota", "wrong_
 """The weather that is drawn if none is fixed. Not all protocols serve a client whom the leader does not hear."""
 
 
-def _draw_weather(random: Random, fixed: tuple[str, ...], durability: str) -> tuple[str, ...]:
+def _draw_degradations(random: Random, fixed: tuple[str, ...], durability: str) -> tuple[str, ...]:
     """Most runs have none, unless it is fixed which there may be."""
     likely = 0.7 if fixed else 0.08
-    drawn = tuple(name for name in weather.weather_for(durability) if random.random() < likely)
+    drawn = tuple(name for name in degradations.degradations_for(durability) if random.random() < likely)
     return tuple(name for name in drawn if name in (fixed or _SURVIVED))
 
 

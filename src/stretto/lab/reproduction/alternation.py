@@ -18,7 +18,7 @@ from stretto.lab.simulation.spec import SimulationSpec
 _SLICE_NS = 250_000
 """The interval between two samples."""
 
-_FIRST_SPELL = 2
+_FIRST_PERIOD = 2
 """The first spell that counts. Before it, sessions are opened and queues fill."""
 
 
@@ -54,28 +54,30 @@ def measure_alternation(spec: SimulationSpec, protocol: ProtocolDefinition) -> d
     return figures_of(samples, spec.links.spell_ns) | {"view_changes": max(of.get("view_changes", 0) for of in metrics)}
 
 
-def figures_of(samples: Sequence[Sample], spell_ns: int) -> dict[str, Any]:
+def figures_of(samples: Sequence[Sample], period_ns: int) -> dict[str, Any]:
     """The figures of samples at equal intervals. Only complete spells count, and not the first two."""
-    spells: dict[int, list[Sample]] = {}
+    periods: dict[int, list[Sample]] = {}
     for sample in samples:
         # A sample at the very end of a spell belongs to it.
-        spells.setdefault((sample.now_ns - 1) // spell_ns, []).append(sample)
-    whole = {number: spells[number] for number in spells if number >= _FIRST_SPELL and spells[number][-1].now_ns == (number + 1) * spell_ns}
-    done = {number: spell[-1].completed - spells[number - 1][-1].completed for number, spell in whole.items()}
+        periods.setdefault((sample.now_ns - 1) // period_ns, []).append(sample)
+    whole = {
+        number: periods[number] for number in periods if number >= _FIRST_PERIOD and periods[number][-1].now_ns == (number + 1) * period_ns
+    }
+    done = {number: period[-1].completed - periods[number - 1][-1].completed for number, period in whole.items()}
     good, bad = ([number for number in whole if number % 2 == kind] for kind in (0, 1))
-    first, last = spells[min(whole) - 1][-1], whole[max(whole)][-1]
-    active = [sample.slow_path for spell in whole.values() for sample in spell]
+    first, last = periods[min(whole) - 1][-1], whole[max(whole)][-1]
+    active = [sample.slow_path for period in whole.values() for sample in period]
     begun = sum(later and not earlier for earlier, later in zip([first.slow_path, *active], active, strict=False))
 
     def rate(numbers: Sequence[int]) -> float:
-        return sum(done[number] for number in numbers) / (len(numbers) * spell_ns / 1e9)
+        return sum(done[number] for number in numbers) / (len(numbers) * period_ns / 1e9)
 
     def after_ms(numbers: Sequence[int], slow_path: bool) -> float | None:
         waits = []
         for number in numbers:
             reached = [sample.now_ns for sample in whole[number] if sample.slow_path == slow_path]
-            if spells[number - 1][-1].slow_path != slow_path and reached:
-                waits.append((reached[0] - number * spell_ns) / 1e6)
+            if periods[number - 1][-1].slow_path != slow_path and reached:
+                waits.append((reached[0] - number * period_ns) / 1e6)
         return float(median(waits)) if waits else None
 
     return {

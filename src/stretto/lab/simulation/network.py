@@ -140,12 +140,12 @@ class DisturbedNetwork:
         self._network = network
         self._loss = links.loss
         self._reorder = links.reorder
-        self._spell_ns = links.spell_ns
+        self._period_ns = links.spell_ns
         self._delay = links.reorder_delay.sampler(random)
         self._chance = random.random
 
     def carry(self, leaves_ns: int, source: Address, destination: Address, size: int, deliver: Deliver) -> None:
-        if self._spell_ns and leaves_ns // self._spell_ns % 2 == 0:
+        if self._period_ns and leaves_ns // self._period_ns % 2 == 0:
             return self._network.carry(leaves_ns, source, destination, size, deliver)
         chance, loss = self._chance, self._loss
         reorder = self._reorder if destination == GROUP else 0.0

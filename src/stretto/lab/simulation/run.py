@@ -21,8 +21,8 @@ from stretto.lab.simulation.coverage import Coverage
 from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.fabric import FabricNetwork
 from stretto.lab.simulation.faults import APART_FROM_MEMBER, ATTACKER, MEMBER, RESTORE, Faults
-from stretto.lab.simulation.faults.base import FaultyNetwork, Stricken
-from stretto.lab.simulation.faults.weather import begin_weather
+from stretto.lab.simulation.faults.base import FaultTargets, FaultyNetwork
+from stretto.lab.simulation.faults.degradations import begin_degradations
 from stretto.lab.simulation.lifecycle import Lifecycle, in_service, is_behind
 from stretto.lab.simulation.load import ClosedLoop, Workload, short_bytes
 from stretto.lab.simulation.members import SPARES, Members
@@ -310,11 +310,11 @@ class Simulation:
         self._replicas[spec.replicas - 1 - spec.dead].slowdown_ns += spec.slow_ns
         for host in self._replicas[spec.replicas - spec.dead : spec.replicas]:
             world.at(_POLL_NS, self._crash_for_good, host)
-        stricken = Stricken(
+        targets = FaultTargets(
             world, network, self.lifecycle, self.clients, self._sequencers, self._begin_sequencer, workload, self._renewed, self._members
         )
-        begin_weather(spec.weather, stricken, spec.timeouts, f"{spec.seed}/weather")
-        return Faults({fault: spec.strength_of(fault) for fault in spec.faults}, stricken, f"{spec.seed}/faults")
+        begin_degradations(spec.weather, targets, spec.timeouts, f"{spec.seed}/weather")
+        return Faults({fault: spec.strength_of(fault) for fault in spec.faults}, targets, f"{spec.seed}/faults")
 
     def _begin_checks(self) -> None:
         """Let observers see the reports, the logs and the disks of this life of the cluster."""
@@ -508,7 +508,7 @@ class Simulation:
             crashed=[machine.address for machine in self.lifecycle.replicas if machine.crashed],
             restarts=self.lifecycle.restarts,
             recoveries=self.lifecycle.recovered,
-            struck=self._faults.struck,
+            struck=self._faults.injected,
             events=self._coverage.events,
             features=sorted(self._coverage.features),
             history=self._history_verdict,

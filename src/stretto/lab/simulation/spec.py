@@ -14,7 +14,7 @@ from stretto.core.errors import ConfigurationError
 from stretto.lab.simulation.cloud import Cloud
 from stretto.lab.simulation.disk import DiskTimes
 from stretto.lab.simulation.fabric import Fabric
-from stretto.lab.simulation.faults import check_names, weather
+from stretto.lab.simulation.faults import check_names, degradations
 from stretto.lab.simulation.faults.base import Strength
 from stretto.lab.simulation.network import Links
 from stretto.lab.simulation.world import Costs
@@ -145,7 +145,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.sequencers < 0:
             raise ConfigurationError(f"{self.sequencers} is too small; 0 or more", key="sequencers")
         check_names(self.faults, self.durability, self.sequencers)
-        weather.check_names(self.weather, self.durability)
+        degradations.check_names(self.weather, self.durability)
         for name in self.strengths:
             if name not in self.faults:
                 raise ConfigurationError(f"{name!r} is not among the faults of this run", key="strengths")

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from stretto.core.errors import ConfigurationError
 
 
-class Weather(NamedTuple):
+class Degradation(NamedTuple):
     """One kind of weather: a sentence, and why it cannot be made in a simulation, or for real processes; empty if it can."""
 
     what: str
@@ -23,39 +23,39 @@ class Weather(NamedTuple):
 _NO_SIZES = "a message takes no longer there for being large"
 _NO_ADDRESSES = "nodes have no addresses, interfaces and names there"
 
-WEATHER = {
-    "slow_operations": Weather("Some operations take several times `leader_timeout_ms`, on every replica."),
-    "large_results": Weather("Some results are as large as replicas send them.", _NO_SIZES),
-    "slow_disks": Weather("Every write waits for its disk for longer than usual, on every replica."),
-    "hung_disk": Weather("The disk of one replica does nothing, then goes on.", "its replica does nothing there, as in `pause`"),
-    "slow_links": Weather("All links are slow."),
-    "deaf_to_clients": Weather("One replica hears the other replicas, but no client."),
-    "cpu_quota": Weather("Every replica runs for 20 ms of each 100."),
-    "wrong_clocks": Weather(
+DEGRADATIONS = {
+    "slow_operations": Degradation("Some operations take several times `leader_timeout_ms`, on every replica."),
+    "large_results": Degradation("Some results are as large as replicas send them.", _NO_SIZES),
+    "slow_disks": Degradation("Every write waits for its disk for longer than usual, on every replica."),
+    "hung_disk": Degradation("The disk of one replica does nothing, then goes on.", "its replica does nothing there, as in `pause`"),
+    "slow_links": Degradation("All links are slow."),
+    "deaf_to_clients": Degradation("One replica hears the other replicas, but no client."),
+    "cpu_quota": Degradation("Every replica runs for 20 ms of each 100."),
+    "wrong_clocks": Degradation(
         "The wall clocks of a minority of the replicas are wrong by up to an hour.", not_real="the processes of a machine have one clock"
     ),
-    "narrow_path": Weather("Datagrams of more than 1,400 bytes are lost, though the interfaces take 1,500.", _NO_SIZES),
-    "new_address": Weather("A replica comes back with another address behind its name.", _NO_ADDRESSES),
-    "new_interface": Weather("The network interface of a replica is removed and made again.", _NO_ADDRESSES),
-    "unknown_name": Weather("The name of one replica does not resolve, while another replica and clients start.", _NO_ADDRESSES),
+    "narrow_path": Degradation("Datagrams of more than 1,400 bytes are lost, though the interfaces take 1,500.", _NO_SIZES),
+    "new_address": Degradation("A replica comes back with another address behind its name.", _NO_ADDRESSES),
+    "new_interface": Degradation("The network interface of a replica is removed and made again.", _NO_ADDRESSES),
+    "unknown_name": Degradation("The name of one replica does not resolve, while another replica and clients start.", _NO_ADDRESSES),
 }
 """Every kind of weather by its name."""
 
 
-def possible_weather(*, simulated: bool) -> tuple[str, ...]:
+def possible_degradations(*, simulated: bool) -> tuple[str, ...]:
     """The names of the weather that can be made in a simulation, or for real processes."""
-    return tuple(name for name in WEATHER if not _reason_against(name, simulated))
+    return tuple(name for name in DEGRADATIONS if not _reason_against(name, simulated))
 
 
-def check_weather(names: Iterable[str], *, simulated: bool) -> None:
+def check_degradations(names: Iterable[str], *, simulated: bool) -> None:
     """Raise ConfigurationError if there is no weather of one of these names, or if it cannot be made there, with the reason."""
     for name in names:
-        if name not in WEATHER:
-            raise ConfigurationError(f"{name!r} is no weather; there are {', '.join(WEATHER)}", key="weather")
+        if name not in DEGRADATIONS:
+            raise ConfigurationError(f"{name!r} is no weather; there are {', '.join(DEGRADATIONS)}", key="weather")
         if reason := _reason_against(name, simulated):
             where = "a simulation" if simulated else "torture"
             raise ConfigurationError(f"{where} does not have {name!r}: {reason}", key="weather")
 
 
 def _reason_against(name: str, simulated: bool) -> str:
-    return WEATHER[name].not_simulated if simulated else WEATHER[name].not_real
+    return DEGRADATIONS[name].not_simulated if simulated else DEGRADATIONS[name].not_real

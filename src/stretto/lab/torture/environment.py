@@ -17,7 +17,7 @@ from stretto.lab.torture.disk import NoDisk, SmallDisk
 from stretto.lab.torture.leftovers import own_directory
 from stretto.lab.torture.names import Names, own_names, replica_name
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
-from stretto.lab.torture.schedule import CLOCKS_SET, KINDS, NO_MULTICAST, PAUSED_VM, RESTORE, WEATHERS, Need
+from stretto.lab.torture.schedule import CLOCKS_SET, DEGRADATION_KINDS, KINDS, NO_MULTICAST, PAUSED_VM, RESTORE, Need
 from stretto.lab.torture.slow_syncs import slower_syncs
 from stretto.runtime.local.cluster import LocalCluster, loopback_config
 
@@ -53,7 +53,7 @@ def environment(
     replicas: int,
     durability: Durability,
     kinds: Sequence[str],
-    weather: Sequence[str] = (),
+    degradations: Sequence[str] = (),
     sequencers: int = 0,
     order: Order = "auto",
     has_epochs: bool = True,
@@ -65,7 +65,7 @@ def environment(
 
     Raises ConfigurationError or ClusterFailure if the replicas cannot be started.
     """
-    needs = {kind: KINDS[kind].needs for kind in kinds} | {name: WEATHERS[name].needs for name in weather}
+    needs = {kind: KINDS[kind].needs for kind in kinds} | {name: DEGRADATION_KINDS[name].needs for name in degradations}
     skipped: dict[str, str] = {}
     if durability == "memory":
         without = (kind for kind, need in needs.items() if need in ("durability", "disks"))
@@ -75,16 +75,16 @@ def environment(
         skipped |= dict.fromkeys(without, f"the members of a cluster with the protocol {protocol} cannot change")
     if sequencers and NO_MULTICAST in kinds:
         skipped[NO_MULTICAST] = f"the protocol {protocol} depends on multicast"
-    if weather and RESTORE in kinds:
+    if degradations and RESTORE in kinds:
         skipped[RESTORE] = "the calls of the weather cannot pause"
 
     def made_for(wanted: Sequence[Need], make: Callable[[], T]) -> T | None:
         """Make what kinds with these needs need, if there are any. If the machine does not allow it, skip them."""
-        struck = [kind for kind, need in needs.items() if need in wanted and kind not in skipped]
+        needing = [kind for kind, need in needs.items() if need in wanted and kind not in skipped]
         try:
-            return make() if struck else None
+            return make() if needing else None
         except (NoNetwork, NoDisk) as error:
-            skipped.update(dict.fromkeys(struck, str(error)))
+            skipped.update(dict.fromkeys(needing, str(error)))
             return None
 
     with ExitStack() as made:
@@ -99,7 +99,7 @@ def environment(
         config = msgspec.structs.replace(config, order=order)
         cluster = LocalCluster.create(directory / "cluster", config, _here if network is None else network.command)
         disks = made_for(["disks"], lambda: [_small_disk(directory, cluster, index) for index in range(replicas)])
-        slower = made.enter_context(slower_syncs(directory / "slower-syncs")) if "slow_disks" in weather else None
+        slower = made.enter_context(slower_syncs(directory / "slower-syncs")) if "slow_disks" in degradations else None
         clocks = made.enter_context(own_clocks(directory / "clocks")) if {CLOCKS_SET, PAUSED_VM} & {*kinds} else None
         cluster.start()
         yield Environment(directory, cluster, network, disks or [], names, slower, skipped, clocks)

@@ -32,7 +32,7 @@ from stretto.lab.torture.schedule import (
     RESTORE,
     WIPE,
     Impaired,
-    Strike,
+    ScheduledFault,
 )
 from stretto.lab.torture.stalls import Cause, Span
 from stretto.runtime.admin.metrics import is_normal
@@ -92,25 +92,25 @@ class Faults:
         self._restarted_ns: dict[int, int] = {}
         self._ordinary: dict[int, ExitStack] = {}  # what ends the ordinary faults, by replica
 
-    async def run(self, strikes: Iterable[Strike]) -> None:
+    async def run(self, scheduled_faults: Iterable[ScheduledFault]) -> None:
         """Inject the faults one after another until `over` is set. Every fault has ended when this returns.
 
         A background fault is left out while the previous one of its kind lasts: to wait for that would hold up all other faults.
         """
         latest: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as lasting:
-            for strike in strikes:
-                if await happens(self._over, strike.rest_ns / 1e9):
+            for fault in scheduled_faults:
+                if await happens(self._over, fault.rest_ns / 1e9):
                     return
-                if strike.kind in BACKGROUND:
-                    if strike.kind not in latest or latest[strike.kind].done():
-                        latest[strike.kind] = lasting.create_task(self._in_background(strike))
+                if fault.kind in BACKGROUND:
+                    if fault.kind not in latest or latest[fault.kind].done():
+                        latest[fault.kind] = lasting.create_task(self._in_background(fault))
                     continue
-                while (target := self.impaired.target_of(strike)) is None:
+                while (target := self.impaired.target_of(fault)) is None:
                     if await happens(self._over, _POLL_SECONDS):
                         return
-                self.impaired.begin(strike.kind, target, ends=KINDS[strike.kind].ends)  # now, or weather could take the same replica
-                lasting.create_task(self._restore() if strike.kind == RESTORE else self._strike(strike, target))
+                self.impaired.begin(fault.kind, target, ends=KINDS[fault.kind].ends)  # now, or weather could take the same replica
+                lasting.create_task(self._restore() if fault.kind == RESTORE else self._inject(fault, target))
 
     async def watch(self) -> None:
         """Watch for replicas that serve again after a restart, and for replicas that die without a fault. Runs until it is cancelled."""
@@ -118,7 +118,7 @@ class Faults:
             for index in range(self._cluster.config.n):
                 if index in self.died or index in self.impaired.ended:
                     continue
-                is_expected = index in self.impaired.recovering and index not in self.impaired.struck
+                is_expected = index in self.impaired.recovering and index not in self.impaired.faulty
                 if self._cluster.state(index) == "died":
                     self._on_death(index)
                 elif is_expected and is_normal(await metrics_of(self._cluster, index)):
@@ -137,24 +137,24 @@ class Faults:
             self.recoveries_ns.append(monotonic_ns() - restarted_ns)
             self._note("back", replica=index, after_ms=round(self.recoveries_ns[-1] / 1e6, 1))
 
-    async def _strike(self, strike: Strike, target: int) -> None:
-        hit = range(self._cluster.config.n) if strike.kind == POWER_CUT else (target,)
-        self.counts[strike.kind] += 1
+    async def _inject(self, fault: ScheduledFault, target: int) -> None:
+        hit = range(self._cluster.config.n) if fault.kind == POWER_CUT else (target,)
+        self.counts[fault.kind] += 1
         for replica in hit:
             self._restarted_ns.pop(replica, None)  # this fault would distort the measured recovery time
-        rules = cut_rules(strike, target, self._cluster.config.n)
-        self._note("begun", fault=strike.kind, replicas=list(hit), **({"rules": rules} if rules else {}))
+        rules = cut_rules(fault, target, self._cluster.config.n)
+        self._note("begun", fault=fault.kind, replicas=list(hit), **({"rules": rules} if rules else {}))
         began_ns = monotonic_ns()
-        await asyncio.to_thread(self._begin, strike.kind, target, rules)
-        await self._last(strike, target)
-        await asyncio.gather(*(self._end(strike.kind, replica) for replica in hit))
-        if strike.kind == POWER_CUT:
+        await asyncio.to_thread(self._begin, fault.kind, target, rules)
+        await self._last(fault, target)
+        await asyncio.gather(*(self._end(fault.kind, replica) for replica in hit))
+        if fault.kind == POWER_CUT:
             await until_all_run(self._cluster)
-        self.causes.append(Cause(strike.kind, Span(began_ns, monotonic_ns())))
+        self.causes.append(Cause(fault.kind, Span(began_ns, monotonic_ns())))
 
-    async def _in_background(self, strike: Strike) -> None:
+    async def _in_background(self, fault: ScheduledFault) -> None:
         """Inject a background fault, and then leave the cluster as much time to return to normal."""
-        kind, seconds, began_ns = strike.kind, strike.lasts_ns / 1e9, monotonic_ns()
+        kind, seconds, began_ns = fault.kind, fault.lasts_ns / 1e9, monotonic_ns()
         self.counts[kind] += 1
         self.background.add(kind)
         self._note("begun", fault=kind, replicas=[])
@@ -192,10 +192,10 @@ class Faults:
             self._note("ended", fault=RESTORE, replica=replica, restarted=False)
         self.causes.append(Cause(RESTORE, Span(began_ns, monotonic_ns())))
 
-    async def _last(self, strike: Strike, target: int) -> None:
+    async def _last(self, fault: ScheduledFault, target: int) -> None:
         """Wait until the fault is over. A reset is repeated meanwhile."""
-        left_s = strike.lasts_ns / 1e9
-        while strike.kind == RESET and left_s > 0 and not self._over.is_set():
+        left_s = fault.lasts_ns / 1e9
+        while fault.kind == RESET and left_s > 0 and not self._over.is_set():
             assert self._network is not None
             await asyncio.to_thread(self._network.reset_connections, target)
             await happens(self._over, min(left_s, _RESET_SECONDS))
@@ -271,18 +271,18 @@ class Faults:
         return True
 
 
-def cut_rules(strike: Strike, target: int, replicas: int) -> list[str]:
+def cut_rules(fault: ScheduledFault, target: int, replicas: int) -> list[str]:
     """The packets that a network fault drops, as nft match expressions. Empty for the other kinds."""
-    port, peer = replica_port(target), replica_port((target + strike.peer) % replicas)
+    port, peer = replica_port(target), replica_port((target + fault.peer) % replicas)
     to_it, from_it = f'oifname "{port}"', f'iifname "{port}"'
-    some = f"numgen random mod 1000 < {round(1_000 * strike.loss)}"
+    some = f"numgen random mod 1000 < {round(1_000 * fault.loss)}"
     return {
         "isolate": [to_it, from_it],
         "deafen": [to_it],
         "mute": [from_it],
         "cut_link": [f'iifname "{peer}" {to_it}'],
         "lose": [f"{to_it} {some}", f"{from_it} {some}"],
-    }.get(strike.kind, [])
+    }.get(fault.kind, [])
 
 
 async def happens(event: asyncio.Event, within_s: float) -> bool:

@@ -82,7 +82,7 @@ SLOWEST_SYNC_MS = 400.0
 """The most, in milliseconds, by which a sync takes longer on slow disks."""
 
 
-class Weather(NamedTuple):
+class DegradationKind(NamedTuple):
     """One kind of `stretto.lab.support.degradations` among real processes: what making it needs, and what it does.
 
     `hits_one`: it impairs one replica; `restarts`: whose process is restarted; `stops_ms`: for how long it stops the service by itself.
@@ -94,23 +94,23 @@ class Weather(NamedTuple):
     stops_ms: float = 0
 
 
-WEATHERS = {
-    "slow_operations": Weather(stops_ms=math.inf),
-    "large_results": Weather(),
-    "slow_disks": Weather("durability", stops_ms=SLOWEST_SYNC_MS),
-    "hung_disk": Weather("disks", hits_one=True, stops_ms=math.inf),
-    "slow_links": Weather("shaping"),
-    "deaf_to_clients": Weather("network", hits_one=True),
-    "cpu_quota": Weather(),
-    "narrow_path": Weather("network"),
-    "new_address": Weather("names", hits_one=True, restarts=True),
-    "new_interface": Weather("network", hits_one=True),
-    "unknown_name": Weather("names", hits_one=True, restarts=True),
+DEGRADATION_KINDS = {
+    "slow_operations": DegradationKind(stops_ms=math.inf),
+    "large_results": DegradationKind(),
+    "slow_disks": DegradationKind("durability", stops_ms=SLOWEST_SYNC_MS),
+    "hung_disk": DegradationKind("disks", hits_one=True, stops_ms=math.inf),
+    "slow_links": DegradationKind("shaping"),
+    "deaf_to_clients": DegradationKind("network", hits_one=True),
+    "cpu_quota": DegradationKind(),
+    "narrow_path": DegradationKind("network"),
+    "new_address": DegradationKind("names", hits_one=True, restarts=True),
+    "new_interface": DegradationKind("network", hits_one=True),
+    "unknown_name": DegradationKind("names", hits_one=True, restarts=True),
 }
 """Every kind of weather that real processes can meet, by its name."""
 
 
-class Strike(NamedTuple):
+class ScheduledFault(NamedTuple):
     """One scheduled fault. It begins `rest_ns` after the previous one, hits the first of `targets` that may be hit, and lasts `lasts_ns`.
 
     `disturbs`: it may hit a replica that was restarted and does not serve yet. `peer` picks the other end of a link among the other
@@ -126,12 +126,12 @@ class Strike(NamedTuple):
     loss: float
 
 
-def strikes(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[Strike]:
+def scheduled_faults(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[ScheduledFault]:
     """Endless strikes. Every kind occurs once before any kind occurs again, so that a short run covers most of them."""
     random = Random(seed)
     while True:
         for kind in random.sample(kinds, len(kinds)):
-            yield Strike(
+            yield ScheduledFault(
                 rest_ns=round(log_uniform(random, *_REST_NS)),
                 kind=kind,
                 targets=tuple(random.sample(range(replicas), replicas)),
@@ -142,7 +142,7 @@ def strikes(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[Strike]:
             )
 
 
-class Spell(NamedTuple):
+class Period(NamedTuple):
     """One time of one kind of weather. It begins `rest_ns` after the former one has calmed down, and lasts `lasts_ns`.
 
     If it hits one replica, that is the leader with `leader`, or else the first of `targets`, that may be hit. `strength`: from 0 to 1.
@@ -160,12 +160,12 @@ class Spell(NamedTuple):
         return low * math.pow(high / low, self.strength)
 
 
-def spells(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[Spell]:
+def periods(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[Period]:
     """Endless spells. Every kind occurs once before any kind occurs again."""
     random = Random(f"{seed}/weather")
     while True:
         for kind in random.sample(kinds, len(kinds)):
-            yield Spell(
+            yield Period(
                 rest_ns=round(log_uniform(random, 20 * MILLISECOND, 500 * MILLISECOND)),
                 kind=kind,
                 targets=tuple(random.sample(range(replicas), replicas)),
@@ -184,7 +184,7 @@ class Impaired:
 
     def __init__(self, replicas: int) -> None:
         self.f = (replicas - 1) // 2
-        self.struck: dict[int, str] = {}
+        self.faulty: dict[int, str] = {}
         """The kind of the current fault, or weather, of each replica under one. A replica has one at a time."""
         self.ended: set[int] = set()
         """The replicas whose process a fault has ended, or may end."""
@@ -192,28 +192,28 @@ class Impaired:
         """The replicas that were restarted and have not served since."""
         self._replicas = range(replicas)
 
-    def target_of(self, strike: Strike) -> int | None:
+    def target_of(self, fault: ScheduledFault) -> int | None:
         """The replica that the strike may hit now; None if it has to wait. (The target of a fault of all means nothing.)"""
-        impaired = self.struck.keys() | self.recovering
-        excluded = self.struck.keys() if strike.disturbs and strike.kind != RESTORE else impaired
-        if strike.kind in OF_ALL:
-            return None if excluded else strike.targets[0]
-        return next((target for target in strike.targets if target not in excluded and len(impaired | {target}) <= self.f), None)
+        impaired = self.faulty.keys() | self.recovering
+        excluded = self.faulty.keys() if fault.disturbs and fault.kind != RESTORE else impaired
+        if fault.kind in OF_ALL:
+            return None if excluded else fault.targets[0]
+        return next((target for target in fault.targets if target not in excluded and len(impaired | {target}) <= self.f), None)
 
     def may_hit(self, replica: int) -> bool:
         """Whether weather that impairs one replica may hit this one now."""
-        impaired = self.struck.keys() | self.recovering
+        impaired = self.faulty.keys() | self.recovering
         return replica not in impaired and len(impaired) < self.f
 
     def begin(self, kind: str, target: int, *, ends: bool = False) -> None:
         """Record that the fault has begun. `ends`: it ends the process, or may end it."""
         for replica in self._replicas if kind in OF_ALL else (target,):
-            self.struck[replica] = kind
+            self.faulty[replica] = kind
             self.ended |= {replica} if ends else set()
 
     def end(self, replica: int, *, restarted: bool) -> None:
         """Record that the replica's fault has ended. `restarted`: it has a new process, which does not serve yet."""
-        del self.struck[replica]
+        del self.faulty[replica]
         self.ended.discard(replica)
         if restarted:
             self.recovering.add(replica)

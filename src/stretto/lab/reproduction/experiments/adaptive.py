@@ -18,11 +18,11 @@ from stretto.lab.reproduction.styles import in_order, label_of
 _ADAPTIVE, _SPECULATIVE, _PAXOS, _BATCHED = _COMPARED = ("adaptive", "speculative", "multipaxos", "multipaxos-batched")
 _REPLICAS, _SESSIONS = 3, 32
 _RATES = {"reorder": (0.0, 1e-3, 1e-2, 1e-1, 2e-1), "loss": (1e-2, 5e-2)}
-_ALONE, _DISORDER, _TROUBLE, _SPELLS, _PROCESSES, _KILLED = "alone", "disorder", "trouble", "spells", "processes", "killed"
+_ALONE, _DISORDER, _TROUBLE, _PERIODS, _PROCESSES, _KILLED = "alone", "disorder", "trouble", "spells", "processes", "killed"
 """The parts of the experiment."""
 
 _TROUBLES: dict[str, dict[str, int]] = {"none": {}, "one dead": {"dead": 1}, "one slow": {"slow_ns": 50_000}}
-_SPELL_NS, _REORDERED, _FEW_SESSIONS = 150_000_000, 0.05, 4
+_PERIOD_NS, _REORDERED, _FEW_SESSIONS = 150_000_000, 0.05, 4
 _SESSIONS_EACH = 64
 _ZERO = 1e-4
 """Where a rate of 0 is drawn, on an axis that is logarithmic."""
@@ -36,9 +36,9 @@ def _points(scope: Scope) -> Iterator[AnyPoint]:
     for protocol in compared:
         if protocol == _PAXOS:
             continue
-        links = msgspec.structs.replace(IN_ORDER, reorder=_REORDERED, spell_ns=_SPELL_NS)
-        spec = scope.spec(protocol, _REPLICAS, _FEW_SESSIONS, 1, seed=scope.seed, links=links, fault_ns=scope.sized(6, 16) * _SPELL_NS)
-        yield Alternating({"part": _SPELLS, "protocol": protocol, "seed": scope.seed}, spec)
+        links = msgspec.structs.replace(IN_ORDER, reorder=_REORDERED, spell_ns=_PERIOD_NS)
+        spec = scope.spec(protocol, _REPLICAS, _FEW_SESSIONS, 1, seed=scope.seed, links=links, fault_ns=scope.sized(6, 16) * _PERIOD_NS)
+        yield Alternating({"part": _PERIODS, "protocol": protocol, "seed": scope.seed}, spec)
     yield from _real(scope, compared)
 
 
@@ -100,7 +100,7 @@ def _in_trouble(rows: Rows) -> Finding:
 
 def _flapping(rows: Rows) -> Finding:
     """How often the slow path becomes active in one bad spell."""
-    mine = rows.where(part=_SPELLS, protocol=_ADAPTIVE)
+    mine = rows.where(part=_PERIODS, protocol=_ADAPTIVE)
     times = mine.spread("activations_per_bad_spell")[1]
     share = mine.median("slow_path_share")
     return Finding(
@@ -108,9 +108,9 @@ def _flapping(rows: Rows) -> Finding:
     )
 
 
-def _spells(rows: Rows) -> Finding:
+def _periods(rows: Rows) -> Finding:
     """Its throughput divided by that of batched Paxos, over good and bad spells."""
-    ours, theirs = (rows.where(part=_SPELLS, protocol=name) for name in (_ADAPTIVE, _BATCHED))
+    ours, theirs = (rows.where(part=_PERIODS, protocol=name) for name in (_ADAPTIVE, _BATCHED))
     ratio = ours.median("throughput_ops_s") / theirs.median("throughput_ops_s")
     good, bad = (ours.median(name) / theirs.median(name) for name in ("good_ops_s", "bad_ops_s"))
     return Finding(ratio, f"{ratio:.2f} times", f"{good:.2f} times in good spells, {bad:.2f} times in bad ones.")
@@ -172,7 +172,7 @@ def _show(rows: Rows) -> Iterator[Chart | Table | None]:
     )
     yield chart_or_none("adaptive-reorder", f"Throughput as messages are reordered, {_REPLICAS} replicas", x, y, lines, note)
     yield _troubles(rows.where(part=_TROUBLE))
-    yield _alternation(rows.where(part=_SPELLS))
+    yield _alternation(rows.where(part=_PERIODS))
     yield _of_real(rows.where(part=_PROCESSES))
 
 
@@ -215,7 +215,9 @@ def _alternation(rows: Rows) -> Table | None:
         "fast path after, ms": _median("fast_path_after_ms", form=".2f"),
         "activations a bad spell": _median("activations_per_bad_spell", form=".2f"),
     }
-    note = f"{_FEW_SESSIONS} sessions. Good and bad spells of {_SPELL_NS / 1e6:g} ms alternate; in bad ones {_REORDERED:.0%} are reordered."
+    note = (
+        f"{_FEW_SESSIONS} sessions. Good and bad spells of {_PERIOD_NS / 1e6:g} ms alternate; in bad ones {_REORDERED:.0%} are reordered."
+    )
     return _table(rows, "adaptive-spells", "A network with alternating good and bad spells", columns, ("seed",), note)
 
 
@@ -265,7 +267,7 @@ _CLAIMS = (
     ),
     _claim(
         "spells", "alternating good and bad spells", "Over both its throughput is at least that of batched Paxos.",
-        "at least as much", _BOTH, LEVEL, _spells,
+        "at least as much", _BOTH, LEVEL, _periods,
     ),
     _claim(
         "flapping", "how often it adapts", "The slow path becomes active at most once in a bad spell.",

@@ -33,7 +33,7 @@ from typing import Any
 from stretto.core.errors import ConfigurationError
 from stretto.core.trace import FaultBegun, FaultEnded
 from stretto.lab.simulation.faults.attacker import Attacker
-from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, Strength, Stricken
+from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, FaultTargets, Strength
 from stretto.lab.simulation.faults.clocks import ClocksSet, PausedVirtualMachine, Sleep
 from stretto.lab.simulation.faults.crashes import Crash, FalseBootstrap, Kill, LateBegin, PowerCut, Restart, SequencerRestart, Terminate
 from stretto.lab.simulation.faults.disks import BitFlip, DiskFull, FailingSync, OldCopy, ScarceRoom, SlowDisk
@@ -117,11 +117,11 @@ _BEHIND_A_REPORT_NS = (MICROSECOND, MILLISECOND)
 def faults_for(durability: str, sequencers: int = 0) -> tuple[str, ...]:
     """The names of the faults that are possible with this durability and this number of sequencers."""
 
-    def can_strike(kind: type[Fault]) -> bool:
+    def is_possible(kind: type[Fault]) -> bool:
         fits = not (kind.needs_no_sequencer if sequencers else kind.needs_sequencer)
         return fits and (durability == "disk" or not kind.needs_disk)
 
-    return tuple(name for name, kinds in FAULTS.items() if all(map(can_strike, kinds)))
+    return tuple(name for name, kinds in FAULTS.items() if all(map(is_possible, kinds)))
 
 
 def check_names(names: Sequence[str], durability: str, sequencers: int = 0) -> None:
@@ -137,16 +137,16 @@ def check_names(names: Sequence[str], durability: str, sequencers: int = 0) -> N
 
 
 class Faults:
-    """Starts and ends the faults of `strengths`, each with its strength. `struck` counts how often each struck.
+    """Starts and ends the faults of `strengths`, each with its strength. `injected` counts how often each struck.
 
     In half of the cases, a fault that is due waits until a node reports a rare event, and strikes right after it: protocols are most
     vulnerable right after a vote or after the start of a view.
     """
 
-    def __init__(self, strengths: Mapping[str, Strength], stricken: Stricken, seed: str) -> None:
-        self.struck = dict.fromkeys(strengths, 0)
+    def __init__(self, strengths: Mapping[str, Strength], targets: FaultTargets, seed: str) -> None:
+        self.injected = dict.fromkeys(strengths, 0)
         self._strengths = strengths
-        self._world = stricken.world
+        self._world = targets.world
         self._active: dict[Fault, str] = {}
         self._lurking: dict[Fault, str] = {}
         self._healed = False
@@ -154,8 +154,8 @@ class Faults:
         self._all: list[Fault] = []
         for name, strength in strengths.items():
             for kind in FAULTS[name]:
-                for number in range(kind.at_once(stricken.lifecycle)):
-                    self._all.append(kind(stricken, Random(f"{seed}/{kind.__name__}/{number}"), strength.severity))
+                for number in range(kind.at_once(targets.lifecycle)):
+                    self._all.append(kind(targets, Random(f"{seed}/{kind.__name__}/{number}"), strength.severity))
                     self._rest(self._all[-1], name)
 
     @property
@@ -209,7 +209,7 @@ class Faults:
             return
         details = fault.begin()
         if details is not None:
-            self.struck[name] += 1
+            self.injected[name] += 1
             if self._world.tracer is not None:
                 self._world.tracer(FaultBegun(self._world.now_ns, fault.target, name, details))
         if details is None or fault.for_good:

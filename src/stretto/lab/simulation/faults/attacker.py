@@ -17,7 +17,7 @@ class Attacker(Fault):
 
     def begin(self) -> dict[str, Any] | None:
         """Begin to record, and to send something every 100 us to 10 ms."""
-        post = self.stricken.world.post
+        post = self.targets.world.post
         assert post is not None, "a run with an attacker has keys"
         self._interval_ns = int(10 * MILLISECOND / self.draw_strength(1, 100))
         self._recorded = post.recorded = deque(maxlen=_RECORDED)
@@ -32,7 +32,7 @@ class Attacker(Fault):
     def _act(self, _first: Any = None, _second: Any = None) -> None:
         if not self._acts:
             return
-        world, random = self.stricken.world, self.random
+        world, random = self.targets.world, self.random
         assert world.post is not None
         if self._recorded:
             place, destination, data = self._altered(random.choice(self._recorded))
@@ -43,7 +43,7 @@ class Attacker(Fault):
         """The datagram as it was, or with one thing changed."""
         random = self.random
         place, destination, data = recorded
-        anybody = random.choice(self.stricken.machines).address
+        anybody = random.choice(self.targets.machines).address
         if (what := random.randrange(7)) == 0:
             destination = anybody if random.random() < 0.8 else GROUP
         elif what == 1:
@@ -55,6 +55,6 @@ class Attacker(Fault):
         elif what == 3 and data:
             data = data[: random.randrange(len(data))]
         elif what == 4 and len(data) >= START_BYTES:
-            asker = random.choice(self.stricken.machines).address
+            asker = random.choice(self.targets.machines).address
             data = start_of(CHALLENGE, data[4:8], data[8:START_BYTES]) + asker.to_bytes(8, "big") + random.randbytes(16)
         return Recorded(place, destination, data)

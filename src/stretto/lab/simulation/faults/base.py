@@ -49,7 +49,7 @@ class FaultyNetwork:
         self._network.carry(leaves_ns, source, destination, size, tamper if self.tamperings else deliver)
 
 
-class Stricken:
+class FaultTargets:
     """What faults can strike: the network, the replicas' machines and their lifecycle, and the machines of sequencers and clients.
 
     `draw_operation` draws an operation of the service. `renewed`: the replicas that have newer code of it; None if there is none.
@@ -116,9 +116,9 @@ class Fault(ABC):
     max_interval_ns = 20 * MILLISECOND
     """The longest strike and the longest rest; lengths are drawn log-uniformly from `shortest_ns` on."""
 
-    def __init__(self, stricken: Stricken, random: Random, severity: float) -> None:
-        self.stricken = stricken
-        self.lifecycle = stricken.lifecycle
+    def __init__(self, targets: FaultTargets, random: Random, severity: float) -> None:
+        self.targets = targets
+        self.lifecycle = targets.lifecycle
         self.random = random
         self.target: Address = NETWORK
         self._severity = severity

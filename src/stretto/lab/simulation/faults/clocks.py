@@ -21,7 +21,7 @@ class ClocksSet(Fault):
     def begin(self) -> dict[str, Any]:
         """Set them, also those of machines that are no members yet."""
         offset_ns = int(self.draw_strength(SECOND, 3_600 * SECOND)) * self.random.choice((-1, 1))
-        world = self.stricken.world
+        world = self.targets.world
         for address in world.group:
             world.machines[address].wall_offset_ns += offset_ns
         return {"offset_ns": offset_ns}
@@ -39,7 +39,7 @@ class Sleep(MachineFault):
 
     def candidates(self) -> Sequence[Machine]:
         """The machines that it may strike."""
-        return [*self.stricken.replicas, *self.stricken.clients]
+        return [*self.targets.replicas, *self.targets.clients]
 
     def begin(self) -> dict[str, Any] | None:
         """Freeze one."""
@@ -70,7 +70,7 @@ class PausedVirtualMachine(Sleep):
     """The virtual machine of a replica is paused. Only its wall clock is set right afterwards, so it cannot tell that from a step."""
 
     def candidates(self) -> Sequence[Machine]:
-        return self.stricken.replicas
+        return self.targets.replicas
 
     def make_good(self, lost_ns: int) -> None:
         self.machine.wall_offset_ns += lost_ns

@@ -85,10 +85,10 @@ class LateBegin(Fault):
     def begin(self) -> dict[str, Any] | None:
         """Give the order. A replica that has not been asked before takes it as the question, and obeys the next one."""
         running = [machine for machine in self.lifecycle.running() if hasattr(machine.node, "startup")]
-        if not running or not self.stricken.clients or self.lifecycle.bootstrapping():
+        if not running or not self.targets.clients or self.lifecycle.bootstrapping():
             return None
         for machine in running:
-            machine.submit(_order, machine, self.stricken.clients[0].address)
+            machine.submit(_order, machine, self.targets.clients[0].address)
         return {}
 
     def end(self) -> None:
@@ -151,7 +151,7 @@ class PowerCut(Fault):
         for machine in running:
             self.lifecycle.crash(machine)
             back_ns = int(log_uniform(self.random, SHORTEST_NS, self.longest_ns))
-            self.stricken.world.at(self.stricken.world.now_ns + back_ns, self._restart, machine)
+            self.targets.world.at(self.targets.world.now_ns + back_ns, self._restart, machine)
         self._machines = running
         return {"replicas": [machine.address for machine in running]}
 
@@ -172,7 +172,7 @@ class SequencerRestart(MachineFault):
 
     def begin(self) -> dict[str, Any] | None:
         """Crash one."""
-        running = [machine for machine in self.stricken.sequencers if not machine.crashed]
+        running = [machine for machine in self.targets.sequencers if not machine.crashed]
         if not running:
             return None
         self.choose(running).crash()
@@ -180,4 +180,4 @@ class SequencerRestart(MachineFault):
 
     def end(self) -> None:
         """Restart it."""
-        self.stricken.begin_sequencer(self.machine)
+        self.targets.begin_sequencer(self.machine)

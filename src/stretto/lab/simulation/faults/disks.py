@@ -25,7 +25,7 @@ class SlowDisk(DiskFault):
     def begin(self) -> dict[str, Any]:
         """Draw a factor of up to a thousand."""
         self._factor = self.draw_strength(1, 1_000)
-        self.choose(self.stricken.replicas)
+        self.choose(self.targets.replicas)
         self.machine.disk.slowdown *= self._factor
         return {"factor": self._factor}
 
@@ -131,7 +131,7 @@ class OldCopy(DiskFault):
         return not (self.machine.disk.full or self.machine.disk.failing)
 
     def _is_known_to_be_old(self, written: tuple[int, int]) -> bool:
-        others = [machine for machine in self.stricken.replicas if machine is not self.machine]
+        others = [machine for machine in self.targets.replicas if machine is not self.machine]
         return all(not machine.crashed and machine.node.resumption.told.get(self.target, (0, 0)) > written for machine in others)
 
     def end(self) -> None:

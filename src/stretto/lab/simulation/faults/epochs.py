@@ -15,14 +15,14 @@ class OldFile(Restart):
 
     def begin(self) -> dict[str, Any] | None:
         """Crash one, if the members have changed and that is allowed."""
-        members = self.stricken.members
+        members = self.targets.members
         return super().begin() if members is not None and members.changes else None
 
     def end(self) -> None:
         """Restart it with any file that has named it, unless it has been started meanwhile."""
-        assert self.stricken.members is not None
+        assert self.targets.members is not None
         if self.machine.crashed and not self.machine.served:
-            self.stricken.members.give_old_file(self.machine, self.random)
+            self.targets.members.give_old_file(self.machine, self.random)
         super().end()
 
 
@@ -33,12 +33,12 @@ class NoNews(Fault):
 
     def begin(self) -> dict[str, Any] | None:
         """Drop the answers."""
-        if self.stricken.members is None:
+        if self.targets.members is None:
             return None
-        self.stricken.members.answers_hosts = False
+        self.targets.members.answers_hosts = False
         return {}
 
     def end(self) -> None:
         """Let them pass."""
-        assert self.stricken.members is not None
-        self.stricken.members.answers_hosts = True
+        assert self.targets.members is not None
+        self.targets.members.answers_hosts = True

@@ -23,7 +23,7 @@ class Pause(MachineFault):
 
     def begin(self) -> dict[str, Any]:
         """Freeze any node."""
-        self._life = self.choose(self.stricken.machines).hold()
+        self._life = self.choose(self.targets.machines).hold()
         return {}
 
     def end(self) -> None:
@@ -37,7 +37,7 @@ class SlowNode(MachineFault):
     def begin(self) -> dict[str, Any]:
         """Slow every burst of a node by 1 us to 10 ms."""
         slowdown = int(self.draw_strength(MICROSECOND, 10 * MILLISECOND))
-        self.choose(self.stricken.machines).slowdown_ns += slowdown
+        self.choose(self.targets.machines).slowdown_ns += slowdown
         self._slowdown = slowdown
         return {"slowdown_ns": slowdown}
 
@@ -56,7 +56,7 @@ class ClockDrift(MachineFault):
         rate = self.draw_strength(1, 2)
         if self.random.random() < 0.5:
             rate = 1 / rate
-        self.choose(self.stricken.machines).set_clock_rate(rate)
+        self.choose(self.targets.machines).set_clock_rate(rate)
         return {"rate": rate}
 
     def end(self) -> None:
@@ -72,7 +72,7 @@ class WrongClock(MachineFault):
     def begin(self) -> dict[str, Any] | None:
         """Set a clock wrong."""
         self._offset_ns = int(self.draw_strength(MILLISECOND, _HOUR)) * self.random.choice((-1, 1))
-        self.choose(self.stricken.machines).wall_offset_ns += self._offset_ns
+        self.choose(self.targets.machines).wall_offset_ns += self._offset_ns
         return {"offset_ns": self._offset_ns}
 
     def end(self) -> None:
@@ -103,7 +103,7 @@ class DamagedState(MachineFault):
         state = self.choose(whole).node.state
         before = state.machine.snapshot()
         for _ in range(_ATTEMPTS):
-            operation = self.stricken.draw_operation(self.random)
+            operation = self.targets.draw_operation(self.random)
             state.machine.execute(operation, state.time_ns, 0)
             if state.machine.snapshot() != before:
                 lifecycle.damage(self.machine)
@@ -157,7 +157,7 @@ class Member(Fault):
 
     def begin(self) -> dict[str, Any] | None:
         """Start the new processes, if no other change is under way."""
-        members = self.stricken.members
+        members = self.targets.members
         if members is None or self.lifecycle.bootstrapping() or not members.may_change:
             return None
         self._wanted = members.draw(self.random)
@@ -165,8 +165,8 @@ class Member(Fault):
 
     def end(self) -> None:
         """Ask the leader for the change, until it has happened, but not for ever."""
-        assert self.stricken.members is not None
-        self.stricken.members.change(self._wanted)
+        assert self.targets.members is not None
+        self.targets.members.change(self._wanted)
 
 
 class RollOut(MachineFault):
@@ -176,7 +176,7 @@ class RollOut(MachineFault):
 
     def begin(self) -> dict[str, Any] | None:
         """Crash one that has the old code, if that is allowed."""
-        renewed = self.stricken.renewed
+        renewed = self.targets.renewed
         old = [machine for machine in self.lifecycle.may_crash() if renewed is not None and machine.address not in renewed]
         if renewed is None or not old:
             return None

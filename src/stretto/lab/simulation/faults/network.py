@@ -15,12 +15,12 @@ class NetworkFault(Fault):
     def begin(self) -> dict[str, Any] | None:
         """Draw an effect on datagrams, and apply it from now on."""
         self._tampering, details = self.draw()
-        self.stricken.network.tamperings.append(self._tampering)
+        self.targets.network.tamperings.append(self._tampering)
         return details
 
     def end(self) -> None:
         """Stop changing datagrams."""
-        self.stricken.network.tamperings.remove(self._tampering)
+        self.targets.network.tamperings.remove(self._tampering)
 
     @abstractmethod
     def draw(self) -> tuple[Tampering, dict[str, Any]]:
@@ -75,8 +75,8 @@ class Partition(NetworkFault):
 
     def draw(self) -> tuple[Tampering, dict[str, Any]]:
         """One side has some replicas, but not all, and any clients."""
-        replicas = self.stricken.replicas
-        others = [machine for machine in self.stricken.machines if machine not in replicas]
+        replicas = self.targets.replicas
+        others = [machine for machine in self.targets.machines if machine not in replicas]
         # A single replica can only be cut off from its clients.
         cut = self.random.sample(replicas, self.random.randint(1, max(1, len(replicas) - 1)))
         cut += [machine for machine in others if self.random.random() < 0.5]
@@ -108,14 +108,14 @@ class Deaf(NetworkFault):
 
     def begin(self) -> dict[str, Any] | None:
         """Strike once, and not a replica that is alone, or may be again."""
-        members = self.stricken.members
-        if self.target != NETWORK or (len(self.stricken.replicas) if members is None else members.fewest) == 1:
+        members = self.targets.members
+        if self.target != NETWORK or (len(self.targets.replicas) if members is None else members.fewest) == 1:
             return None
         return super().begin()
 
     def draw(self) -> tuple[Tampering, dict[str, Any]]:
         """Choose the replica, and whether it is cut off in both directions."""
-        replicas = self.stricken.world.group
+        replicas = self.targets.world.group
         self.target = deaf = self.random.choice(replicas)
         mute = self.random.random() < 0.5
 
@@ -134,12 +134,12 @@ class NoMulticast(Fault):
 
     def begin(self) -> dict[str, Any] | None:
         """Drop multicasts from now on."""
-        self.stricken.network.drops_multicasts = True
+        self.targets.network.drops_multicasts = True
         return {}
 
     def end(self) -> None:
         """Carry them again."""
-        self.stricken.network.drops_multicasts = False
+        self.targets.network.drops_multicasts = False
 
 
 class SlowLink(NetworkFault):
@@ -147,7 +147,7 @@ class SlowLink(NetworkFault):
 
     def draw(self) -> tuple[Tampering, dict[str, Any]]:
         """Delay them by 10 us to 50 ms."""
-        source, destination = (machine.address for machine in self.random.sample(self.stricken.machines, 2))
+        source, destination = (machine.address for machine in self.random.sample(self.targets.machines, 2))
         late = int(self.draw_strength(10 * MICROSECOND, 50 * MILLISECOND))
 
         def delay(sender: Address, copies: Copies) -> Copies:
@@ -163,8 +163,8 @@ class StalledLink(NetworkFault):
 
     def draw(self) -> tuple[Tampering, dict[str, Any]]:
         """Let them arrive in 100 us to 200 ms."""
-        source, destination = (machine.address for machine in self.random.sample(self.stricken.machines, 2))
-        until_ns = self.stricken.world.now_ns + int(self.draw_strength(100 * MICROSECOND, 200 * MILLISECOND))
+        source, destination = (machine.address for machine in self.random.sample(self.targets.machines, 2))
+        until_ns = self.targets.world.now_ns + int(self.draw_strength(100 * MICROSECOND, 200 * MILLISECOND))
 
         def hold(sender: Address, copies: Copies) -> Copies:
             if sender != source:

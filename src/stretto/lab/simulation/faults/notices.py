@@ -6,7 +6,7 @@ from random import Random
 from typing import Any
 
 from stretto.core.node import Ended
-from stretto.lab.simulation.faults.base import MILLISECOND, SHORTEST_NS, MachineFault, Stricken
+from stretto.lab.simulation.faults.base import MILLISECOND, SHORTEST_NS, FaultTargets, MachineFault
 from stretto.lab.simulation.world import Machine
 from stretto.lab.support.distributions import log_uniform
 
@@ -21,21 +21,21 @@ class Notice(MachineFault):
 
     max_interval_ns = 200 * MILLISECOND
 
-    def __init__(self, stricken: Stricken, random: Random, severity: float) -> None:
-        super().__init__(stricken, random, severity)
-        stricken.world.on_crash = lambda machine: self._tell(machine, Ended())
+    def __init__(self, targets: FaultTargets, random: Random, severity: float) -> None:
+        super().__init__(targets, random, severity)
+        targets.world.on_crash = lambda machine: self._tell(machine, Ended())
 
     def begin(self) -> dict[str, Any] | None:
         """Give false notices of one replica or sequencer, or let it say that it is leaving."""
         notice = Ended(is_leaving=self.random.random() < 0.5)
-        self._tell(self.choose([*self.lifecycle.replicas, *self.stricken.sequencers]), notice)
+        self._tell(self.choose([*self.lifecycle.replicas, *self.targets.sequencers]), notice)
         return {"is_leaving": notice.is_leaving}
 
     def end(self) -> None:
         """A notice is a single event."""
 
     def _tell(self, ended: Machine, notice: Ended) -> None:
-        world = self.stricken.world
+        world = self.targets.world
         for replica in self.lifecycle.running():
             if replica is not ended and self.random.random() < _NOTICED:
                 delay_ns = int(log_uniform(self.random, SHORTEST_NS, _LATEST_NS))

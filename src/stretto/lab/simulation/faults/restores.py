@@ -7,7 +7,7 @@ from random import Random
 from typing import Any, TypeAlias
 
 from stretto.core.node import Address, Message
-from stretto.lab.simulation.faults.base import Fault, Stricken
+from stretto.lab.simulation.faults.base import Fault, FaultTargets
 from stretto.lab.simulation.network import GROUP
 
 _SAMPLES = 8
@@ -26,14 +26,14 @@ class LateMessages(Fault):
     A late message does most harm when its receiver waits for just such a one. So most of them overtake a present message of the same type.
     """
 
-    def __init__(self, stricken: Stricken, random: Random, severity: float) -> None:
-        super().__init__(stricken, random, severity)
+    def __init__(self, targets: FaultTargets, random: Random, severity: float) -> None:
+        super().__init__(targets, random, severity)
         self._tape: _Tape = {}
         self._seen: dict[tuple[_Sender, _Kind], int] = {}
         self._is_restored = False
         self._probability = 0.0
-        self._processes = {client.address: client.incarnation for client in stricken.clients}
-        stricken.world.tap = self._on_datagram
+        self._processes = {client.address: client.incarnation for client in targets.clients}
+        targets.world.tap = self._on_datagram
 
     def on_restore(self) -> None:
         self._is_restored = True
@@ -50,7 +50,7 @@ class LateMessages(Fault):
         self._probability = 0.0
 
     def _on_datagram(self, source: Address, destination: Address, messages: list[Message]) -> None:
-        world, members, random = self.stricken.world, self.stricken.members, self.random
+        world, members, random = self.targets.world, self.targets.members, self.random
         machine = world.machines[source]
         sender = (0, source) if members is None else (members.epoch_of(machine), members.node_at(machine, source))
         receiver = destination if members is None else members.node_at(machine, destination)
@@ -67,8 +67,8 @@ class LateMessages(Fault):
 
     def _has_former_port(self, address: Address) -> bool:
         """Whether a datagram of the former life can reach this address. Only members get the same port again when they are restarted."""
-        world = self.stricken.world
-        is_member = address == GROUP or address in world.group or world.machines.get(address) in self.stricken.sequencers
+        world = self.targets.world
+        is_member = address == GROUP or address in world.group or world.machines.get(address) in self.targets.sequencers
         return is_member or (address in self._processes and self._processes[address] == world.machines[address].incarnation)
 
     def _keep(self, sender: _Sender, kind: _Kind, message: Message) -> None:

@@ -13,7 +13,7 @@ SHORT = ("--seconds", "1", "--warm-up", "0.1", "--sessions", "8")
 
 @pytest.mark.thorough
 def test_the_same_cluster_is_measured_in_each_weather(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("stretto.lab.bench.weather.SESSIONS", 40)
+    monkeypatch.setattr("stretto.lab.bench.degradations.SESSIONS", 40)
     assert run(["bench", *SHORT, "--durability", "disk", "--degrade", "overload,cpu_quota,slow_disks", "--json"]) == 0
     fair, *bad = json.loads(capsys.readouterr().out)
     assert [(one["weather"], one["sessions"]) for one in (fair, *bad)] == [

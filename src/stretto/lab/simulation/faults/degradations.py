@@ -16,75 +16,75 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address
 from stretto.core.trace import FaultBegun
 from stretto.lab.simulation.durable import DurableMachine
-from stretto.lab.simulation.faults.base import MILLISECOND, NETWORK, Copies, Stricken
+from stretto.lab.simulation.faults.base import MILLISECOND, NETWORK, Copies, FaultTargets
 from stretto.lab.simulation.world import Machine
-from stretto.lab.support.degradations import check_weather
+from stretto.lab.support.degradations import check_degradations
 from stretto.lab.support.distributions import log_uniform
 
 Details: TypeAlias = dict[str, Any]
-Begin: TypeAlias = Callable[[Stricken, Random, float], Details]
+Begin: TypeAlias = Callable[[FaultTargets, Random, float], Details]
 """Begins for good. The last argument is the configuration's `leader_timeout_ms`, as a multiple of the default. Returns the details."""
 
 _HOUR_NS = 3_600_000 * MILLISECOND
 _QUOTA_NS, _PERIOD_NS = 20 * MILLISECOND, 100 * MILLISECOND
 
 
-def slow_operations(stricken: Stricken, random: Random, pace: float) -> Details:
+def slow_operations(targets: FaultTargets, random: Random, pace: float) -> Details:
     """Some operations take from half of `leader_timeout_ms` up to eight times as long."""
     takes_ns = int(log_uniform(random, 30 * MILLISECOND, 500 * MILLISECOND) * pace)
-    for machine in stricken.replicas:
+    for machine in targets.replicas:
         machine.slow_operation_ns = takes_ns
     return {"takes_ns": takes_ns}
 
 
-def slow_disks(stricken: Stricken, random: Random, pace: float) -> Details:
+def slow_disks(targets: FaultTargets, random: Random, pace: float) -> Details:
     """Every sync takes from a tenth of `leader_timeout_ms` up to three times as long."""
     takes_ns = int(log_uniform(random, 5 * MILLISECOND, 200 * MILLISECOND) * pace)
-    for machine in stricken.replicas:
+    for machine in targets.replicas:
         assert isinstance(machine, DurableMachine)
         machine.disk.delay_ns = takes_ns
     return {"takes_ns": takes_ns}
 
 
-def slow_links(stricken: Stricken, random: Random, pace: float) -> Details:
+def slow_links(targets: FaultTargets, random: Random, pace: float) -> Details:
     """Every datagram takes up to a sixth of `leader_timeout_ms` longer."""
     late_ns = int(log_uniform(random, MILLISECOND, 10 * MILLISECOND) * pace)
 
     def delay(_source: Address, copies: Copies) -> Copies:
         return [(receiver, at_ns + late_ns) for receiver, at_ns in copies]
 
-    stricken.network.tamperings.append(delay)
+    targets.network.tamperings.append(delay)
     return {"late_ns": late_ns}
 
 
-def deaf_to_clients(stricken: Stricken, random: Random, pace: float) -> Details:
+def deaf_to_clients(targets: FaultTargets, random: Random, pace: float) -> Details:
     """One replica hears no client."""
-    deaf = random.choice(stricken.replicas).address
-    clients = {machine.address for machine in stricken.clients}
+    deaf = random.choice(targets.replicas).address
+    clients = {machine.address for machine in targets.clients}
 
     def silence(source: Address, copies: Copies) -> Copies:
         return [copy for copy in copies if copy[0] != deaf] if source in clients else copies
 
-    stricken.network.tamperings.append(silence)
+    targets.network.tamperings.append(silence)
     return {"replica": deaf}
 
 
-def cpu_quota(stricken: Stricken, random: Random, pace: float) -> Details:
+def cpu_quota(targets: FaultTargets, random: Random, pace: float) -> Details:
     """Every replica stands still for four fifths of each period, whatever it does; the periods of two replicas begin at different times."""
-    world = stricken.world
+    world = targets.world
 
     def stand_still(machine: Machine, _: Any) -> None:
         world.at(world.now_ns + int((_PERIOD_NS - _QUOTA_NS) * pace), machine.release, machine.hold())
         world.at(world.now_ns + int(_PERIOD_NS * pace), stand_still, machine)
 
-    for machine in stricken.replicas:
+    for machine in targets.replicas:
         world.at(int(random.random() * _PERIOD_NS * pace), stand_still, machine)
     return {}
 
 
-def wrong_clocks(stricken: Stricken, random: Random, pace: float) -> Details:
+def wrong_clocks(targets: FaultTargets, random: Random, pace: float) -> Details:
     """The wall clocks of a minority of the replicas are wrong by up to an hour."""
-    wrong = random.sample(stricken.replicas, stricken.lifecycle.max_lost)
+    wrong = random.sample(targets.replicas, targets.lifecycle.max_lost)
     for machine in wrong:
         machine.wall_offset_ns += int(log_uniform(random, MILLISECOND, _HOUR_NS)) * random.choice((-1, 1))
     return {"offsets_ns": {machine.address: machine.wall_offset_ns for machine in wrong}}
@@ -101,23 +101,23 @@ BEGIN: dict[str, Begin] = {
 """What makes each kind of weather."""
 
 
-def weather_for(durability: str) -> tuple[str, ...]:
+def degradations_for(durability: str) -> tuple[str, ...]:
     """The names of the weather that there is with this durability."""
     return tuple(name for name in BEGIN if durability == "disk" or name != "slow_disks")
 
 
 def check_names(names: Sequence[str], durability: str) -> None:
     """Raise ConfigurationError if there is no such weather in a simulation, or if it needs disks and there are none."""
-    check_weather(names, simulated=True)
+    check_degradations(names, simulated=True)
     for name in names:
-        if name not in weather_for(durability):
+        if name not in degradations_for(durability):
             raise ConfigurationError(f"{name!r} concerns disks, and there are none with durability {durability!r}", key="weather")
 
 
-def begin_weather(names: Sequence[str], stricken: Stricken, timeouts: Timeouts, seed: str) -> None:
+def begin_degradations(names: Sequence[str], targets: FaultTargets, timeouts: Timeouts, seed: str) -> None:
     """Begin all weather of these names."""
     pace = timeouts.leader_timeout_ms / Timeouts().leader_timeout_ms
     for name in names:
-        details = BEGIN[name](stricken, Random(f"{seed}/{name}"), pace)
-        if stricken.world.tracer is not None:
-            stricken.world.tracer(FaultBegun(stricken.world.now_ns, NETWORK, name, details))
+        details = BEGIN[name](targets, Random(f"{seed}/{name}"), pace)
+        if targets.world.tracer is not None:
+            targets.world.tracer(FaultBegun(targets.world.now_ns, NETWORK, name, details))

@@ -10,20 +10,20 @@ from pathlib import Path
 
 import pytest
 
-from stretto.lab.support.degradations import WEATHER, possible_weather
+from stretto.lab.support.degradations import DEGRADATIONS, possible_degradations
+from stretto.lab.torture.degradations import MAKE
 from stretto.lab.torture.load import Service
 from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
-from stretto.lab.torture.schedule import WEATHERS
-from stretto.lab.torture.weather import MAKE
+from stretto.lab.torture.schedule import DEGRADATION_KINDS
 
 
 def test_all_weather_that_torture_has_can_be_made() -> None:
-    assert tuple(WEATHERS) == tuple(MAKE) == possible_weather(simulated=False)
+    assert tuple(DEGRADATION_KINDS) == tuple(MAKE) == possible_degradations(simulated=False)
 
 
 def test_the_document_has_the_same_table() -> None:
     document = (Path(__file__).parents[3] / "docs" / "lab" / "checking.md").read_text(encoding="utf-8")
-    for name, (what, not_simulated, not_real) in WEATHER.items():
+    for name, (what, not_simulated, not_real) in DEGRADATIONS.items():
         real, simulated = (f"no: {reason}" if reason else "yes" for reason in (not_real, not_simulated))
         assert f"| `{name}` | {what} | {real} | {simulated} |" in document
 

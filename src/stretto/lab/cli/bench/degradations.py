@@ -9,14 +9,14 @@ from stretto.lab.cli.bench.measurement import OF_CALLERS, OF_CLUSTER, Measuremen
 
 
 def _check(options: Options) -> None:
-    from stretto.lab.bench.weather import check_names
+    from stretto.lab.bench.degradations import check_names
 
     check_names(options["weather"])
     plan_of(options).validate(config_of(options))
 
 
 def _measure(options: Options, progress: Progress) -> list[dict[str, Any]]:
-    from stretto.lab.bench.weather import measure_in
+    from stretto.lab.bench.degradations import measure_in
 
     return measure_in(options["weather"], plan_of(options), config_of(options), progress)
 
@@ -43,7 +43,7 @@ def _row(figures: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-WEATHER = Measurement(
+DEGRADATIONS = Measurement(
     title="Degraded conditions",
     what="a comparison of kinds of weather",
     how="with --degrade which",

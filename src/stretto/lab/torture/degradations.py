@@ -23,7 +23,7 @@ from stretto.lab.torture.load import Connect, Execute, Service, Workload
 from stretto.lab.torture.names import replica_name
 from stretto.lab.torture.namespaces import CLIENTS, Network, replica_port
 from stretto.lab.torture.returning import RETURN_SECONDS, metrics_of, until_all_serve
-from stretto.lab.torture.schedule import SLOWEST_SYNC_MS, WEATHERS, Impaired, Spell
+from stretto.lab.torture.schedule import DEGRADATION_KINDS, SLOWEST_SYNC_MS, Impaired, Period
 from stretto.lab.torture.stalls import Cause, Span
 from stretto.runtime.local.cluster import LocalCluster
 
@@ -99,9 +99,9 @@ async def _call(service: Service, execute: Execute, operation: bytes) -> None:
 
 
 @asynccontextmanager
-async def _slow_operations(scene: Scene, spell: Spell, target: int) -> AsyncIterator[None]:
+async def _slow_operations(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     """Operations of 50 ms to 1 s of processor time, with as long a rest after each."""
-    seconds, service = spell.between(0.05, 1), Service()
+    seconds, service = period.between(0.05, 1), Service()
     operation = scene.workload.compute(seconds)
 
     async def once() -> None:
@@ -113,21 +113,21 @@ async def _slow_operations(scene: Scene, spell: Spell, target: int) -> AsyncIter
 
 
 @asynccontextmanager
-async def _large_results(scene: Scene, spell: Spell, target: int) -> AsyncIterator[Service]:
+async def _large_results(scene: Scene, period: Period, target: int) -> AsyncIterator[Service]:
     """One to eight callers that get large results."""
     service = Service()
     for operation in scene.workload.fill():
         await _call(service, scene.execute, operation)
-    callers = round(spell.between(1, 8))
+    callers = round(period.between(1, 8))
     async with _all_of(_repeated(partial(_call, service, scene.execute, scene.workload.read_all())) for _ in range(callers)):
         yield service
 
 
 @asynccontextmanager
-async def _slow_disks(scene: Scene, spell: Spell, target: int) -> AsyncIterator[None]:
+async def _slow_disks(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     """Each sync takes 5 ms longer, or more."""
     assert scene.place.slower_syncs is not None
-    scene.place.slower_syncs.write_text(f"{spell.between(0.005, SLOWEST_SYNC_MS / 1e3):f}")
+    scene.place.slower_syncs.write_text(f"{period.between(0.005, SLOWEST_SYNC_MS / 1e3):f}")
     try:
         yield
     finally:
@@ -135,7 +135,7 @@ async def _slow_disks(scene: Scene, spell: Spell, target: int) -> AsyncIterator[
 
 
 @asynccontextmanager
-async def _hung_disk(scene: Scene, spell: Spell, target: int) -> AsyncIterator[None]:
+async def _hung_disk(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     await asyncio.to_thread(scene.place.disks[target].hang)
     try:
         yield
@@ -144,10 +144,10 @@ async def _hung_disk(scene: Scene, spell: Spell, target: int) -> AsyncIterator[N
 
 
 @asynccontextmanager
-async def _slow_links(scene: Scene, spell: Spell, target: int) -> AsyncIterator[None]:
+async def _slow_links(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     """20 to 200 Mbit/s to each host."""
     assert scene.place.network is not None
-    await asyncio.to_thread(scene.place.network.slow_down, spell.between(200, 20))
+    await asyncio.to_thread(scene.place.network.slow_down, period.between(200, 20))
     try:
         yield
     finally:
@@ -165,13 +165,13 @@ async def _cut(network: Network | None, rule: str) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def _deaf_to_clients(scene: Scene, spell: Spell, target: int) -> AsyncIterator[None]:
+async def _deaf_to_clients(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     async with _cut(scene.place.network, f'iifname "{CLIENTS}" oifname "{replica_port(target)}"'):
         yield
 
 
 @asynccontextmanager
-async def _cpu_quota(scene: Scene, spell: Spell, target: int) -> AsyncIterator[None]:
+async def _cpu_quota(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     """The kernel stops a process that has used up its quota until the next period. So do we, whether it has or not."""
     processes = scene.place.cluster.pid_files[: scene.place.cluster.config.n]
     stops = (partial(process.signal, signal.SIGSTOP) for process in processes)
@@ -181,7 +181,7 @@ async def _cpu_quota(scene: Scene, spell: Spell, target: int) -> AsyncIterator[N
 
 
 @asynccontextmanager
-async def _narrow_path(scene: Scene, spell: Spell, target: int) -> AsyncIterator[Service]:
+async def _narrow_path(scene: Scene, period: Period, target: int) -> AsyncIterator[Service]:
     """Own callers write values of all sizes around the limit. Streams know what the path takes, as they do where routers say so."""
     service, sizes = Service(), count(step=50)
 
@@ -193,7 +193,7 @@ async def _narrow_path(scene: Scene, spell: Spell, target: int) -> AsyncIterator
 
 
 @asynccontextmanager
-async def _new_address(scene: Scene, spell: Spell, target: int) -> AsyncIterator[None]:
+async def _new_address(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     """The replica is down, and comes back with its other address."""
     assert scene.place.network is not None and scene.place.names is not None
     await asyncio.to_thread(_kill, scene.place.cluster, target)
@@ -205,14 +205,14 @@ async def _new_address(scene: Scene, spell: Spell, target: int) -> AsyncIterator
 
 
 @asynccontextmanager
-async def _new_interface(scene: Scene, spell: Spell, target: int) -> AsyncIterator[None]:
+async def _new_interface(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     assert scene.place.network is not None
     await asyncio.to_thread(scene.place.network.renew, target)
     yield
 
 
 @asynccontextmanager
-async def _unknown_name(scene: Scene, spell: Spell, target: int) -> AsyncIterator[Service]:
+async def _unknown_name(scene: Scene, period: Period, target: int) -> AsyncIterator[Service]:
     """The target restarts, and new clients come, while the name of the next replica does not resolve."""
     names, name, service = scene.place.names, replica_name((target + 1) % scene.place.cluster.config.n), Service()
     assert names is not None
@@ -238,7 +238,7 @@ def _kill(cluster: LocalCluster, replica: int) -> None:
     cluster.pid_files[replica].wait(_END_SECONDS)
 
 
-MAKE: dict[str, Callable[[Scene, Spell, int], Making]] = {
+MAKE: dict[str, Callable[[Scene, Period, int], Making]] = {
     "slow_operations": _slow_operations,
     "large_results": _large_results,
     "slow_disks": _slow_disks,
@@ -253,7 +253,7 @@ MAKE: dict[str, Callable[[Scene, Spell, int], Making]] = {
 }
 
 
-class Seen(msgspec.Struct, frozen=True):
+class PeriodResult(msgspec.Struct, frozen=True):
     """How one spell went. `replica`: the one that it hit, if it hits one; `lasted_ms`: how long it lasted.
 
     `gone_ms`, `gone_after_ms`: the longest time without an answer while it lasted, and after its end.
@@ -268,17 +268,17 @@ class Seen(msgspec.Struct, frozen=True):
     @property
     def is_bad(self) -> bool:
         """Whether the service was gone for longer than this weather explains."""
-        return self.gone_after_ms > LONGEST_MS or self.gone_ms > LONGEST_MS + WEATHERS[self.weather].stops_ms
+        return self.gone_after_ms > LONGEST_MS or self.gone_ms > LONGEST_MS + DEGRADATION_KINDS[self.weather].stops_ms
 
 
-class Spells:
+class Degrader:
     """Makes spells of weather, one after the other, and watches the load's `service`. `seen` is how they went.
 
     `impaired`, `over` and `note` are those of the faults, which may strike at the same time.
     """
 
     def __init__(self, scene: Scene, service: Service, impaired: Impaired, over: asyncio.Event, note: Note) -> None:
-        self.seen: list[Seen] = []
+        self.seen: list[PeriodResult] = []
         self.causes: list[Cause] = []
         self.present: str | None = None
         self._scene = scene
@@ -287,46 +287,46 @@ class Spells:
         self._over = over
         self._note = note
 
-    async def run(self, planned: Iterable[Spell]) -> None:
+    async def run(self, planned: Iterable[Period]) -> None:
         """Make the spells until `over` is set. The weather is good when this returns."""
-        for spell in planned:
-            if await happens(self._over, spell.rest_ns / 1e9):
+        for period in planned:
+            if await happens(self._over, period.rest_ns / 1e9):
                 return
-            while (target := await self._target_of(spell)) is None:
+            while (target := await self._target_of(period)) is None:
                 if await happens(self._over, _POLL_SECONDS):
                     return
-            await self._let(spell, target)
+            await self._let(period, target)
 
-    async def _target_of(self, spell: Spell) -> int | None:
+    async def _target_of(self, period: Period) -> int | None:
         """The replica to hit; None if none may be hit now. (It means nothing if the weather is everywhere.)"""
-        if not WEATHERS[spell.kind].hits_one:
-            return spell.targets[0]
-        targets = spell.targets
-        if spell.leader:
+        if not DEGRADATION_KINDS[period.kind].hits_one:
+            return period.targets[0]
+        targets = period.targets
+        if period.leader:
             answers = [await metrics_of(self._scene.place.cluster, index) for index in targets]
             targets = (*(answer["leader"] for answer in answers if answer is not None and "leader" in answer), *targets)
         return next(filter(self._impaired.may_hit, targets), None)
 
-    async def _let(self, spell: Spell, target: int) -> None:
-        kind, service = WEATHERS[spell.kind], self._service
+    async def _let(self, period: Period, target: int) -> None:
+        kind, service = DEGRADATION_KINDS[period.kind], self._service
         hit = target if kind.hits_one else None
         if kind.hits_one:
-            self._impaired.begin(spell.kind, target, ends=kind.restarts)
-        self._note("weather begun", weather=spell.kind, replica=hit, strength=round(spell.strength, 2))
-        self.present, during, began_ns = spell.kind, service.watch(), monotonic_ns()
-        async with MAKE[spell.kind](self._scene, spell, target) as own:
-            await happens(self._over, spell.lasts_ns / 1e9)
+            self._impaired.begin(period.kind, target, ends=kind.restarts)
+        self._note("weather begun", weather=period.kind, replica=hit, strength=round(period.strength, 2))
+        self.present, during, began_ns = period.kind, service.watch(), monotonic_ns()
+        async with MAKE[period.kind](self._scene, period, target) as own:
+            await happens(self._over, period.lasts_ns / 1e9)
             if own is not None:
                 own.look()
         lasted_ns = service.end_watch(during)
-        self.causes.append(Cause(spell.kind, Span(began_ns, monotonic_ns())))
+        self.causes.append(Cause(period.kind, Span(began_ns, monotonic_ns())))
         self.present, after = None, service.watch()
         if kind.hits_one:
             self._impaired.end(target, restarted=kind.restarts)
         await self._calm_down()
         service.end_watch(after)
         gone_ns = during.longest_ns if own is None else max(during.longest_ns, own.whole.longest_ns)
-        seen = Seen(spell.kind, hit, *(round(time_ns / 1e6, 1) for time_ns in (lasted_ns, gone_ns, after.longest_ns)))
+        seen = PeriodResult(period.kind, hit, *(round(time_ns / 1e6, 1) for time_ns in (lasted_ns, gone_ns, after.longest_ns)))
         self.seen.append(seen)
         self._note("weather ended", **msgspec.to_builtins(seen))
 

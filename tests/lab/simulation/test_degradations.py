@@ -13,11 +13,11 @@ from stretto.core.errors import ConfigurationError
 from stretto.core.node import Address
 from stretto.core.state_machine import NullMachine
 from stretto.core.trace import Delivered, FaultBegun, Reported, TraceRecord
-from stretto.lab.simulation.faults.weather import BEGIN
+from stretto.lab.simulation.faults.degradations import BEGIN
 from stretto.lab.simulation.result import SimulationResult
 from stretto.lab.simulation.run import simulate
 from stretto.lab.simulation.spec import SimulationSpec
-from stretto.lab.support.degradations import possible_weather
+from stretto.lab.support.degradations import possible_degradations
 from stretto.protocols.multipaxos import MULTIPAXOS
 from stretto.protocols.unreplicated import UNREPLICATED
 from stretto.replication.views.failure_detector import FailureDetector
@@ -25,9 +25,9 @@ from stretto.replication.views.failure_detector import FailureDetector
 SPEC = SimulationSpec("multipaxos", clients=2, sessions=6, operations=150, think_ns=2_000_000, settle_ns=20_000_000_000)
 
 
-def run(*weather: str, seed: int = 1, durability: str = "memory") -> tuple[SimulationResult, list[TraceRecord]]:
+def run(*degradations: str, seed: int = 1, durability: str = "memory") -> tuple[SimulationResult, list[TraceRecord]]:
     records: list[TraceRecord] = []
-    spec = msgspec.structs.replace(SPEC, weather=weather, seed=seed, durability=durability)
+    spec = msgspec.structs.replace(SPEC, weather=degradations, seed=seed, durability=durability)
     return simulate(spec, MULTIPAXOS, NullMachine, trace=records.append), records
 
 
@@ -36,7 +36,7 @@ def messages(records: Sequence[TraceRecord], kind: str) -> list[Delivered]:
 
 
 def test_all_weather_that_a_simulation_has_can_be_made() -> None:
-    assert set(BEGIN) == set(possible_weather(simulated=True))
+    assert set(BEGIN) == set(possible_degradations(simulated=True))
 
 
 @pytest.mark.parametrize("name", [name for name in BEGIN if name != "deaf_to_clients"])

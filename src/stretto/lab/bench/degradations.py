@@ -22,9 +22,9 @@ from stretto.lab.bench.measure import Measurement, Progress, measure, refuse_the
 from stretto.lab.bench.plan import SERVICES, Plan
 from stretto.lab.bench.report import Figures, figures_of
 from stretto.lab.models import kv_torture
+from stretto.lab.torture.degradations import MAKE, Scene
 from stretto.lab.torture.environment import Environment, environment
-from stretto.lab.torture.schedule import Spell
-from stretto.lab.torture.weather import MAKE, Scene
+from stretto.lab.torture.schedule import Period
 
 FAIR, OVERLOAD = "fair", "overload"
 NAMES = (OVERLOAD, "cpu_quota", "slow_disks", "slow_links", "deaf_to_clients")
@@ -108,12 +108,12 @@ def _lasting(name: str, place: Environment) -> Iterator[None]:
     """Make this weather while in the context, from a thread of its own: a measurement does not run in an event loop."""
     begun, over = threading.Event(), threading.Event()
     connect = partial(connect_async, place.cluster.config)
-    spell = Spell(0, name, (0,), leader=True, lasts_ns=0, strength=_STRENGTH)
+    period = Period(0, name, (0,), leader=True, lasts_ns=0, strength=_STRENGTH)
 
     async def last() -> None:
         async with connect() as client:
             scene = Scene(place, client.execute, client.execute, connect, kv_torture)
-            async with MAKE[name](scene, spell, _FIRST_LEADER):
+            async with MAKE[name](scene, period, _FIRST_LEADER):
                 begun.set()
                 await asyncio.to_thread(over.wait)
 
