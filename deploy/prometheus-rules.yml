@@ -213,12 +213,12 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: no member answers Prometheus."
+          summary: "{{ $labels.job }}: Prometheus cannot scrape any member."
       - alert: StrettoManyViewChanges
         expr: max by (job) (increase(stretto_view_changes_total[10m])) > 10
         labels: { severity: warning }
         annotations:
-          summary: "The leader of {{ $labels.job }} changes often: times are too short for this network or its disks; see stretto check."
+          summary: "The leader of {{ $labels.job }} changes often: timeouts are too short for this network or its disks; see stretto check."
       - alert: StrettoLags
         expr: max by (job) (stretto_committed_position) - on (job) group_right () stretto_committed_position > 100000
         for: 2m
@@ -230,10 +230,10 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Syncs of {{ $labels.instance }} take {{ $value }} s; operations wait for them."
+          summary: "Disk syncs of {{ $labels.instance }} take {{ $value }} s; operations wait for them."
       - alert: StrettoSlowCalls
         expr: stretto_call_p99_seconds > 1
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Calls take up to {{ $value }} s."
+          summary: "The p99 call latency is {{ $value }} s."

@@ -84,7 +84,7 @@ def protocol_for(config: ClusterConfig) -> ProtocolDefinition:
         reason = f"{len(config.sequencers)} are listed; the protocol {definition.name} has none: leave them out"
         raise ConfigurationError(reason, key="sequencers")
     if definition.sequencer is not None and not config.sequencers:
-        reason = f"none is listed; the protocol {definition.name} needs one, and another that stands by for it"
+        reason = f"none is listed; the protocol {definition.name} needs one, and a standby"
         raise ConfigurationError(reason, key="sequencers")
     if config.order == "deadline" and not definition.has_deadlines:
         names = " and ".join(name for name in protocol_names() if protocol(name).has_deadlines)
@@ -152,7 +152,7 @@ def service_class(name: str) -> type:
         there = [key for key, value in vars(module).items() if _is_own_service(value, module_name)]
         reason = f"{module_name!r} has no service {class_name!r}; it has {', '.join(there) or 'none'}"
         if found is not None:
-            reason += f"; what it calls {class_name!r} is none, since a service is a class that inherits from stretto.Service"
+            reason += f"; {class_name!r} exists, but is not a subclass of stretto.Service"
         raise ConfigurationError(reason, key="service")
     return found
 

@@ -88,7 +88,7 @@ def test_before_the_first_start_and_while_it_runs(cluster: LocalCluster, capsys:
 def test_there_is_nobody_to_answer_for_where_all_run(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     cluster.start()
     assert run(["check", "--config", str(cluster.file), "--serve"]) == 2
-    assert "no member has an address of this machine and a port that is free" in capsys.readouterr().err
+    assert "no member has both an address of this machine and a free port" in capsys.readouterr().err
 
 
 @pytest.mark.thorough

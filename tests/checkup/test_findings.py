@@ -30,7 +30,7 @@ def test_a_slow_disk_needs_longer_times() -> None:
     places = seen(sync_ms=35)
     assert exchange_ms(places) == 70.2
     found = findings(CONFIG, places)
-    text = "set timeouts.leader_timeout_ms to at least 426 (it is 60): two signs of life of the leader may be lost or late"
+    text = "set timeouts.leader_timeout_ms to at least 426 (it is 60): two of the leader's heartbeats may be lost or delayed"
     assert Finding(text, "timeouts.leader_timeout_ms", 426) in found
     assert len(found) == 7
 
@@ -49,7 +49,7 @@ def test_what_is_advised_fits_and_contradicts_nothing(timeouts: Timeouts, round_
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
-        ({"answered": 0.5}, "from here to replicas[1], 50% of the questions or answers are lost"),
+        ({"answered": 0.5}, "from here to replicas[1], 50% of the probes or replies are lost"),
         (
             {"multicast": 0.0},
             "from here to replicas[1], 100% of the multicasts are lost: let switches and firewalls pass 239.1.2.3",
@@ -58,8 +58,8 @@ def test_what_is_advised_fits_and_contradicts_nothing(timeouts: Timeouts, round_
             {"datagram_bytes": 1372},
             "set limits.max_datagram_bytes to 1372 (it is 1472): from here to replicas[1], larger",
         ),
-        ({"clock_ms": 2_500.0}, "set the clock of replicas[1], best by NTP: it is 2.5 s ahead of the median"),
-        ({"clock_ms": -2_500.0}, "set the clock of replicas[1], best by NTP: it is 2.5 s behind the median"),
+        ({"clock_ms": 2_500.0}, "set the clock of replicas[1], preferably with NTP: it is 2.5 s ahead of the median"),
+        ({"clock_ms": -2_500.0}, "set the clock of replicas[1], preferably with NTP: it is 2.5 s behind the median"),
     ],
 )
 def test_each_trouble_is_a_finding(changes: dict[str, float], expected: str) -> None:

@@ -194,7 +194,7 @@ def test_a_backup_that_cannot_be_made_says_why(tmp_path: Path, capsys: pytest.Ca
         cluster.stop()
     other = LocalCluster.create(tmp_path / "other", patient(loopback_config(3, "adaptive", "stretto.batteries:Queues", durability="disk")))
     assert run(["backup", "rescue", str(cluster.data[0]), str(file), "--config", str(other.file)]) == 2
-    assert "of a cluster with another name, protocol, service" in capsys.readouterr().err
+    assert "to a cluster with another name, protocol, service" in capsys.readouterr().err
     assert not file.exists()
 
 
@@ -254,7 +254,7 @@ def test_no_backup_is_made_from_an_observer_of_another_life(monkeypatch):
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: serving)
     monkeypatch.setattr("stretto.runtime.admin.metrics.fetch_metrics", lambda config, index: {"life": "bb", "committed": 500})
-    with pytest.raises(stretto.StrettoError, match="the observer has the state of another life"):
+    with pytest.raises(stretto.StrettoError, match="the observer has a different cluster ID"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), ("127.0.0.1", 1))
 
 
@@ -330,7 +330,7 @@ def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkey
     monkeypatch.setattr("stretto.cli.backup_source._wait_until_committed", begin_anew_after_the_look)
     with running_with_a_key(former, new):
         assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 1
-    assert "started anew" in capsys.readouterr().err
+    assert "re-created" in capsys.readouterr().err
     assert not list(tmp_path.glob("kept*"))
 
 

@@ -85,7 +85,7 @@ def test_the_store(kv: Callable[..., tuple[int, str, str]]) -> None:
     assert kv("delete", "b") == (1, "", "stretto: 'b' had no value\n")
     assert kv("put", "--hex", "ff00", "0aFE") == (0, "", "")
     assert kv("get", "--hex", "ff00") == (0, "0afe\n", "")
-    assert kv("get", "--json", "\udcff\0")[2] == "stretto: bytes that are no text are shown as \\xNN; --hex shows them exactly\n"
+    assert kv("get", "--json", "\udcff\0")[2] == "stretto: bytes that are not UTF-8 are shown as \\xNN; --hex shows them exactly\n"
 
 
 def test_values_go_through_the_shell_as_they_are(kv, running, capsys):
@@ -279,10 +279,10 @@ def test_another_durability_is_said_and_loses_nothing(directory: Path, capsys: p
     for index in range(3):
         assert run(["cluster", "up", str(directory)]) == 0
         left = ", ".join(map(str, range(index, 3)))
-        assert f"not yet with that durability: replica {left}; end them one at a time" in capsys.readouterr().err
+        assert f"still running with the previous durability: replica {left}; stop them" in capsys.readouterr().err
         cluster.end(index)
     assert run(["cluster", "up", str(directory)]) == 0
-    assert "not yet" not in capsys.readouterr().err
+    assert "previous durability" not in capsys.readouterr().err
     cluster.file.write_text(memory)
     assert run(["cluster", "down", str(directory)]) == 0
     assert run(["cluster", "up", str(directory)]) == 2

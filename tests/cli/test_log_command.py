@@ -102,7 +102,7 @@ def test_text_for_people(data: Path, capsys: pytest.CaptureFixture[str]) -> None
     assert lines[2:] == [
         f"log-0000000002.seg: {size} bytes, 2 frames, committed 103, last 104",
         "    1 Committed, 3 Request, 1 RolledBack",
-        "a start executes the log after position 100 again",
+        "a restart replays the log after position 100",
     ]
 
 
@@ -152,7 +152,7 @@ def test_wrong_use(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
     assert run(["log", name, str(tmp_path / "nowhere")]) == 2
     assert capsys.readouterr().err == f"stretto: {tmp_path / 'nowhere'}: there is no such directory\n"
     assert run(["log", name, str(tmp_path)]) == 2
-    assert "holds no data of a replica" in capsys.readouterr().err
+    assert "holds no replica data" in capsys.readouterr().err
     assert run(["log", name]) == 2
 
 

@@ -88,17 +88,17 @@ def test_a_file_keeps_its_settings_and_comments_however_its_members_are_written(
 def test_a_file_into_which_the_members_do_not_fit_is_left_alone() -> None:
     text = f'{TABLES}\n[http]\nlisten = "127.0.0.1:7200"\n'
     together = msgspec.structs.replace(parse(tomllib.loads(text)), replicas=(Member("a", 1), Member("b", 2), Member("a", 3)))
-    with pytest.raises(ConfigurationError, match="members on one host cannot share it"):
+    with pytest.raises(ConfigurationError, match="members on one host cannot share a port"):
         with_members(text, together)
 
 
 def test_the_command_waits_for_a_new_member_that_has_not_heard_of_the_change(monkeypatch: pytest.MonkeyPatch) -> None:
     """Calls complete without it. But if the first machine died now, nobody that it knows could tell it."""
 
-    lacking = {"a:1": "does not answer", "c:3": "does not answer"}
+    lacking = {"a:1": "does not reply", "c:3": "does not reply"}
     monkeypatch.setattr(member_command, "_lacking", lambda *_, **__: lacking)
     config = parse(tomllib.loads(TABLES))
-    assert member_command._await_state(config, ["b:2", "c:3"], 0.01) == "c:3 does not answer"
+    assert member_command._await_state(config, ["b:2", "c:3"], 0.01) == "c:3 does not reply"
     assert member_command._await_state(config, ["b:2"], 0.01) == ""
 
 
@@ -133,7 +133,7 @@ def test_a_leader_is_passed_over_only_if_another_leads_a_later_view(monkeypatch,
     assert deposed_leaders(parse(tomllib.loads(TABLES))) == former
 
 
-SILENCE = "no member (that .* )?answers|no process waits at|nothing is heard of|hears no majority|no follower is ready"
+SILENCE = "no member (listed in .* )?(answers|replies)|no process waits at|nothing is heard of|hears no majority|no follower is ready"
 
 
 class Machines:
@@ -263,7 +263,7 @@ def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) 
         for program in (idle, listening):  # who is a member now they know, though one has made no call
             program.subscribe().close()
     status, _, errors = outcome(("leader", "move", "--config", "first.toml"), machines.folder)
-    assert (status, "no member that first.toml names answers" in errors) == (1, True)
+    assert (status, "no member listed in first.toml replies" in errors) == (1, True)
     with stretto.connect(machines.folder / "cluster.toml") as cluster:
         assert cluster.call(Counters.read_counter, "calls") == counted[0]
     if durability == "disk":
@@ -635,7 +635,7 @@ def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, i
     monkeypatch.setattr(member_command._Patience, "left_s", 0.05)  # no time passes before the first question
     monkeypatch.setattr(member_command, "ask_leader", ask_until_timeout)
     leaving = [f"{host}:{port}" for host, port in config.places[1:]]
-    with pytest.raises(stretto.OutcomeUnknown, match="may have changed, or change yet: keep all machines running") as raised:
+    with pytest.raises(stretto.OutcomeUnknown, match="may have changed, or still may: keep all machines running") as raised:
         member_command.command.main(["remove", *leaving, "--timeout", "0.05", "--config", str(tmp_path)], standalone_mode=False)
     assert ("raise view_change_timeout_ms" in str(raised.value)) == is_answered
 
@@ -760,7 +760,7 @@ def test_the_first_machine_may_die_when_the_command_has_ended(machines: Machines
     with stretto.connect(file) as cluster:
         assert {cluster.call(Counters.read_counter, name) for name in names[::300]} == {1}
     if config.durability == "memory":
-        assert f"replica 0  {first}  does not answer" in machines.run("member", "list", "--config", "cluster.toml")
+        assert f"replica 0  {first}  does not reply" in machines.run("member", "list", "--config", "cluster.toml")
         assert [(metrics_or_none(config, index) or {})["checkpoints_installed"] for index in (1, 2)] == [0, 0]
 
 
@@ -961,7 +961,7 @@ def test_a_member_without_data_comes_back_with_a_file_that_names_no_other_member
     wait_for(machines.serving, "the member does not come back")
 
 
-@pytest.mark.parametrize(("doubt", "said"), [("", "^refused$"), (IN_DOUBT, "^refused. The members may have changed, or change yet")])
+@pytest.mark.parametrize(("doubt", "said"), [("", "^refused$"), (IN_DOUBT, "^refused. The members may have changed, or still may")])
 def test_a_refusal_is_not_final_after_a_question_without_an_answer(monkeypatch, tmp_path, doubt, said):
     config = parse(tomllib.loads(TABLES))
     replies = [ReconfigureReply(0, "they fetch" + doubt, 0), ReconfigureReply(0, "refused")]
@@ -1010,7 +1010,7 @@ def test_a_file_of_a_former_life_is_refused(monkeypatch, tmp_path, read, epoch, 
         "stretto.runtime.admin.metrics.metrics_or_none",
         lambda config, index, *_: metrics if config.places[index][0] in answering else None,
     )
-    with pytest.raises(ConfigurationError, match="names other members") if is_refused else nullcontext():
+    with pytest.raises(ConfigurationError, match="lists other members") if is_refused else nullcontext():
         read(file)
 
 

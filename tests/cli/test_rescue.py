@@ -214,7 +214,7 @@ def test_survivors_of_two_lives_are_refused_and_nothing_stays_behind(tmp_path, c
     store_in(tmp_path, "former", [FIRST, *entries("abc")])
     store_in(tmp_path, "present", [LATER, *entries("x")])
     assert rescue_all(tmp_path, "former", "present") == 2
-    assert "different lives" in capsys.readouterr().err
+    assert "different cluster IDs" in capsys.readouterr().err
     assert {path.name for path in tmp_path.iterdir()} == {"former", "present", "cluster.toml"}
 
 

@@ -101,11 +101,11 @@ def test_calls(call: Callable[..., tuple[int, str, str]]) -> None:
     ("arguments", "status", "error"),
     [
         (("move", "ada", "-500"), 1, "ada has less"),
-        (("move", "ada", "much"), 2, "amount: 'much' does not fit: Expected `int`, got `str`"),
+        (("move", "ada", "much"), 2, "amount: invalid value 'much': Expected `int`, got `str`"),
         (("move", "ada"), 2, "Missing required argument 'amount'"),
-        (("move", "ada", "1", "2"), 2, "3 arguments are too many for: operation move(name: str, amount: int) -> int"),
+        (("move", "ada", "1", "2"), 2, "too many arguments (3) for operation move(name: str, amount: int) -> int"),
         (("mve",), 2, "Bank has no method 'mve'; it has echo, move, nothing"),
-        (("echo", "a", "b", "[1, 'x']"), 2, "numbers: \"[1, 'x']\" does not fit: Expected `float`, got `str` - at `$[1]`"),
+        (("echo", "a", "b", "[1, 'x']"), 2, "numbers: invalid value \"[1, 'x']\": Expected `float`, got `str` - at `$[1]`"),
     ],
 )
 def test_calls_that_are_wrong(call: Callable[..., tuple[int, str, str]], arguments: tuple[str, ...], status: int, error: str) -> None:

@@ -175,7 +175,7 @@ class Last:
 last = Last()
 """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)
-    assert (ended.stdout, ended.stderr) == ("the program ends, so nothing can be called any more\n", "")
+    assert (ended.stdout, ended.stderr) == ("cannot make a call while the interpreter is shutting down\n", "")
 
 
 def test_a_pipeline_makes_its_calls_in_order_and_waits_once(processes: Start) -> None:
@@ -290,7 +290,7 @@ def test_after_close_calls_are_refused_and_outstanding_ones_end() -> None:
     client.close()
     for thread in threads:
         thread.join(60)
-    assert ["outstanding when the cluster could not be used any more (it was closed)" in str(error) for error in outcomes] == [True] * 5
+    assert ["the connection closed while the call was outstanding (it was closed)" in str(error) for error in outcomes] == [True] * 5
     for use in (lambda: client.execute(b""), client.metrics):
         with pytest.raises(ClusterClosed, match="it was closed; connect again"):
             use()

@@ -170,7 +170,7 @@ def test_forked_children_call(shop, start_python):
         ("backup make shop.backup", 0, "shop.backup"),
         ("member list --write", 2, "--config FILE"),
         ("replica --index 0", 2, "--config FILE"),
-        ("status --config http://localhost:1", 2, "only programs"),
+        ("status --config http://localhost:1", 2, "this command cannot use an HTTP gateway"),
         ("status --config ''", 2, "is empty"),
     ],
 )

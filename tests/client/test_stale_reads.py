@@ -254,7 +254,7 @@ def test_a_cluster_without_observers_says_so(machines: Machines) -> None:
         wait_for(lambda: not present_members(machines.config)[1], "the members do not forget the observer")
         with pytest.raises(stretto.ClusterUnavailable, match="no observer"):
             cluster.stale().call(Counters.read_counter, "calls")
-        with pytest.raises(ValueError, match="no age"):
+        with pytest.raises(ValueError, match="out of range"):
             cluster.stale(max_age_s=-1)
 
 

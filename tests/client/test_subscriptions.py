@@ -104,7 +104,7 @@ def test_a_topic_is_text(processes: Start) -> None:
     config = config_of("unreplicated", 1)
     processes(config)
     with stretto.connect(config) as cluster:
-        with pytest.raises(TypeError, match="a topic is a str, not 5"):
+        with pytest.raises(TypeError, match="a topic must be a str, not 5"):
             cluster.subscribe(5)  # type: ignore[arg-type]
         with pytest.raises(TypeError, match="the first argument is a method of the service, such as Shop"):
             cluster.call("order", "tea")  # type: ignore[arg-type]

@@ -95,7 +95,7 @@ def test_a_password_is_what_the_file_shows(tmp_path):
     ("content", "reason"),
     [
         ("größe".encode("cp1252"), "is not UTF-8 text; save it as UTF-8"),
-        ("name".encode("utf-16-le"), "is no text, or UTF-16 without a byte-order mark; save it as UTF-8"),
+        ("name".encode("utf-16-le"), "is binary, or UTF-16 without a byte-order mark; save it as UTF-8"),
         (b"\xff\xfea", "is not UTF-16 text"),
         (None, "cannot be read: No such file or directory"),
     ],

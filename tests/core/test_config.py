@@ -141,7 +141,7 @@ def test_chosen_settings_that_contradict_each_other_are_refused(relation):
     least = relation.factor * (largest + 1) + relation.extra
     key = f"{relation.table}.{relation.key}"
     assert str(caught.value) == (
-        f"{key}: {value:.15g} contradicts {relation.other} = {largest + 1}; at least {least} is right: {relation.reason}"
+        f"{key}: {value:.15g} contradicts {relation.other} = {largest + 1}; use at least {least}: {relation.reason}"
     )
 
 
@@ -181,7 +181,7 @@ def test_settings_have_their_former_names_too():
         for old, new in names.items():
             config = parse({"replicas": members, table: {old: 7}})
             assert getattr(getattr(config, table), new) == 7
-            with pytest.raises(ConfigurationError, match=f"{table}.{old}: is the former name of {new}, which is there too"):
+            with pytest.raises(ConfigurationError, match=f"{table}.{old}: is the previous name of {new}, which is also set"):
                 parse({"replicas": members, table: {old: 7, new: 7}})
 
 

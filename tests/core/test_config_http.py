@@ -34,8 +34,8 @@ def test_what_is_right(replicas: Any, http: dict[str, Any], tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("replicas", "http", "reason"),
     [
-        (TOGETHER, {"listen": "127.0.0.1:7200"}, "http.listen: members on one host cannot share it"),
-        (TOGETHER, {"listen": "127.0.0.1:+2"}, "http.listen: port 7002 is that of a member itself"),
+        (TOGETHER, {"listen": "127.0.0.1:7200"}, "http.listen: members on one host cannot share a port"),
+        (TOGETHER, {"listen": "127.0.0.1:+2"}, "http.listen: port 7002 is a member's own port"),
         (TOGETHER, {"listen": "127.0.0.1:+60000"}, "http.listen: '127.0.0.1:67000' is not of the form HOST:PORT"),
         (TOGETHER, {"listen": "127.0.0.1:+"}, "http.listen: '127.0.0.1:+' is not of the form HOST:PORT"),
         (TOGETHER, {"listen": ["127.0.0.1:7200"]}, "http.listen: Expected `str`, got `array`"),

@@ -55,7 +55,7 @@ def test_a_browser_shows_the_cluster(cluster: LocalCluster, start_stretto: Calla
     assert page.count('<td class="leader">leader</td>') == 1
     assert page.count("<canvas") == 4
     assert re.search(r"<h2>Median latency</h2><b>[\d.]+ <", page)
-    assert f"</time>replica {leader} does not answer</li>" in page
+    assert f"</time>replica {leader} does not reply</li>" in page
     assert re.search(r"</time>replica \d leads view \d+</li>", page)
     dashboard.terminate()
     assert dashboard.wait(30) == 0
@@ -94,4 +94,4 @@ def test_who_watches_follows_the_members(cluster: LocalCluster, start_stretto: C
 
 def test_it_refuses_to_be_seen_by_others(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["dashboard", "--config", str(cluster.file), "--listen", "0.0.0.0:7300"]) == 2
-    assert "0.0.0.0 is reached from other machines; add --insecure" in capsys.readouterr().err
+    assert "refusing to listen on 0.0.0.0, which other machines can reach" in capsys.readouterr().err

@@ -65,10 +65,10 @@ def test_events() -> None:
     ):
         history.add(float(time_s), CONFIG, seen, 0, (None, None))
     assert [(event.time_s, event.kind, event.text) for event in history.events] == [
-        (1, "lost", "replica 0 does not answer"),
+        (1, "lost", "replica 0 does not reply"),
         (1, "view", "replica 1 leads view 1"),
-        (2, "back", "replica 0 answers again"),
-        *((3, "lost", f"replica {index} does not answer") for index in range(3)),
+        (2, "back", "replica 0 replies again"),
+        *((3, "lost", f"replica {index} does not reply") for index in range(3)),
     ]
     assert history.rows[-1][1:] == (None,) * 6
 

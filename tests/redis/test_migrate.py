@@ -306,7 +306,7 @@ def test_ctrl_c_ends_it_and_says_how_far_it_came(cluster: Server, real: redis.Re
     process.send_signal(signal.SIGINT)
     output, errors = process.communicate(timeout=60)
     assert (process.returncode, output) == (130, "")
-    assert re.search(r"^ended after [\d,]+ keys?; begin again with --replace$", errors, re.MULTILINE)
+    assert re.search(r"^interrupted after [\d,]+ keys?; run it again with --replace$", errors, re.MULTILINE)
     assert "Traceback" not in errors
     assert 0 < target.dbsize() < 50_000
 

@@ -75,7 +75,7 @@ MISTAKES: dict[str, tuple[Callable[[], object], list[str], str]] = {
     ),
     "a name that is none": (lambda: None, ["client", "../x"], "'../x' is no name; use up to 64 letters, digits and . _ @ -"),
     "the operator": (lambda: None, ["revoke", "operator"], "'operator' is whoever has the ring; to take that away"),
-    "an unknown name": (lambda: None, ["revoke", "shp"], "no key was made for 'shp' with it; there are shop"),
+    "an unknown name": (lambda: None, ["revoke", "shp"], "has issued no key for 'shp'; its clients are shop"),
     "a revoked name": (lambda: run(["keys", "revoke", "a", "--unknown"]), ["client", "a"], "'a' is revoked; names do not come back"),
 }
 

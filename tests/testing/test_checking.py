@@ -195,10 +195,10 @@ def test_a_good_service_passes() -> None:
         (WalksSet, r"operation 1 gave .* at first, and .* in a process with another hash seed\n  1. walk\(names="),
         (CatchesRecursion, r"operation 1 gave .* at first, and .* on a deeper stack\n  1. dig\(\)"),
         (UsesHash, "operation . leaves another state in a process with another hash seed"),
-        (QueryWrites, "operation 1 failed by a mistake in the service.* write is a query and changed the state"),
-        (HasBug, r"operation . failed by a mistake in the service.* ZeroDivisionError: (.|\n)*divide\(by=0\)"),
-        (Misreports, "operation 1 failed by a mistake in the service.* gave a result that is not of its annotated type"),
-        (CountsInAttribute, "operation 1 failed by a mistake in the service.* make it a Cell"),
+        (QueryWrites, "operation 1 failed because of a bug in the service.* write is a query and changed the state"),
+        (HasBug, r"operation . failed because of a bug in the service.* ZeroDivisionError: (.|\n)*divide\(by=0\)"),
+        (Misreports, "operation 1 failed because of a bug in the service.* gave a result that is not of its annotated type"),
+        (CountsInAttribute, "operation 1 failed because of a bug in the service.* make it a Cell"),
         (SkipsEqualWrite, "operation 1 wrote something at first, and nothing again"),
         (ForgetsUndo, "operation . was undone, and the state is not what it was before"),
         (ShowsHistory, "operation . gave . at first, and . "),
@@ -224,7 +224,7 @@ def test_a_class_inside_a_function_is_refused() -> None:
     class Inner(Counter):
         pass
 
-    with pytest.raises(TypeError, match="stands inside a function"):
+    with pytest.raises(TypeError, match="is defined inside a function"):
         check_service(Inner)
 
 
@@ -252,7 +252,7 @@ class Sleeps(Counter):
 @pytest.mark.thorough
 @pytest.mark.parametrize(("service", "call"), [(Seats, r"open_show\(count=\d{5,}\)"), (Sleeps, r"wait\(\)")])
 def test_an_operation_that_does_not_end_is_named(service, call):
-    with pytest.raises(AssertionError, match=rf"{service.__name__}: {call} does not end; it was interrupted after 0.2 s"):
+    with pytest.raises(AssertionError, match=rf"{service.__name__}: {call} does not terminate; it was interrupted after 0.2 s"):
         check_service(service, operation_seconds=0.2)
 
 

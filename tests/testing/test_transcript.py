@@ -82,7 +82,7 @@ def test_a_file_is_written_and_compared(tmp_path: Path) -> None:
     assert file.read_text() == "crash r0\n"
     transcript.compare(file)
     stage.bootstrap(0)
-    with pytest.raises(AssertionError, match=r"the transcript is not the file's(.|\n)* crash r0\n\+start r0 for the first time"):
+    with pytest.raises(AssertionError, match=r"the transcript differs from the file(.|\n)* crash r0\n\+start r0 for the first time"):
         transcript.compare(file)
 
 
@@ -94,7 +94,7 @@ def test_a_timer_that_is_not_set_is_refused() -> None:
 
 def test_a_client_of_another_stage_is_refused() -> None:
     stage, other = Stage(UNREPLICATED, 1, NullMachine), Stage(UNREPLICATED, 1, NullMachine)
-    with pytest.raises(ValueError, match="not one of this stage"):
+    with pytest.raises(ValueError, match="does not belong to this stage"):
         stage.call(other.client(), b"x")
 
 

@@ -52,9 +52,9 @@ async def serve(config: ClusterConfig, directory: Path | None, tell: Callable[[s
     """
     with answering(config, range(len(config.members))) as responders:
         if not responders:
-            reason = "no member has an address of this machine and a port that is free; a replica that runs answers by itself"
+            reason = "no member has both an address of this machine and a free port; a running replica needs no --serve"
             raise ConfigurationError(reason, key="replicas")
-        tell(f"answering for {', '.join(responders)} until Ctrl-C; now run stretto check on another machine")
+        tell(f"standing in for {', '.join(responders)} until Ctrl-C; now run stretto check on another machine")
         sync_ms = None if directory is None else await _measure(measure_sync, directory)
         for times in count(1):
             place = HostReport(await _measure(measure_links, config), sync_ms, times)
@@ -80,11 +80,11 @@ async def check(config: ClusterConfig, directory: Path | None) -> tuple[dict[str
             try:
                 places[name] = await _place_after(config, members[name], 0 if known is None else known.times or 0)
             except ClusterUnavailable as error:
-                hint = "it does over UDP: let the firewall pass TCP too" if is_heard else _START_IT
+                hint = "it replies over UDP: let the firewall pass TCP too" if is_heard else _START_IT
                 silent.append(Finding(f"{error}; {hint}"))
             else:
                 if not is_heard:
-                    silent.append(Finding(f"{name} answers over TCP and not over UDP: let the firewall pass both"))
+                    silent.append(Finding(f"{name} replies over TCP but not over UDP: let the firewall pass both"))
     return places, silent + findings(config, places)
 
 

@@ -59,15 +59,15 @@ HERE = "here"
 """The name of the machine where the check runs."""
 
 EXCHANGES = {
-    "sync_patience_ms": (1, "one replica may have a request that much later than another"),
-    "sync_interval_ms": (2, "a leader goes on without followers that it has not heard for two intervals at least"),
-    "retransmit_ms": (2, "a question must not be asked again while its answer is on its way"),
-    "client_retransmit_ms": (4, "a request must not be sent again while replicas agree on it"),
+    "sync_patience_ms": (1, "a request may reach one replica that much later than another"),
+    "sync_interval_ms": (2, "a leader proceeds without followers that have been silent for at least two intervals"),
+    "retransmit_ms": (2, "a request must not be retransmitted while its reply is in flight"),
+    "client_retransmit_ms": (4, "a request must not be retransmitted while replicas agree on it"),
     "sync_timeout_ms": (4, "a synchronisation is sent twice before the leader gives up"),
     "view_change_timeout_ms": (5, "a view change takes three messages in a row, and one may be lost"),
-    "leader_timeout_ms": (6, "two signs of life of the leader may be lost or late"),
+    "leader_timeout_ms": (6, "two of the leader's heartbeats may be lost or delayed"),
     "max_operation_ms": (6, "it must not be less than leader_timeout_ms"),
-    "request_timeout_ms": (12, "a call must outlast the change to another leader"),
+    "request_timeout_ms": (12, "a call must outlast a leader change"),
 }
 """How many exchanges each time must last at least, and why. An exchange is a question of one replica and the answer of another."""
 
@@ -103,7 +103,7 @@ def _losses(config: ClusterConfig, links: list[tuple[str, Link]]) -> Iterator[Fi
         if not link.answered:  # not measured, or nobody is there, which is another finding
             continue
         if link.answered < _MOSTLY:
-            yield Finding(f"{way}, {1 - link.answered:.0%} of the questions or answers are lost: look for a link that is full or broken")
+            yield Finding(f"{way}, {1 - link.answered:.0%} of the probes or replies are lost: look for a congested or broken link")
         if config.multicast is not None and link.multicast is not None and link.multicast < _MOSTLY * link.answered:
             group = f"{config.multicast.group}, port {config.multicast.port}"
             effect = f"{config.protocol} depends on them" if config.sequencers else "calls complete without them, but may be slower"
@@ -127,7 +127,7 @@ def _clocks(config: ClusterConfig, here: HostReport) -> Iterator[Finding]:
     for name, clock_ms in clocks.items():
         if abs(clock_ms - median) > config.timeouts.max_clock_skew_ms:
             way = "ahead of" if clock_ms > median else "behind"
-            yield Finding(f"set the clock of {name}, best by NTP: it is {abs(clock_ms - median) / 1e3:.3g} s {way} the median")
+            yield Finding(f"set the clock of {name}, preferably with NTP: it is {abs(clock_ms - median) / 1e3:.3g} s {way} the median")
 
 
 def _times(config: ClusterConfig, lasts_ms: float) -> Iterator[Finding]:

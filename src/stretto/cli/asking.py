@@ -31,14 +31,14 @@ def load_present(source: ConfigSource, *, must_answer: bool = True) -> ClusterCo
     except ClusterUnavailable:
         if not must_answer:
             return config
-        reason = f"no member that {source} names answers: start them, or use a newer file, if the members have changed since"
+        reason = f"no member listed in {source} replies: start them, or use a newer file if the membership has changed"
         if isinstance(source, ClusterUrl):
             reason = f"a seed of {source} replied, but no member does at its configured address; clients must reach those addresses"
         problem = ask_members(config)[0].get("problem")
-        raise ClusterUnavailable(f"{reason} ({problem})" if problem else "the members did not answer in time; try again") from None
+        raise ClusterUnavailable(f"{reason} ({problem})" if problem else "the members did not reply in time; try again") from None
     if present.epoch != config.epoch:
         if not isinstance(source, ClusterUrl):
-            echo(f"the members have changed since {source} was written; let it have them: stretto member list --write", err=True)
+            echo(f"the members have changed since {source} was written; update it with: stretto member list --write", err=True)
     elif must_answer:
         refuse_other_members(source, config)
     return present
@@ -91,7 +91,7 @@ def refuse_other_members(source: ConfigSource, config: ClusterConfig) -> None:
     if reason := why_to_call_neither(config):
         raise ConfigurationError(reason, file=str(source))
     if names_other_members(config):
-        reason = "names other members than the cluster has: it is from before a restore, or was edited. Use the file of a present member"
+        reason = "lists other members than the cluster has: it predates a restore, or was edited. Use the file of a current member"
         raise ConfigurationError(reason, file=str(source))
 
 
@@ -103,7 +103,7 @@ def await_client_network(config: ClusterConfig, host: str) -> None:
         check_is_ours(host, "--listen")
         open_client_sockets(config).close()
 
-    await_network(attempt, lambda reason: echo(f"stretto: waits for the network: {reason}", err=True))
+    await_network(attempt, lambda reason: echo(f"stretto: waiting for the network: {reason}", err=True))
 
 
 async def ask_leader(config: ClusterConfig, ask: Callable[[int], OperatorCommand], reply: type[Reply], timeout_s: float) -> Reply:
@@ -122,7 +122,7 @@ async def ask_leader(config: ClusterConfig, ask: Callable[[int], OperatorCommand
         async with asyncio.timeout(timeout_s):
             return await answered
     except TimeoutError:
-        raise ClusterUnavailable("no replica that leads has answered, though one may have obeyed or obey yet; see stretto status") from None
+        raise ClusterUnavailable("no leader replied; the request may have taken effect, or still may; see stretto status") from None
     finally:
         host.close()
 

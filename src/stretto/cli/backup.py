@@ -44,7 +44,7 @@ def command() -> None:
 
 @command.command()
 @file_argument
-@click.option("--from", "observer", type=MemberPlace(), help="Copy from the observer at HOST:PORT, so that no member has any work.")
+@click.option("--from", "observer", type=MemberPlace(), help="Copy from the observer at HOST:PORT, which puts no load on the members.")
 @source_option
 @json_option
 def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: bool) -> None:
@@ -108,7 +108,7 @@ def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bo
         rescued = rescue_best(load_config(config_file), sources, file, copy)
     _tell(rescued.size, rescued.position, file, as_json, rescued.entered)
     if len(sources) == 1 and not as_json:
-        echo("if other replicas or observers have survived, name them all in one rescue: a longer log may lack answered calls")
+        echo("if other replicas or observers have survived, name them all in one rescue: a longer log may lack acknowledged calls")
 
 
 def _is_address(source: Path) -> bool:
@@ -131,7 +131,7 @@ def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:
 
     told = (status_or_silent(config, (source + step) % config.n).life for step in range(config.n))
     if next(filter(None, told), life.hex()) != life.hex():
-        raise StrettoError("the cluster was started anew during the copy; nothing was written")
+        raise StrettoError("the cluster was re-created during the copy; nothing was written")
 
 
 def backup_reader(config: ClusterConfig, file: Path) -> Callable[[], Backup]:

@@ -70,7 +70,7 @@ def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> t
                     return index, status.committed, bytes.fromhex(status.life)
                 observed = fetch_status(config.observed_at(observer), 0)
                 if observed.life not in ("", status.life):
-                    raise StrettoError("the observer has the state of another life of the cluster; start it again, or leave out --from")
+                    raise StrettoError("the observer has a different cluster ID than the members; restart it, or leave out --from")
                 if observed.committed >= status.committed:
                     return 0, observed.committed, bytes.fromhex(status.life)
                 problem = f"the observer stays at position {observed.committed:,}, behind the members; leave out --from"

@@ -60,12 +60,12 @@ def command(source: ConfigSource | str, service_name: str | None, method: str, a
 def _values(method: Method, texts: Sequence[str]) -> list[Any]:
     """The arguments, as the method's annotations say. Raises click.UsageError that names the one that does not fit."""
     if len(texts) > len(method.parameters):
-        raise click.UsageError(f"{len(texts)} arguments are too many for: {method.signature()}")
+        raise click.UsageError(f"too many arguments ({len(texts)}) for {method.signature()}")
     values = [_value(name, kind, text) for (name, kind), text in zip(method.parameters.items(), texts, strict=False)]
     try:
         method.encode(values, {})
     except TypeError as error:
-        raise click.UsageError(f"{error}; it is: {method.signature()}") from None
+        raise click.UsageError(f"{error}; the signature is {method.signature()}") from None
     return values
 
 
@@ -83,7 +83,7 @@ def _value(name: str, kind: Any, text: str) -> Any:
             with suppress(InvalidOperation):  # the text has quotes
                 return Decimal(text) if isinstance(value, Decimal) else value  # a literal is rounded to a float
             return value
-    raise click.UsageError(f"{name}: {text!r} does not fit: {reason}")
+    raise click.UsageError(f"{name}: invalid value {text!r}: {reason}")
 
 
 def _meanings(text: str) -> Iterator[Any]:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 @click.command()
 @source_option
 @click.option("--data", type=click.Path(path_type=Path), help='With durability "disk": measure the disk of this directory.')
-@click.option("--serve", is_flag=True, help="Answer for the members of this machine that do not run yet, until Ctrl-C.")
+@click.option("--serve", is_flag=True, help="Stand in for this machine's members that are not running yet, until Ctrl-C.")
 @json_option
 def command(source: ConfigSource, data: Path | None, serve: bool, as_json: bool) -> int:
     """Measure the network, disks and clocks of a cluster, and say which settings do not fit them.
@@ -58,9 +58,9 @@ def command(source: ConfigSource, data: Path | None, serve: bool, as_json: bool)
         if share is not None:
             echo(round_trip_line(share))
         echo(
-            "nothing synchronises this machine's clock, and Stretto does without"
+            "this machine's clock is not synchronised; Stretto does not require that"
             if error_ms is None
-            else f"this machine's clock is right within {error_ms:.3g} ms"
+            else f"this machine's clock is accurate to {error_ms:.3g} ms"
         )
     return 1 if findings else 0
 
@@ -72,10 +72,10 @@ def _print(durability: str, places: dict[str, HostReport], exchange_ms: float, f
             echo(f"disk {name}: a sync takes {place.sync_ms.p50:.3g} ms, p99 {place.sync_ms.p99:.3g} ms")
     if durability == "disk" and all(place.sync_ms is None for place in places.values()):
         echo("no disk was measured: name the directory of a replica's data with --data")
-    echo(f"a question of one replica and the answer of another take up to {exchange_ms:.3g} ms, syncs included")
+    echo(f"a round trip between replicas takes up to {exchange_ms:.3g} ms, disk syncs included")
     for finding in findings:
         echo(f"- {finding.text}")
-    echo("to be changed: the above" if findings else "the configuration fits")
+    echo("fix the problems listed above" if findings else "the configuration fits")
 
 
 def _row(place: str, name: str, link: Link) -> dict[str, Any]:

@@ -33,11 +33,11 @@ def command() -> None:
 
 @command.command()
 @directory_argument
-@click.option("--replicas", default=3, show_default=True, help="How many: 2f+1 survive f failures.")
+@click.option("--replicas", default=3, show_default=True, help="The number of replicas: 2f+1 survive f failures.")
 @protocol_option
 @service_option()
-@click.option("--redis", is_flag=True, help="Replicate a Redis, for Redis clients: see stretto redis.")
-@click.option("--keys", is_flag=True, help="With keys: see stretto keys.")
+@click.option("--redis", is_flag=True, help="Replicate a Redis-compatible store; see stretto redis.")
+@click.option("--keys", is_flag=True, help="Create a keyring, to authenticate and encrypt traffic; see stretto keys.")
 @multicast_option
 @durability_option
 @click.option("--http", is_flag=True, help="Each replica serves /metrics, /status and more over HTTP.")
@@ -96,7 +96,7 @@ def _with_keys(directory: Path, config: ClusterConfig) -> ClusterConfig:
 @command.command()
 @directory_argument
 @click.option("--repair", is_flag=True, help="Replicas with damaged data move it aside, and recover from the others.")
-@click.option("--restore", type=click.Path(path_type=Path), help="Begin a new cluster with this backup.", metavar="FILE")
+@click.option("--restore", type=click.Path(path_type=Path), help="Bootstrap a new cluster from this backup.", metavar="FILE")
 def up(directory: Path, repair: bool, restore: Path | None) -> None:
     """Start all replicas and sequencers that are not running, and wait until they serve.
 
@@ -116,10 +116,10 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
     which = _count(cluster.config.n, len(cluster.config.sequencers))
     echo(f"{which} up{'' if started else ' already'}, durability {cluster.config.durability}; logs are in {directory}")
     if others := cluster.with_another_durability():
-        advice = f"end them {IN_TURN}, and start each with this command"
+        advice = f"stop them {IN_TURN}, and start each with this command"
         if cluster.config.n == 1:
             advice = "it has no others to recover from, so stop the programs that write, make a backup, and restore that"
-        echo(f"not yet with that durability: replica {', '.join(map(str, others))}; {advice}", err=True)
+        echo(f"still running with the previous durability: replica {', '.join(map(str, others))}; {advice}", err=True)
 
 
 @command.command()
@@ -132,7 +132,7 @@ def down(directory: Path) -> None:
     with progress_line(start="waiting for the replicas to stop"):
         ended = cluster.stop()
     others = [member["problem"] for member in cluster.status() if "problem" in member]
-    echo(f"{_count(ended)} ended" if ended else "no replica was ended" if others else "no replica was running")
+    echo(f"{_count(ended)} ended" if ended else "no replica was stopped" if others else "no replica was running")
     for line in others:
         echo(line, err=True)
 

@@ -18,7 +18,12 @@ from stretto.core.errors import ConfigurationError
 KEYRING_NAME = "cluster.keys"
 
 keyring_option = click.option(
-    "--ring", type=click.Path(path_type=Path), default=KEYRING_NAME, show_default=True, help="The members' key file.", metavar="FILE"
+    "--ring",
+    type=click.Path(path_type=Path),
+    default=KEYRING_NAME,
+    show_default=True,
+    help="The keyring: the members' key file.",
+    metavar="FILE",
 )
 
 
@@ -51,12 +56,12 @@ def new(file: Path) -> None:
     from stretto.security.keys import new_keyring, write_keys
 
     write_keys(file, new_keyring(), new=True)
-    echo(f'{file} written. Copy it to all members, and write into their configurations: keys = "{file.name}"')
+    echo(f'{file} written. Copy it to all members, and add to their configurations: keys = "{file.name}"')
 
 
 @command.command()
 @click.argument("name")
-@click.option("--role", type=click.Choice(["admin", "writer", "reader"]), default="writer", show_default=True, help="What it may do.")
+@click.option("--role", type=click.Choice(["admin", "writer", "reader"]), default="writer", show_default=True, help="The client's role.")
 @click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="The client's key file.  [default: NAME.keys]")
 @keyring_option
 def client(name: str, role: str, out: Path | None, ring: Path) -> None:
@@ -72,12 +77,12 @@ def client(name: str, role: str, out: Path | None, ring: Path) -> None:
         members = read_keyring(ring)
         write_keys(file, client_key(members, Role[role.upper()], name), new=True)
         write_keys(ring, with_name(members, name))
-    echo(f'{file} written, for the {role} {name!r}. Its configuration says: keys = "{file.name}"')
+    echo(f'{file} written, for the {role} {name!r}. Add to its configuration: keys = "{file.name}"')
 
 
 @command.command()
 @click.argument("name")
-@click.option("--unknown", is_flag=True, help="Also if no key was made for this name with this ring.")
+@click.option("--unknown", is_flag=True, help="Revoke the name even if this keyring has issued no key for it.")
 @keyring_option
 def revoke(name: str, unknown: bool, ring: Path) -> None:
     """Do not hear a client any more. This takes effect where the changed ring is copied to, and cannot be taken back."""
@@ -86,8 +91,10 @@ def revoke(name: str, unknown: bool, ring: Path) -> None:
     with _changing(ring):
         members = read_keyring(ring)
         if not unknown and name not in (OPERATOR, *members.made):
-            known = f"there are {', '.join(members.made)}" if members.made else "there are none"
-            raise ConfigurationError(f"no key was made for {name!r} with it; {known}. If another copy of it made one: --unknown", file=ring)
+            known = f"its clients are {', '.join(members.made)}" if members.made else "it has no clients"
+            raise ConfigurationError(
+                f"has issued no key for {name!r}; {known}. If another copy of the keyring issued one, pass --unknown", file=ring
+            )
         write_keys(ring, revoked(members, name))
     echo(f"{name!r} is revoked in {ring}; copy that to all members, sequencers and observers")
 

@@ -72,7 +72,7 @@ class Store:
         elif line is not None:
             echo(line)
         if self._has_escaped:
-            echo("stretto: bytes that are no text are shown as \\xNN; --hex shows them exactly", err=True)
+            echo("stretto: bytes that are not UTF-8 are shown as \\xNN; --hex shows them exactly", err=True)
 
     def fail(self, result: Any, reason: str) -> int:
         """Print a result that is a failure. Returns the exit status."""

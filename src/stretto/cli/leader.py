@@ -46,7 +46,7 @@ def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool)
     if index is not None and index >= config.n:
         raise click.UsageError(f"there is no replica {index}: the replicas are 0 to {config.n - 1}")
     if config.n == 1:
-        raise click.UsageError("there is one replica, so no other can lead")
+        raise click.UsageError("cannot transfer leadership: the cluster has only one replica")
     successor = _successor(config, index, timeout)
     for _ in range(_TRIES):
         answer = asyncio.run(ask_leader(config, lambda nonce: TransferLeadership(nonce, successor), TransferReply, timeout))
@@ -85,7 +85,7 @@ def _wait_for(config: ClusterConfig, view: int, timeout_s: float) -> tuple[int, 
             if replica["role"] == "leader" and replica["view"] >= view:
                 return index, replica["view"]
         time.sleep(_PAUSE_SECONDS)
-    raise StrettoError(f"no leader has begun after {timeout_s:g} seconds; see stretto status")
+    raise StrettoError(f"no leader was elected within {timeout_s:g} seconds; see stretto status")
 
 
 def _replicas(config: ClusterConfig) -> list[dict[str, Any]]:

@@ -56,7 +56,7 @@ def inspect(directory: Path, as_json: bool) -> None:
     else:
         echo(f"replica {owner.index}, protocol {owner.protocol}, {entered}")
         _print(rows)
-        echo(f"a start executes the log after position {covered:,} again")
+        echo(f"a restart replays the log after position {covered:,}")
 
 
 @command.command()
@@ -84,7 +84,7 @@ def verify(directory: Path, as_json: bool) -> int:
         last = contents[-1]
         torn = last.torn_bytes
         found = {"verdict": "torn" if torn else "ok", "files": len(contents), "records": len(records), "torn_bytes": torn}
-        where = f"; the last {torn} bytes of {last.name} are torn, and a start cuts them" if torn else ""
+        where = f"; the last {torn} bytes of {last.name} are torn, and a restart truncates them" if torn else ""
         line = f"ok: {len(records):,} records in {len(contents)} files{where}"
     if as_json:
         print_json({"directory": str(directory), **found})
@@ -111,7 +111,7 @@ def read_directory(directory: Path) -> tuple[ReadableFiles, list[File]]:
             break
     if not contents:
         raise ConfigurationError(
-            "holds no data of a replica; it is in the directory that was given to `stretto replica` with --data", file=directory
+            "holds no replica data; name the directory that was given to `stretto replica` with --data", file=directory
         )
     return files, contents
 
@@ -133,7 +133,7 @@ def check_epoch_file(directory: Path, records: list[Any]) -> None:
     from stretto.runtime.datadir.epoch_file import EPOCH, read_epoch
 
     if read_epoch(directory) is None and any(isinstance(record, EpochBegan) for record in records):
-        raise ConfigurationError(f"lacks the file {EPOCH}, without which its log cannot be executed; put it back", file=directory)
+        raise ConfigurationError(f"lacks the file {EPOCH}, without which its log cannot be replayed; put it back", file=directory)
 
 
 class Entered(NamedTuple):

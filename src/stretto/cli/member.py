@@ -54,7 +54,7 @@ def command() -> None:
 
 
 @command.command("list")
-@click.option("--write", is_flag=True, help="Write the present members into the configuration file.")
+@click.option("--write", is_flag=True, help="Write the current members into the configuration file.")
 @source_option
 @json_option
 def show(source: ConfigSource, write: bool, as_json: bool) -> None:
@@ -89,11 +89,11 @@ def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]
     for member in members[: config.n]:
         status = decode_status(member["metrics"])
         if not status.has_replied:
-            lacking[member["address"]] = "does not answer"
+            lacking[member["address"]] = "does not reply"
         elif status.status in DOING:
             lacking[member["address"]] = DOING[status.status]
         elif status.epoch < config.epoch_number:
-            lacking[member["address"]] = "has not learned of the last change of members"
+            lacking[member["address"]] = "has not learned of the last membership change"
         elif status.precedes_epoch(status.committed):
             lacking[member["address"]] = DOING["recovering"]
     for observer in ask_observers(config, members) if observers else ():
@@ -144,7 +144,7 @@ def replace(former: HostPort, new: HostPort, source: ConfigSource, timeout: floa
     if new not in config.places:  # else that has been done
         _require_member(config, former)
     elif _text(former) in joining:
-        advice = f"name first the member that leaves. If {_text(former)} has left already, end its process and repeat this command"
+        advice = f"name first the member that leaves. If {_text(former)} has left already, stop its process and repeat this command"
         raise click.UsageError(f"{_text(new)} is a member, and {_text(former)} waits to become one; {advice}")
     elif former in config.places and former != new:
         raise click.UsageError(f"{_text(new)} is a member already")
@@ -153,7 +153,7 @@ def replace(former: HostPort, new: HostPort, source: ConfigSource, timeout: floa
 
 def _require_member(config: ClusterConfig, place: HostPort) -> None:
     if place not in config.places:
-        raise click.UsageError(f"{_text(place)} is no member; the members are {', '.join(map(_text, config.places))}")
+        raise click.UsageError(f"{_text(place)} is not a member; the members are {', '.join(map(_text, config.places))}")
 
 
 def _present(source: ConfigSource) -> tuple[ClusterConfig, list[str]]:
@@ -194,14 +194,14 @@ def _change(
     while config.places != places:
         if config.epoch_number != epoch:
             members = ", ".join(map(_text, config.places))
-            raise StrettoError(f"the members have changed since; they are {members}: decide again")
+            raise StrettoError(f"the members have changed in the meantime; they are {members}: check them and try again")
         try:
             _begin_change(config, places, patience)
         except StrettoError as error:
             if not has_begun and not isinstance(error, ClusterUnavailable):
                 raise
             advice = "keep all machines running, and run this again or see stretto member list"
-            raise ClusterUnavailable(f"{error}. The members may have changed, or change yet: {advice}") from None
+            raise ClusterUnavailable(f"{error}. The members may have changed, or still may: {advice}") from None
         has_begun = True
         asks_again = time.monotonic() + min(patience.left_s, _PATIENCE_SECONDS)
         while config.epoch_number == epoch and time.monotonic() < asks_again:
@@ -210,7 +210,7 @@ def _change(
                 config, _ = present_members(config)  # the file may name only members that leave
     members = ", ".join(map(_text, places))
     _write_after_a_call(source, config, timeout_s)
-    stored = "no file was updated (see stretto member list --write)" if isinstance(source, ClusterUrl) else f"{source} has them"
+    stored = "no file was updated (see stretto member list --write)" if isinstance(source, ClusterUrl) else f"{source} lists them"
     if reason := _await_state(config, list(map(_text, new)), timeout_s):
         raise StrettoError(f"the members have changed, and {stored}, but {reason} after {timeout_s:g} seconds: {_KEEP_RUNNING}")
     if as_json:
@@ -259,7 +259,7 @@ def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], patience:
     failure = StrettoError
     while patience.left_s > 0:
         if lives and (others := _of_other_lives(config, new, lives)):
-            raise failure(f"the state at {', '.join(others)} is from before the cluster was restored or began anew: start it again")
+            raise failure(f"the state at {', '.join(others)} is from before the cluster was restored or re-created: restart that process")
         answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(patience.left_s, _FETCHING_PAUSE_SECONDS)))
         if answer.reason.endswith(IN_DOUBT):
             failure = ClusterUnavailable
@@ -367,7 +367,7 @@ def _write_after_a_call(source: ConfigSource, config: ClusterConfig, timeout_s: 
     except OSError as error:
         raise StrettoError(f"{source}: cannot be written: {error.strerror}; the members are {members}") from None
     except ConfigurationError as error:
-        raise StrettoError(f"{source}: left as it is, since the members do not fit into it: {error}; they are {members}") from None
+        raise StrettoError(f"{source}: not updated, because the result would be invalid: {error}; the members are {members}") from None
 
 
 def with_members(text: str, config: ClusterConfig) -> str:

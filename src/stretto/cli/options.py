@@ -72,7 +72,7 @@ durability_option = click.option(
     type=click.Choice(["memory", "disk"]),
     default="memory",
     show_default=True,
-    help="Whether a majority keeps what is stored, or the disk of each replica.",
+    help="Keep the state in the replicas' memory only, or also on their disks.",
 )
 """`durability`."""
 

@@ -15,12 +15,12 @@ from stretto.runtime.system.sighup import surviving_hangups
 
 @click.command()
 @config_option
-@click.option("--index", type=int, help="Which of the configuration's replicas this is, from 0.")
-@click.option("--at", type=MemberPlace(), help="The same by where it listens, HOST:PORT. If that is no member, it waits to be made one.")
-@click.option("--bootstrap", is_flag=True, help="For older scripts: begin a cluster if no replica has state. Prefer stretto begin.")
-@click.option("--data", type=click.Path(path_type=Path), help='The directory for its data, or with durability "memory" for its identity.')
+@click.option("--index", type=int, help="This replica's index in the configuration, from 0.")
+@click.option("--at", type=MemberPlace(), help="This replica's address, instead of --index. A non-member waits to be added.")
+@click.option("--bootstrap", is_flag=True, help="For older scripts: bootstrap a cluster if no replica has state. Prefer stretto begin.")
+@click.option("--data", type=click.Path(path_type=Path), help='The data directory. With durability "memory", it holds only an identity.')
 @click.option("--repair", is_flag=True, help="If its data is damaged, move it aside, and recover from the other replicas.")
-@click.option("--restore", type=click.Path(path_type=Path), help="The backup with which a new cluster begins; the same for all replicas.")
+@click.option("--restore", type=click.Path(path_type=Path), help="The backup to bootstrap a new cluster from; the same for all replicas.")
 @click.option("--log", "log", type=click.Path(path_type=Path), help="Append the log to this file.  [default: standard error]")
 @surviving_hangups()
 def command(
@@ -47,11 +47,13 @@ def command(
 
     config = load_config(config_file)
     if (index is None) is (at is None):
-        raise click.UsageError("say which replica this is, by --index or by --at")
+        raise click.UsageError("pass exactly one of --index and --at")
     if index is not None and not 0 <= index < config.n:
         raise ConfigurationError(f"there is no replica {index}; the indices are 0 to {config.n - 1}", key="--index", file=config_file)
     if bootstrap and repair:
-        raise ConfigurationError("cannot go with --bootstrap, which is for a first start; to repair, leave --bootstrap out", key="--repair")
+        raise ConfigurationError(
+            "cannot be combined with --bootstrap, which creates a new cluster; to repair, leave --bootstrap out", key="--repair"
+        )
     try:
         definition = protocol_for(config)
         machine = service(config.service)

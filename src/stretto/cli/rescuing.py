@@ -50,7 +50,7 @@ def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, resc
         for number, source in enumerate(sources):
             rescued = rescue(source, copy := Path(folder, str(number)))
             life = bytes.fromhex(read_header(copy).life)
-            echo(f"{source}: life {life.hex()[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
+            echo(f"{source}: cluster ID {life.hex()[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
             view = () if rescued.entered.view is None else (rescued.entered.epoch or 0, rescued.entered.view)
             copies.append((source, copy, rescued))
             logs.append((life, Survivor(view, rescued.committed, rescued.matched, log_of(life, read_records(copy, types)))))
@@ -71,7 +71,9 @@ def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -
         return [survivor for _, survivor in logs]
     if all(any(is_converted(survivor.log, life, digest, config.n) for digest in previous_digests(config)) for life, survivor in logs):
         return [survivor.before_conversion(life) for life, survivor in logs]
-    raise ConfigurationError("these survivors are of different lives, as before and after a restore; name only those of the last one")
+    raise ConfigurationError(
+        "these survivors have different cluster IDs, as before and after a restore; name only those of the newest cluster"
+    )
 
 
 def _reaching(config: ClusterConfig, place: HostPort) -> ClusterConfig:
@@ -97,7 +99,7 @@ def _reaching(config: ClusterConfig, place: HostPort) -> ClusterConfig:
     if place in config.places:
         return config
     members = ", ".join(f"{host}:{port}" for host, port in config.places)
-    raise ConfigurationError(f"{place[0]}:{place[1]} is no directory, and none of the replicas answers there; the members are {members}")
+    raise ConfigurationError(f"{place[0]}:{place[1]} is not a directory, and no replica replies there; the members are {members}")
 
 
 def rescue_running(config: ClusterConfig, place: HostPort, file: Path) -> Rescued:
@@ -114,12 +116,14 @@ def rescue_running(config: ClusterConfig, place: HostPort, file: Path) -> Rescue
     counts_as_lost = before.status in ("lost state", "recovering")  # after a change of members, it may still have a log
     sends = before.in_service or before.is_observer or counts_as_lost
     if before.status == "resuming":
-        raise StrettoError(f"replica {index} has its state on disk, and waits for the others: end it, and name its directory instead")
+        raise StrettoError(f"replica {index} has its state on disk, and waits for the others: stop it, and name its directory instead")
     if before.status == "storing":
-        raise StrettoError(f"replica {index} has state, and waits for its disk: keep it running, make room if that is full, and try again")
+        raise StrettoError(
+            f"replica {index} has state, and waits for its disk: keep it running, free some space if the disk is full, and try again"
+        )
     if not sends or not position:
         who = f"the observer at {place[0]}:{place[1]}" if before.is_observer else f"replica {index}"
-        advice = "leave it out, or if its data directory is a former member's, end it and name that"
+        advice = "leave it out, or if its data directory is a former member's, stop it and name that"
         raise StrettoError(f"{who} has no state to copy: its status is {before.status}, at position {position}; {advice}")
     header = header_for(config, bytes.fromhex(before.life), position)
     with BackupWriter(file, header) as writer, progress_line(start="copying") as progress:
@@ -170,7 +174,7 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
         raise ConfigurationError(f"is in use by a running replica; {advice}", file=directory)
     if contents[0].header.identity.cluster not in {config.data_digest(), config.former_data_digest(), owner, *previous_digests(config)}:
         raise ConfigurationError(
-            "is of a cluster with another name, protocol, service or number of replicas than --config has, or an observer's",
+            "belongs to an observer, or to a cluster with another name, protocol, service or number of replicas than --config has",
             file=directory,
         )
     is_trusted = True

@@ -13,7 +13,7 @@ from stretto.runtime.system.sighup import surviving_hangups
 
 @click.command()
 @config_option
-@click.option("--index", type=int, required=True, help="Which of the configuration's sequencers this is, from 0.")
+@click.option("--index", type=int, required=True, help="This sequencer's index in the configuration, from 0.")
 @click.option("--log", "log", type=click.Path(path_type=Path), help="Append the log to this file.  [default: standard error]")
 @surviving_hangups()
 def command(config_file: Path, index: int, log: Path | None) -> None:

@@ -21,7 +21,7 @@ access_options = together(
     click.option(
         "--password-file",
         type=click.Path(path_type=Path),
-        help="Clients must give the password that this file holds.  [default: no password]",
+        help="Require the password in this file.  [default: no password]",
     ),
     click.option(
         "--users",
@@ -29,9 +29,9 @@ access_options = together(
         type=click.Path(path_type=Path),
         help="The users who may connect: a file with a name, a role and a password in each line.",
     ),
-    click.option("--certificate", type=click.Path(path_type=Path), help="Speak TLS with this certificate, a PEM file."),
-    click.option("--key", type=click.Path(path_type=Path), help="The key of the certificate.  [default: in the same file]"),
-    click.option("--insecure", is_flag=True, help="Let others than this machine connect without TLS, or without a password."),
+    click.option("--certificate", type=click.Path(path_type=Path), help="Serve TLS with this certificate, a PEM file."),
+    click.option("--key", type=click.Path(path_type=Path), help="The certificate's private key.  [default: in the same file]"),
+    click.option("--insecure", is_flag=True, help="Allow a non-loopback address without TLS, or without a password."),
 )
 """`password_file`, `users_file`, `certificate`, `key`, `insecure`."""
 
@@ -39,7 +39,9 @@ access_options = together(
 def load_users(password_file: Path | None, users_file: Path | None, log: logging.Logger) -> Users:
     """The users that the options name. Raises ConfigurationError; later errors in the files go to `log`."""
     if users_file is not None and password_file is not None:
-        raise ConfigurationError("the file of users has all passwords; leave one of the two out", key="--password-file")
+        raise ConfigurationError(
+            "cannot be combined with --users, whose file holds all passwords; leave one of the two out", key="--password-file"
+        )
     if password_file is not None:
         return RenewedUsers(password_file, read_password, log)
     return with_password(None) if users_file is None else RenewedUsers(users_file, read_users, log)

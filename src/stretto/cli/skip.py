@@ -40,7 +40,7 @@ class Stuck(NamedTuple):
     def whole_story(self) -> str:
         """The process that is in it, and since when."""
         who = f"replica{'' if len(self.replicas) == 1 else 's'} {', '.join(map(str, self.replicas))}"
-        return f"{self}, in which {who} {'is' if len(self.replicas) == 1 else 'are'} for {max(self.replicas.values()):.1f} s"
+        return f"{self}, which has been running on {who} for {max(self.replicas.values()):.1f} s"
 
 
 @click.command("skip")
@@ -93,7 +93,7 @@ def _choose(found: dict[str, Stuck], operation: str | None) -> tuple[str, Stuck]
         return next(iter(found.items()))
     if operation in found:
         return operation, found[operation]
-    others = "; ".join(stuck.whole_story for stuck in found.values()) or "no replica that answers is busy with an operation"
+    others = "; ".join(stuck.whole_story for stuck in found.values()) or "no reachable replica is busy with an operation"
     if operation is not None:
         raise StrettoError(f"no replica is busy with {operation}: {others}")
     raise StrettoError(f"there are several operations, name one as SESSION:NUMBER: {others}" if found else others)
@@ -101,7 +101,7 @@ def _choose(found: dict[str, Stuck], operation: str | None) -> tuple[str, Stuck]
 
 def _confirm(name: str, stuck: Stuck) -> None:
     if not sys.stdin.isatty():
-        raise click.UsageError(f"{stuck.whole_story}: to skip it without a question, name it: stretto log skip {name}")
+        raise click.UsageError(f"{stuck.whole_story}: to skip it without a prompt, name it: stretto log skip {name}")
     confirm(f"Skip {stuck.whole_story}?")
 
 
@@ -125,9 +125,9 @@ def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> s
         if time.monotonic() > deadline:
             break
         time.sleep(_PAUSE_SECONDS)
-    state = "is skipped" if reasons else f"is not skipped after {timeout_s:g} seconds, and may be yet"
+    state = "is skipped" if reasons else f"is not skipped after {timeout_s:g} seconds, but still may be"
     if inside:
         have_disks = all(known[int(index)].has_disk for index in inside)  # the file may have been edited since they started
-        advice = "end these replicas, and start them again" if have_disks else _IN_MEMORY
+        advice = "restart these replicas" if have_disks else _IN_MEMORY
         raise StrettoError(f"{stuck} {state}, but cannot be interrupted on {', '.join(inside)}: {advice}")
     raise StrettoError(f"{stuck} {state}: the replicas have not agreed; see stretto cluster status")

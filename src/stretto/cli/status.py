@@ -25,7 +25,7 @@ Members = list[dict[str, Any]]
 Ask = Callable[[], tuple["ClusterConfig", Members]]
 """Asks the members, and says of which configuration they are: they may change while they are watched."""
 
-watch_option = click.option("--watch", is_flag=True, help="Show it again each second, until Ctrl-C.")
+watch_option = click.option("--watch", is_flag=True, help="Refresh every second, until Ctrl-C.")
 """`watch`."""
 
 

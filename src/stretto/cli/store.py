@@ -19,8 +19,8 @@ def command() -> None:
 
 @command.command()
 @click.argument("groups", nargs=-1, required=True, metavar="NAME=FILE...")
-@click.option("--lost", is_flag=True, help="Go on though some keys become empty, or as old as their last move.")
-@click.option("--by-hash/--by-range", default=None, help="How the store was spread, if its map and its keys do not show it.")
+@click.option("--lost", is_flag=True, help="Proceed even if some keys are lost, or revert to their state at their last move.")
+@click.option("--by-hash/--by-range", default=None, help="How the store was sharded, if its map and its keys do not show it.")
 @json_option
 def repair(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: bool) -> None:
     """Give each key one owner again, after a group has begun with a backup, or empty.
@@ -44,7 +44,7 @@ def repair(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: b
         return
     for part in mended.ranges:
         echo(str(part))
-    echo(f"the store is mended; prepared transactions that were given up: {mended.given_up}")
+    echo(f"the store is repaired; prepared transactions aborted: {mended.given_up}")
 
 
 command.add_command(click.Command("mend", callback=repair.callback, params=repair.params, help="Alias of `repair`.", hidden=True))

@@ -21,7 +21,7 @@ _PAUSE_SECONDS = 0.05
 
 @click.command()
 @source_option
-@click.option("--without", multiple=True, type=click.IntRange(0), metavar="INDEX", help="Go on without this replica; may be repeated.")
+@click.option("--without", multiple=True, type=click.IntRange(0), metavar="INDEX", help="Proceed without this replica; may be repeated.")
 @click.option("--timeout", default=60.0, show_default=True, type=click.FloatRange(0, min_open=True), help="How long to wait, in seconds.")
 @json_option
 def command(source: ConfigSource, without: tuple[int, ...], timeout: float, as_json: bool) -> int:

@@ -171,7 +171,7 @@ class AsyncNativeConnection(AsyncConnection):
     def _on_bug(self, error: BaseException) -> None:
         """The node has failed. It may have dropped calls, which would wait for ever."""
         logger.critical("client failed", exc_info=error)
-        self._abort_calls(f"its client stopped because of a bug in itself ({error!r})")
+        self._abort_calls(f"its client stopped because of an internal error ({error!r})")
 
     def _abort_calls(self, reason: str) -> None:
         """End the outstanding calls, and refuse new ones."""

@@ -20,7 +20,7 @@ ServiceLoader = Callable[[], type[Service] | None]
 
 def other_cluster() -> ClusterReset:
     """The error of a call that is meant for a life of the cluster which is over."""
-    return ClusterReset("the cluster was started anew since the calls that this one depends on; it was not sent")
+    return ClusterReset("the cluster was re-created since the calls that this one depends on; it was not sent")
 
 
 def _qualified_names(service: type, name: str) -> list[str]:
@@ -69,7 +69,7 @@ class Calls:
         except OperationFailed as error:
             if result.startswith(FAILURE) or method.is_query:
                 raise
-            raise OutcomeUnknown(f"the operation has happened, but this client has other code than the replicas: {error}") from None
+            raise OutcomeUnknown(f"the operation has happened, but this client's code differs from the replicas': {error}") from None
 
     def _decode_any(self, method: Method, result: bytes) -> Any:
         """Decode any result, or raise its failure as the first class that declares the error."""

@@ -37,7 +37,7 @@ def closed_error(reason: str) -> ClusterClosed:
 
 def aborted_error(reason: str) -> OutcomeUnknown:
     """The error of a call that is outstanding when the connection closes."""
-    return OutcomeUnknown(f"outstanding when the cluster could not be used any more ({reason}); the operation may have happened")
+    return OutcomeUnknown(f"the connection closed while the call was outstanding ({reason}); the operation may have happened")
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:

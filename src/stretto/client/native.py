@@ -144,7 +144,7 @@ class NativeConnection(Connection):
             subscription: Subscription = self._run(NetworkThread.subscribe, source, make)
             if not subscription.wait_until_begun(source.config.timeouts.request_timeout_ms / 1_000):
                 who = "replica" if observer is None else f"observer at {observer}"
-                raise ClusterUnavailable(f"no {who} answered; there is no subscription")
+                raise ClusterUnavailable(f"no {who} replied; there is no subscription")
         except BaseException as error:  # also of a signal handler: a waiter that stayed in its queue would delay the others
             is_abandoned = True
             if made is not None:
@@ -190,7 +190,7 @@ class NativeConnection(Connection):
 
     def _check_open(self) -> None:
         if is_finalizing():  # the network thread no longer runs
-            raise ClusterClosed("the program ends, so nothing can be called any more")
+            raise ClusterClosed("cannot make a call while the interpreter is shutting down")
         if self._network.why_stopped is not None:
             raise closed_error(self._network.why_stopped)
 
@@ -218,7 +218,7 @@ class NativeConnection(Connection):
 
     def on_bug(self, error: BaseException) -> None:
         logger.critical("client failed", exc_info=error)
-        self._network.stop(f"its client stopped because of a bug in itself ({error!r})")
+        self._network.stop(f"its client stopped because of an internal error ({error!r})")
 
     def on_blocked(self) -> None:
         """Pass the queued jobs to a spare thread with a node of its own: the signal handler that blocks this one may wait for them."""

@@ -102,7 +102,7 @@ class NetworkThread(Thread):
                 if client.life:
                     self.call(done, operation, timeout_ns, reads, life, is_cancelled)
                 else:
-                    done(ClusterUnavailable("the cluster has not named its life; the operation was not sent"))
+                    done(ClusterUnavailable("the cluster ID is not known yet; the operation was not sent"))
 
             client.call(b"", retry)
 

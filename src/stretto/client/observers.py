@@ -75,7 +75,7 @@ class Observers:
                     self._patience_s = _PATIENCE_S
                     return answer
                 await self._check_life(deadline_s)
-                answer = ClusterUnavailable("the observer has a state from before the cluster was started anew")
+                answer = ClusterUnavailable("the observer's state is from before the cluster was re-created")
             if self._loop.time() >= deadline_s:
                 raise answer
             if self._asked is asked:
@@ -117,7 +117,7 @@ class Observers:
         """Return an observer's address, and sockets to reach it. Raises ClusterUnavailable if there is no observer."""
         places = present_members(self._client.config, self._client.tell)[1]
         if not places:
-            raise ClusterUnavailable("the members hear no observer; if none runs, start one: stretto replica --at HOST:PORT")
+            raise ClusterUnavailable("the members know of no observer; if none runs, start one: stretto replica --at HOST:PORT")
         if self._silent.issuperset(places):
             self._silent.clear()
         place = next(place for place in places if place not in self._silent)
@@ -125,7 +125,7 @@ class Observers:
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise ClusterClosed("the cluster was closed before an observer had answered; connect again")
+            raise ClusterClosed("the cluster was closed before an observer had replied; connect again")
 
     def _leave(self) -> None:
         """Ask another observer from now on, also for the reads that wait."""

@@ -46,17 +46,17 @@ def decode_value(encoded: bytes) -> Any:
 def check_subscription(topics: Sequence[str], after: Event | int | None) -> None:
     """Raise TypeError unless all topics are text, and `after` an event or a position; ValueError if there is no such text or position."""
     if after is not None and type(after) not in (Event, int):
-        raise TypeError(f"after= is an Event or a position, an int, not {after!r}")
+        raise TypeError(f"after= must be an Event or a position, an int, not {after!r}")
     if isinstance(after, int) and not 0 <= after <= _LAST_POSITION:
-        raise ValueError(f"after={after} is no position; these begin at 0")
+        raise ValueError(f"after={after} is not a log position; positions start at 0")
     if isinstance(after, Event):  # a program may have stored it, and made it again
         if (type(after.position), type(after.number)) != (int, int) or not isinstance(after.life, bytes | bytearray | memoryview):
-            raise TypeError(f"after= is an Event whose position and number are ints, and whose life is bytes, not {after!r}")
+            raise TypeError(f"after= must be an Event whose position and number are ints, and whose life is bytes, not {after!r}")
         if not 0 < after.position <= _LAST_POSITION:
-            raise ValueError(f"after= is an Event at {after.position}, where none can be")
+            raise ValueError(f"after= is an Event with the invalid position {after.position}")
     for topic in topics:
         if not isinstance(topic, str):
-            raise TypeError(f"a topic is a str, not {topic!r}; to go on after an event, write after=...")
+            raise TypeError(f"a topic must be a str, not {topic!r}; to resume after an event, write after=...")
         topic.encode()
 
 

@@ -55,11 +55,11 @@ def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool, hee
     found = []
     for member, answer in sorted(answers.items()):
         if answer.status == "recovering":
-            found.append(f"replica {member} recovers from others that had state; if theirs is lost for good, start it again")
+            found.append(f"replica {member} is recovering from others that had state; if theirs is permanently lost, restart it")
         elif not answer.server_nonce:
             found.append(f"replica {member} has state, or a part of it (its status is {answer.status})")
         elif answer.problem:
-            found.append(f"replica {member} cannot begin with its backup: {answer.problem}")
+            found.append(f"replica {member} cannot bootstrap from its backup: {answer.problem}")
         elif answer.wall_s is not None and (year := 1970 + answer.wall_s // _SECONDS_A_YEAR) < _EARLIEST_YEAR:
             found.append(f"the clock of replica {member} shows the year {year}, before this release was made: set it")
     if found or len(answers) < n:
@@ -71,12 +71,13 @@ def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool, hee
         return found
     if heeds_observers and (observer := max(answer.observer for answer in answers.values())):
         found.append(
-            f"the observer at {observer} may have the only copy of the state, and a new cluster would end it. Copy it with stretto backup"
-            " rescue, and name any other observer too. Once it is copied or no longer needed, run stretto begin --lost"
+            f"the observer at {observer} may have the only copy of the state, and a new cluster would "
+            "stop it. Copy it with stretto backup rescue, and name any other observer too. Once it "
+            "is copied or no longer needed, run stretto begin --lost"
         )
     elif knowing := sorted(member for member, answer in answers.items() if answer.knows_of_state):
         found.append(
-            f"this cluster has been in service, according to {_names(knowing)}: if its state is lost for good, run stretto begin --lost"
+            f"this cluster has been in service, according to {_names(knowing)}: if its state is permanently lost, run stretto begin --lost"
         )
     return found
 
@@ -88,23 +89,23 @@ def advice(n: int, without: Collection[Address], having: Collection[Address]) ->
     """
     if set(having) & set(without):
         return (
-            f"{_names(sorted(without))} count as having lost their state. End no replica: name {_names(sorted(having))} in one stretto"
-            " backup rescue, and any removed member or observer too"
+            f"{_names(sorted(without))} count as having lost their state. Stop no replica: name "
+            f"{_names(sorted(having))} in one stretto backup rescue, and any removed member or observer too"
         )
     if having:
         lost = f"{_names(sorted(without))} have lost their state, and only {_names(sorted(having))}"
         if len(having) == 1:
-            return f"{lost} has it: do not end that one; copy it with stretto backup rescue, and name any removed member or observer too"
-        return f"{lost} have it: do not end those; name them all in one stretto backup rescue, and any removed member or observer too"
+            return f"{lost} has it: do not stop that one; copy it with stretto backup rescue, and name any removed member or observer too"
+        return f"{lost} have it: do not stop those; name them all in one stretto backup rescue, and any removed member or observer too"
     if silent := [member for member in range(n) if member not in without]:
         return (
             f"{_names(sorted(without))} have no state, and {_names(silent)} may have it. If this cluster is new: start all replicas, then"
             " stretto begin"
         )
     return (
-        "no member has any state. If this cluster is new: stretto begin. If not, restart each with its data directory, which may be on"
-        " a disk that is not mounted. Else begin with a backup (--restore FILE); stretto backup rescue makes one of a removed member or an"
-        " observer that still runs"
+        "no member has any state. If this cluster is new: stretto begin. If not, restart each with its data "
+        "directory, which may be on a disk that is not mounted. Otherwise restore a backup (--restore FILE); "
+        "stretto backup rescue makes one of a removed member or an observer that still runs"
     )
 
 

@@ -53,7 +53,7 @@ def parse_url(text: str) -> ClusterUrl:
     """Parse a URL. Raises ConfigurationError, which shows the right form but not the URL: that might hold a password."""
     scheme, _, rest = text.strip().partition("://")
     if scheme.lower() in ("http", "https"):
-        raise ConfigurationError(f"only programs can connect through an HTTP gateway; name the members instead: {_FORM}")
+        raise ConfigurationError(f"this command cannot use an HTTP gateway (call, kv and programs can); name the members instead: {_FORM}")
     if scheme.lower() != "stretto":
         raise _malformed("it does not begin with stretto://")
     if "@" in rest:

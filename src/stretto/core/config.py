@@ -448,7 +448,7 @@ def with_present_names(table: dict[str, Any]) -> dict[str, Any]:
             continue
         for old, new in former.items():
             if old in settings and new in settings:
-                raise ConfigurationError(f"is the former name of {new}, which is there too; leave one of them out", key=f"{name}.{old}")
+                raise ConfigurationError(f"is the previous name of {new}, which is also set; remove one of them", key=f"{name}.{old}")
         renamed[name] = {former.get(key, key): value for key, value in settings.items()}
     return renamed
 
@@ -492,7 +492,9 @@ def _check_members(config: ClusterConfig) -> None:
 
 def _check_epoch(epoch: Epoch) -> None:
     if epoch.number < 1:
-        raise ConfigurationError(f"{epoch.number} is no epoch after the first; leave the table out for the first", key="epoch.number")
+        raise ConfigurationError(
+            f"{epoch.number} is too small; 1 or more, or leave out [epoch] if the members have never changed", key="epoch.number"
+        )
     if not re.fullmatch(f"[0-9a-f]{{{2 * CLUSTER_BYTES}}}", epoch.cluster):
         raise ConfigurationError("is not what stretto member writes; run: stretto member list --write", key="epoch.cluster")
 

@@ -40,10 +40,10 @@ class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if len(set(places)) < len(places):
             host = self.listen.rpartition(":")[0]
             raise ConfigurationError(
-                f"members on one host cannot share it; {host}:+100 is 100 above each member's own port", key="http.listen"
+                f"members on one host cannot share a port; {host}:+100 is 100 above each member's own port", key="http.listen"
             )
         if "+" in self.listen and (taken := set(places) & set(members)):
-            raise ConfigurationError(f"port {min(taken)[1]} is that of a member itself; take a larger distance", key="http.listen")
+            raise ConfigurationError(f"port {min(taken)[1]} is a member's own port; use a larger offset", key="http.listen")
         if not self.token.isascii() or any(character.isspace() for character in self.token):
             raise ConfigurationError("must be ASCII text without spaces", key="http.token")
 

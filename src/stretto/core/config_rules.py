@@ -42,17 +42,29 @@ _MESSAGE_BYTES = 1_024
 """The size of the largest message without its payload (an operation, entries or a piece of a checkpoint), in bytes."""
 
 RELATIONS = (
-    Relation("timeouts", "sync_interval_ms", 1, "conflict_interval_ms", "the longest time between two synchronisations, and the shortest"),
-    Relation("timeouts", "sync_timeout_ms", 2, "sync_interval_ms", "it is sent again after an interval, since one may be lost"),
-    Relation("timeouts", "sync_timeout_ms", 2, "sync_patience_ms", "a follower that lacks messages answers only after its patience"),
-    Relation("timeouts", "leader_timeout_ms", 2, "sync_interval_ms", "a leader shows a sign of life in each interval, and one may be lost"),
+    Relation(
+        "timeouts",
+        "sync_interval_ms",
+        1,
+        "conflict_interval_ms",
+        "the longest interval between synchronisations cannot be below the shortest",
+    ),
+    Relation(
+        "timeouts", "sync_timeout_ms", 2, "sync_interval_ms", "a synchronisation may be lost, and is retransmitted after one interval"
+    ),
+    Relation("timeouts", "sync_timeout_ms", 2, "sync_patience_ms", "a follower that lacks messages waits that long before it replies"),
+    Relation("timeouts", "leader_timeout_ms", 2, "sync_interval_ms", "a leader sends one heartbeat per interval, and one may be lost"),
     Relation("timeouts", "max_operation_ms", 1, "leader_timeout_ms", "before that, a busy replica is not suspected anyway"),
-    Relation("timeouts", "view_change_timeout_ms", 2, "retransmit_ms", "a lost message must be sent again before the next view is tried"),
-    Relation("timeouts", "request_timeout_ms", 2, "client_retransmit_ms", "a lost request must be sent again before its call ends"),
-    Relation("timeouts", "request_timeout_ms", 2, "leader_timeout_ms", "a call must outlast the change to another leader"),
+    Relation(
+        "timeouts", "view_change_timeout_ms", 2, "retransmit_ms", "a lost message must be retransmitted before the next view is tried"
+    ),
+    Relation("timeouts", "request_timeout_ms", 2, "client_retransmit_ms", "a lost request must be retransmitted before its call times out"),
+    Relation("timeouts", "request_timeout_ms", 2, "leader_timeout_ms", "a call must outlast a leader change"),
     Relation("limits", "max_stream_bytes", 1, "max_request_bytes", "a stream must carry the largest operation", _MESSAGE_BYTES),
     Relation("limits", "max_stream_bytes", 1, "max_result_bytes", "a stream must carry the largest result", _MESSAGE_BYTES),
-    Relation("limits", "max_stream_bytes", 1, "max_transfer_bytes", "no replica could recover, as it would get no chunk", _MESSAGE_BYTES),
+    Relation(
+        "limits", "max_stream_bytes", 1, "max_transfer_bytes", "a stream must carry the largest chunk of a state transfer", _MESSAGE_BYTES
+    ),
 )
 """All settings that can contradict each other: with a smaller value, one of the two could not do what it is for."""
 
@@ -78,7 +90,7 @@ def fitted(table: str, settings: Settings, chosen: Collection[str]) -> Settings:
             continue
         if relation.other in fixed or relation.most(settings) <= 0:
             other = getattr(settings, relation.other)
-            reason = f"{value:.15g} contradicts {relation.other} = {other:.15g}; at least {least:.15g} is right: {relation.reason}"
+            reason = f"{value:.15g} contradicts {relation.other} = {other:.15g}; use at least {least:.15g}: {relation.reason}"
             raise ConfigurationError(reason, key=f"{table}.{relation.key}")
         if relation.other != _NEVER_SHORTER:
             settings = msgspec.structs.replace(settings, **{relation.other: relation.most(settings)})

@@ -53,7 +53,7 @@ def opened_text(file: str | Path, *, errors: str = "strict") -> Iterator[TextIOW
             start = raw.peek(4)[:4]
             encoding = next((name for mark, name in _MARKS if start.startswith(mark)), "utf-8")
             if encoding == "utf-8" and b"\0" in start:
-                raise ConfigurationError("is no text, or UTF-16 without a byte-order mark; save it as UTF-8", file=file)
+                raise ConfigurationError("is binary, or UTF-16 without a byte-order mark; save it as UTF-8", file=file)
             yield TextIOWrapper(raw, encoding, errors)
     except OSError as error:
         raise ConfigurationError(f"cannot be read: {error.strerror}", file=file) from None

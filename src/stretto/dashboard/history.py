@@ -94,7 +94,7 @@ def _changes(time_s: float, config: ClusterConfig, former: dict[str, dict[str, A
     for address, (place, now) in enumerate(present.items()):
         if place in former and former[place]["state"] != now["state"]:
             is_back = now["state"] == "running"
-            what = "answers again" if is_back else "does not answer"
+            what = "replies again" if is_back else "does not reply"
             yield Event(time_s, "back" if is_back else "lost", f"{spoken_name(config, address)} {what}")
 
 

@@ -138,7 +138,7 @@ function show(data) {
     name.append(element("span", "", member.state === "running" ? "dot good" : "dot"), `${address < data.replicas ? "replica" : "sequencer"} ${member.index}`, element("small", member.address));
     const clock = member.clock_ms == null ? null : `${member.clock_ms >= 0 ? "+" : "−"}${Math.abs(member.clock_ms).toFixed(2)} ms`;
     const cells = [member.address, member.view, member.committed?.toLocaleString("en"), member.lag?.toLocaleString("en"), clock, member.version];
-    row.append(name, element("td", member.role ?? "no answer", member.role === "leader" ? "leader" : ""), ...cells.map((value) => element("td", value ?? "–")));
+    row.append(name, element("td", member.role ?? "no reply", member.role === "leader" ? "leader" : ""), ...cells.map((value) => element("td", value ?? "–")));
     return row;
   }));
   byId("events").replaceChildren(...data.events.toReversed().map((event) => {
@@ -150,13 +150,13 @@ function show(data) {
 
 async function ask() {
   try {
-    const answer = await fetch(`data?after=${table[0]?.at(-1) ?? 0}`, { signal: AbortSignal.timeout(5000) });
-    const data = await answer.json();
+    const response = await fetch(`data?after=${table[0]?.at(-1) ?? 0}`, { signal: AbortSignal.timeout(5000) });
+    const data = await response.json();
     take(data);
     show(data);
     if (table[0].length) drawCharts();
   } catch (error) {
-    byId("health").textContent = "the dashboard does not answer";
+    byId("health").textContent = "the dashboard does not reply";
     byId("health").className = "pill";
     console.error(error);
   }

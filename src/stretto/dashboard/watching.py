@@ -80,7 +80,7 @@ class Watcher:
             try:
                 self._look()
             except Exception as error:  # there may be no room for a thread or a socket now; the next look is as good
-                self._failures.bear("a look at the members", error)
+                self._failures.bear("polling the members", error)
 
     def _look(self) -> None:
         waited = self._latency.calling.acquire(timeout=_BETWEEN_CALLS_S)

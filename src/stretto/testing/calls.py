@@ -43,7 +43,7 @@ class OtherProcess:
 
     def __init__(self, service_class: type[Service]) -> None:
         if "<locals>" in service_class.__qualname__:
-            raise TypeError(f"{service_class.__qualname__} stands inside a function, where no other process can import it; move it out")
+            raise TypeError(f"{service_class.__qualname__} is defined inside a function, where no other process can import it; move it out")
         if _PROGRAM in sys.orig_argv:  # else each process would start one more
             raise TypeError('the check runs when the file of the service is imported; put it under `if __name__ == "__main__":`')
         self._class = service_class

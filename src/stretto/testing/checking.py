@@ -86,9 +86,9 @@ def check_service(
             trial()
         except Interrupted:
             error = AssertionError(
-                f"{service_class.__name__}: {limit.ended} does not end; it was interrupted after {operation_seconds:g} s. If only such"
-                " arguments take so long, bound them in the annotation, as in Annotated[int, msgspec.Meta(ge=1, le=20)], or draw others:"
-                " check_service(..., arguments={...})"
+                f"{service_class.__name__}: {limit.ended} does not terminate; it was interrupted after "
+                f"{operation_seconds:g} s. If only such arguments take so long, bound them in the annotation, as in "
+                f"Annotated[int, msgspec.Meta(ge=1, le=20)], or draw others: check_service(..., arguments={...})"
             )
             error.add_note(again)
             raise error from None
@@ -183,7 +183,7 @@ class _Trial:
                 self._codec.decode(call.method, result)
                 self._progress.succeeded.add(call.method)
             except OperationFailed as error:
-                self._require(False, position, f"failed by a mistake in the service, not by an ApplicationError: {error}")
+                self._require(False, position, f"failed because of a bug in the service, not with an ApplicationError: {error}")
             except ApplicationError as error:
                 self._progress.errors[call.method] = error
             unchanged = undo is None and self._snapshots[-1] == self._snapshots[-2]

@@ -158,7 +158,7 @@ class Stage:
         handle = self._calls
         address = next((address for address, node in self.nodes.items() if node is client), None)
         if address is None:
-            raise ValueError("the client is not one of this stage; make it with stage.client()")
+            raise ValueError("the client does not belong to this stage; make it with stage.client()")
         self._trace(Called(self.now_ns, address, handle, operation))
         client.call(operation, lambda outcome: self._return(address, handle, outcome), reads=reads)
         self._end_burst(address)

@@ -64,7 +64,7 @@ class Transcript:
         expected = file.read_text(encoding="utf-8")
         if text != expected:
             diff = difflib.unified_diff(expected.splitlines(), text.splitlines(), str(file), "this run", lineterm="")
-            raise AssertionError("\n".join(["the transcript is not the file's; if it is right, rewrite the file", *diff]))
+            raise AssertionError("\n".join(["the transcript differs from the file; if it is right, rewrite the file", *diff]))
 
     # From records to lines
 

@@ -347,9 +347,9 @@ def test_the_only_replica_with_state_is_named_while_another_one_still_recovers()
     config = ClusterConfig(tuple(Member("127.0.0.1", port) for port in (1, 2, 3)))
     (kind,) = (kind for kind in KINDS if kind.name == "lost_state")
     members = [{"metrics": {"status": status, "in_service": status == "normal"}} for status in ("recovering", "lost state", "normal")]
-    assert "only replica 2 has it: do not end that one" in "".join(kind.find(Seen(config, members)))
+    assert "only replica 2 has it: do not stop that one" in "".join(kind.find(Seen(config, members)))
     members[1]["metrics"]["last_position"] = 210
-    assert "End no replica: name replicas 1, 2 in one stretto backup rescue" in "".join(kind.find(Seen(config, members)))
+    assert "Stop no replica: name replicas 1, 2 in one stretto backup rescue" in "".join(kind.find(Seen(config, members)))
 
 
 def test_a_member_that_has_missed_a_change_of_members_does_not_count_as_serving(monkeypatch):
@@ -365,7 +365,7 @@ def test_a_member_that_has_missed_a_change_of_members_does_not_count_as_serving(
     assert not is_whole(found)
     assert not completes_calls(warned(config, members(0, 0, 1)))
     monkeypatch.setattr("stretto.runtime.admin.status.ask_members", lambda _: members(0, 0, 1))
-    assert _lacking(config)["a:0"] == "has not learned of the last change of members"
+    assert _lacking(config)["a:0"] == "has not learned of the last membership change"
 
 
 def test_an_observer_at_the_place_of_a_member_is_not_blamed_on_a_restore(monkeypatch):

@@ -174,7 +174,7 @@ def test_several_endless_operations_are_skipped_one_by_one(
 @pytest.mark.thorough
 def test_mistakes_are_one_line(clusters: list[LocalCluster], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = Cluster(clusters, tmp_path)
-    nothing = "no replica that answers is busy with an operation"
+    nothing = "no reachable replica is busy with an operation"
     for arguments, line in (([], nothing), (["1:2"], f"no replica is busy with 1:2: {nothing}")):
         assert run(["log", "skip", "--config", cluster.file, *arguments]) == 1
         error = capsys.readouterr().err

@@ -72,7 +72,7 @@ def test_wrong_use_is_one_line(mixed: LocalCluster, capsys: pytest.CaptureFixtur
     assert "these are not a majority: 1 of 3 replicas" in capsys.readouterr().err
     mixed.stop()
     assert run(["upgrade", "--config", str(mixed.file), "--timeout", "0.3"]) == 1
-    assert "names answers: start them" in capsys.readouterr().err
+    assert "replies: start them" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("version", "reason"), [(2, ""), (1, "failed and changed nothing")])
