@@ -23,7 +23,7 @@ def test_a_call_that_nobody_ended_is_found():
     leader.state.watch()
     leader.state.append(structs.replace(leader.state.log.entry_at(1), number=1))  # another session
     leader.state.commit_up_to(leader.state.log.last)
-    with pytest.raises(AssertionError, match="a call has ended"):
+    with pytest.raises(AssertionError, match="unprocessed commit batch"):
         leader.check_invariants()
     leader.advance()
     leader.check_invariants()

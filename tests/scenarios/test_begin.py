@@ -244,7 +244,7 @@ def unreadable():
 def test_a_start_line_begins_nothing_without_its_backup(backup):
     stage = blank(1)
     made_new(stage, 0, start=Start(bootstrap=True, unattended=True, backup=backup))
-    assert stage.ports[0].stopped == "no cluster begins without its backup: orders.backup: cannot be read"
+    assert stage.ports[0].stopped == "cannot bootstrap the cluster without its backup: orders.backup: cannot be read"
     assert statuses(stage) != [SERVING]
 
 

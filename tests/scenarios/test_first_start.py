@@ -254,7 +254,7 @@ def test_two_first_starts_that_have_both_been_said_end_all() -> None:
     stage.run(50 * MS)
     assert not any(replica.group.in_service for replica in (r0, r1))
     reasons = [details["reason"] for _, event, details in stage.reports if event == "stopped"]
-    assert any("knows other first starts of the replicas than this one" in reason for reason in reasons)
+    assert any("took part in a different bootstrap" in reason for reason in reasons)
 
 
 def test_packets_of_an_earlier_life_teach_nothing() -> None:
@@ -348,7 +348,7 @@ def test_who_has_been_in_service_in_another_life_stops() -> None:
     open_sessions(stage, 1)
     begin_again(stage, 2, Start(first=(1 << 41, 2 << 41, 3 << 41)))
     stage.settle()
-    assert "the others are of another life of the cluster" in str(stage.ports[2].stopped)
+    assert "the other replicas have a different cluster ID" in str(stage.ports[2].stopped)
 
 
 def test_a_single_replica_cannot_recover() -> None:

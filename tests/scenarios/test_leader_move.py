@@ -48,5 +48,5 @@ def test_who_may_not_choose_and_who_cannot_lead() -> None:
     stage = Stage(protocol("adaptive"), 3, NullMachine)
     open_sessions(stage, 1)
     assert ask(stage, 3).reason == "there is no replica 3"
-    assert ask(stage, 1, address_for(Role.WRITER, 7)).reason == "the key that asks is not an admin's"
+    assert ask(stage, 1, address_for(Role.WRITER, 7)).reason == "this command requires an admin key"
     assert {cast(Replica, replica).view for replica in stage.replicas} == {0}

@@ -107,7 +107,7 @@ def test_the_leader_waits_until_all_new_members_are_close():
     cluster.observe(places(2)[0])
     cluster.last.run(300 * MS, is_no_state)
     answer = cluster.ask(0, 1, 2)
-    assert answer.reason == "new members still fetch the state: 127.0.0.1:7002 has fetched 0 of about 0 MB"
+    assert answer.reason == "new members are still fetching the state: 127.0.0.1:7002 has fetched 0 of about 0 MB"
     cluster.last.run(1_000 * MS)
     for number in range(10):  # both fall behind, by entries that the log still has or by a checkpoint
         cluster.last.call(cluster.caller, CODEC.encode("put", (b"%d" % number, bytes(1_000))))
@@ -123,7 +123,7 @@ def test_with_small_chunks_less_is_close(monkeypatch):
     for place in places(1, 2):
         cluster.observe(place)
     cluster.last.run(300 * MS, is_no_state)
-    assert cluster.ask(0, 1, 2).reason.startswith("new members still fetch the state")
+    assert cluster.ask(0, 1, 2).reason.startswith("new members are still fetching the state")
     cluster.last.run(1_000 * MS)
     assert cluster.ask(0, 1, 2).reason == ""
 
@@ -147,7 +147,7 @@ def test_late_joins_do_not_make_a_start_that_is_over_a_member(is_started_again):
     cluster.last.run(10 * MS if is_started_again else 900 * MS, lambda flight: is_started_again or not isinstance(flight.message, Join))
     cluster.last.in_flight += late
     cluster.last.settle()
-    assert "127.0.0.1:7001 has yet to answer the leader" in cluster.ask(0, 1, 2).reason
+    assert "127.0.0.1:7001 has not replied to the leader yet" in cluster.ask(0, 1, 2).reason
     cluster.last.run(300 * MS)
     assert cluster.ask(0, 1, 2).reason == ""
     cluster.become_members()
@@ -163,7 +163,7 @@ def test_a_ticket_that_was_long_on_its_way_shows_nothing():
         stage.run(500 * MS)
         leader.on_message(OPERATOR, join)
     leader.on_message(OPERATOR, replace(join, server_nonce=answer.message.server_nonce))
-    assert "has yet to answer" in leader.change_members(0, places(0, 1, 3))
+    assert "has not replied" in leader.change_members(0, places(0, 1, 3))
 
 
 def test_a_cluster_grows_though_a_member_is_down_and_the_leader_changes_while_new_ones_fetch():

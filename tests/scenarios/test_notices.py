@@ -173,7 +173,7 @@ def test_a_replica_that_is_back_can_be_made_the_leader_and_a_dead_one_cannot():
     stage.deliver_one(
         InFlight(CLIENT_BASE, 0, TransferLeadership(1, 1, stage.replicas[0].group.server_nonces.give(CLIENT_BASE))), again=True
     )
-    assert [flight.message.reason for flight in stage.waiting(TransferReply)] == ["the process of replica 1 has ended"]
+    assert [flight.message.reason for flight in stage.waiting(TransferReply)] == ["the process of replica 1 has exited"]
     stage.restart(1)
     stage.run(50 * MS)
     stage.replicas[0].view_change.start_led_by(1, "scenario")

@@ -358,7 +358,7 @@ def test_an_observer_stops_when_the_cluster_is_started_anew() -> None:
     observed.add(5)
     start_anew(observed.stage)
     observed.stage.run(500 * MS)
-    assert str(observed.port.stopped).startswith("the cluster was started anew")
+    assert str(observed.port.stopped).startswith("the cluster was re-created")
 
 
 @pytest.mark.parametrize("has_entries", [False, True])
@@ -378,7 +378,7 @@ def test_an_observer_that_fetches_a_checkpoint_learns_that_the_cluster_was_start
     start_anew(stage)
     stage.run(2_000 * MS)
     if has_entries:
-        assert str(observed.port.stopped).startswith("the cluster was started anew")
+        assert str(observed.port.stopped).startswith("the cluster was re-created")
     else:
         assert observed.read(0) == 0
         assert observed.observer.reads.metrics()["fetched_bytes"] is None

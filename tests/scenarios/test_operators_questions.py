@@ -46,7 +46,7 @@ def test_a_leader_that_wakes_does_not_refuse_and_then_obey(steps):
     stage.run(100 * MS)
     (answer,) = answers
     assert (stage.ports[0].successor is None) == bool(answer.reason)
-    assert "obey yet" not in answer.reason
+    assert "may still apply" not in answer.reason
 
 
 def test_a_refusal_is_not_final_while_a_former_leader_has_the_question():
@@ -61,7 +61,7 @@ def test_a_refusal_is_not_final_while_a_former_leader_has_the_question():
     assert any(isinstance(flight.message, Reconfigure) for flight in queued)
     (answer,) = answers
     assert answer.reason.startswith("no process waits")
-    assert answer.reason.endswith("may have obeyed or obey yet")
+    assert answer.reason.endswith("may still apply it")
 
 
 def test_a_former_leader_that_is_cut_off_names_that_as_its_reason():
@@ -71,7 +71,7 @@ def test_a_former_leader_that_is_cut_off_names_that_as_its_reason():
     answers = ask(stage, PLACES[1:4])
     stage.run(10 * MS, lambda flight: {flight.source, flight.destination} == {0, OPERATOR})
     (answer,) = answers
-    assert answer.reason.startswith("127.0.0.1:7000 answers as the leader, but hears no majority")
+    assert answer.reason.startswith("127.0.0.1:7000 acts as the leader, but cannot reach a majority")
 
 
 def test_a_former_leader_that_is_passed_over_does_not_answer_for_the_present_one():

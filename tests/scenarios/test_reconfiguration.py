@@ -121,7 +121,7 @@ def test_a_change_is_refused_that_rests_on_a_member_which_is_down() -> None:
     epochs.last.crash(1)
     epochs.last.run(2_000 * MS)
     epochs.wait_to_join(places(3)[0])
-    assert epochs.reconfigure(*places(0, 1, 3)).endswith("nothing is heard of 127.0.0.1:7001: start it, or replace it first")
+    assert epochs.reconfigure(*places(0, 1, 3)).endswith("127.0.0.1:7001 does not respond: start it, or replace it first")
     assert epochs.reconfigure(*places(0, 3, 2)) == ""
 
 
@@ -172,7 +172,7 @@ def test_a_change_is_not_given_up_if_it_may_have_happened(name: str, is_carried:
 @pytest.mark.parametrize(
     ("wanted", "reason"),
     [
-        ([0, 1], "2 are an even number"),
+        ([0, 1], "2 is an even number"),
         ([0, 3, 4], "1 of these are members now; at least 2 must stay"),
         ([0, 1, 5], "no process waits at 127.0.0.1:7005 to become a member"),
         ([0, 1, 2], ""),
@@ -217,7 +217,11 @@ def test_only_an_admin_changes_the_members_and_only_those_it_has_seen() -> None:
         assert isinstance(flight.message, ReconfigureReply)
         answers.append(flight.message.reason)
         epochs.last.lose(ReconfigureReply)
-    assert answers == ["the key that asks is not an admin's", "the members have changed since; look at them, and decide again", ""]
+    assert answers == [
+        "this command requires an admin key",
+        "the membership has changed meanwhile; check it with stretto member list, then retry",
+        "",
+    ]
 
 
 def test_all_whom_it_concerns_are_told_of_the_next_epoch() -> None:

@@ -372,7 +372,7 @@ def test_a_process_that_wakes_cannot_recover_with_the_number_of_one_that_has_ser
     stage.run(2_000 * MS)
     assert hung.group.in_service
     second.on_message(0, StartViewChange(hung.group.incarnations, hung.view))
-    assert "there must be one of it" in (second_port.stopped or "")
+    assert "only one process per replica" in (second_port.stopped or "")
 
 
 @pytest.mark.parametrize("asks_the_witness", [True, False])

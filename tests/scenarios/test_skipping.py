@@ -166,7 +166,7 @@ def test_a_result_that_a_client_has_stays_though_the_leader_lacks_the_operation(
     assert cluster.replicas[0].state.sessions.records[request[0]].number < request[1]
     cluster.skip(*request)
     (reason,) = cluster.replicas[0].metrics()["skipped"].values()
-    assert reason.startswith("it has ended")
+    assert reason.startswith("it completed")
     assert cluster.operations() == (b"a", b"slow")
 
 
@@ -373,10 +373,10 @@ def test_an_operator_is_told_once_and_for_all_what_became_of_a_request() -> None
     told = leader.metrics()["skipped"]
     assert list(told) == [f"{session}:{number}" for session, number in (*given_up, (7, 1))]
     ended, skipped, superseded, unknown = told.values()
-    assert ended.startswith("it has ended, at position")
+    assert ended.startswith("it completed at position")
     assert skipped is None
-    assert superseded.startswith("its client has gone on")
-    assert unknown.startswith("its session does not exist")
+    assert superseded.startswith("its client has sent its next")
+    assert unknown.startswith("its session no longer exists")
 
     view = leader.view
     for request in (*given_up, (7, 1)):

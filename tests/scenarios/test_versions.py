@@ -663,7 +663,7 @@ def test_no_upgrade_begins_while_a_replicas_code_is_not_known() -> None:
     cluster = Cluster("adaptive", durable=True)
     leader = cluster.replicas[0]
     leader.group.learn(later(leader, 2))
-    assert ask(cluster).reason == "not known what code these replicas have: [2]; start them, or go on without them"
+    assert ask(cluster).reason == "the code version of replicas [2] is unknown; start them, or upgrade without them"
 
 
 def test_a_replica_hears_of_others_code_before_it_has_said_what_its_own_is() -> None:

@@ -353,7 +353,7 @@ class Reconfigure(Message, frozen=True, array_like=True, tag=93, gc=False):
 class ReconfigureReply(Message, frozen=True, array_like=True, tag=94, gc=False):
     """The answer: the change has begun; or `reason` says why not.
 
-    `progress`: if the only reason is that new members still fetch the state, a number that rises as they catch up; else None.
+    `progress`: if the only reason is that new members are still fetching the state, a number that rises as they catch up; else None.
     """
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]

@@ -480,8 +480,8 @@ class Replica(ABC):
 
     def check_invariants(self) -> None:
         """Raise AssertionError if the state contradicts the docstrings."""
-        assert not self.state.has_batch, "a call has ended, and nobody did what follows from it"
-        assert self.shared.wish is None, "a wish that nobody was asked to grant"
+        assert not self.state.has_batch, "a handler returned with an unprocessed commit batch"
+        assert self.shared.wish is None, "a requested view change was never started"
         self.state.check_invariants()
         for part in self.parts:
             part.check_invariants()

@@ -50,7 +50,7 @@ def test_a_question_is_asked_until_it_is_answered_or_has_taken_too_long() -> Non
     program.reader.on_message(0, StaleReply(slow.number, 9, 5 * MS, b""))
     assert program.answers == [(b"slow", 25)], "the answer is older by what it may have taken"
     assert [program.wait(), program.wait(), program.wait()] == [[lost], [lost], []]
-    assert program.answers[1:] == [(b"lost", "the observer has not answered in time")]
+    assert program.answers[1:] == [(b"lost", "the observer did not reply in time")]
     assert program.port.timers == {}
 
 
@@ -68,7 +68,10 @@ def test_all_who_wait_are_told_when_another_observer_is_asked() -> None:
     program.read(b"first", 1_000)
     program.read(b"second", 1_000)
     program.reader.give_up()
-    assert program.answers == [(b"first", "another observer is asked"), (b"second", "another observer is asked")]
+    assert program.answers == [
+        (b"first", "the client switched to another observer"),
+        (b"second", "the client switched to another observer"),
+    ]
     assert program.wait() == []
 
 

@@ -152,7 +152,7 @@ def test_an_observer_takes_only_an_answer_about_its_own_log():
     node.on_message(0, Origin(1, bytes(16), b"another history."))
     assert port.stopped is None
     node.on_message(0, Origin(1, bytes(16), node.state.log.last_hash))
-    assert "has lost what this observer has" in port.stopped
+    assert "has lost entries that this observer has" in port.stopped
 
 
 def test_an_observer_stops_at_a_version_that_its_code_does_not_have():

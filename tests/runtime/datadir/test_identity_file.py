@@ -146,7 +146,7 @@ def test_one_of_another_life_ends_with_a_line(units: Units) -> None:
     (units.directory / "data-2" / "identity").write_bytes(old)
     units.start(2)
     assert units.processes[2].wait(60) == 1
-    assert "the others are of another life of the cluster" in units.log(2).read_text()
+    assert "the other replicas have a different cluster ID" in units.log(2).read_text()
     (units.directory / "data-2" / "identity").unlink()
 
 

@@ -92,7 +92,7 @@ async def hunt(mutant: Mutant, seconds: float | None = None) -> Finding:
         try:
             report: dict[str, Any] = msgspec.json.decode(output)
         except msgspec.DecodeError:
-            reason = f"no end {_GRACE_SECONDS:g} s late" if status is None else " ".join(errors.split())[-500:]
+            reason = f"still running {_GRACE_SECONDS:g} s after its time limit" if status is None else " ".join(errors.split())[-500:]
             return finding(False, {}, kind="the hunter failed", description=reason)
         effort = {name: report[name] for name in _EFFORTS if name in report}
         shown = _shown(report, Path(directory))

@@ -118,7 +118,7 @@ class Sweep:
         if status == pytest.ExitCode.INTERRUPTED:
             raise KeyboardInterrupt
         if status != pytest.ExitCode.OK:
-            raise StrettoError(f"the tests in {tests} cannot be run: pytest ended with {status}; run it there to see why")
+            raise StrettoError(f"the tests in {tests} cannot be run: pytest exited with {status}; run it there to see why")
 
     # What pytest calls
 

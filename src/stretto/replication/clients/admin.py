@@ -24,7 +24,7 @@ from stretto.replication.messages import (
 OperatorCommand: TypeAlias = Upgrade | TransferLeadership | Reconfigure
 Reply = TypeVar("Reply", UpgradeReply, TransferReply, ReconfigureReply)
 
-IN_DOUBT = "; but a leader that was asked before has not answered, and may have obeyed or obey yet"
+IN_DOUBT = "; a leader that was asked earlier has not replied, and may have applied the command or may still apply it"
 """The end of the reason of a refusal that is not final."""
 
 

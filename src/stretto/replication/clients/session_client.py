@@ -438,7 +438,7 @@ class SessionClient(ABC):
             self._reset([*self._waiting.take_all(), *self._queries.drop(), *self._fetcher.drop()])
 
     def _reset(self, calls: Iterable[Call]) -> None:
-        reason = "the cluster was started anew since this client's last call; the operation may have happened before that"
+        reason = "the cluster was re-created since this client's last call; the operation may have happened before that"
         for call in calls:
             self._end(call, ClusterReset(reason))
 

@@ -53,7 +53,7 @@ class StaleReader:
         for number, read in list(self._reads.items()):
             if now_ns >= read.deadline_ns:
                 del self._reads[number]
-                read.on_end(ClusterUnavailable("the observer has not answered in time"))
+                read.on_end(ClusterUnavailable("the observer did not reply in time"))
             elif self._pauses.now_ns() - read.sent_ns >= self._interval_ns:
                 self._port.send(0, read.question)
         if self._reads:
@@ -63,7 +63,7 @@ class StaleReader:
         """End all reads."""
         reads, self._reads = self._reads, {}
         for read in reads.values():
-            read.on_end(ClusterUnavailable("another observer is asked"))
+            read.on_end(ClusterUnavailable("the client switched to another observer"))
 
     def on_message(self, source: Address, message: Any) -> None:
         """Take an answer, and add the round trip to its age: it may have aged that much on its way."""

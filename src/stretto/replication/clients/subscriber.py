@@ -104,7 +104,7 @@ class Subscriber:
             self._end_as_missed()
             return
         if silent_ns >= self._timeout_ns:
-            self._end(ClusterUnavailable("no replica that is up to date has answered; subscribe again after the last event"))
+            self._end(ClusterUnavailable("no up-to-date replica replied; subscribe again after the last event"))
             return
         if not self._answered:
             self.source = (self.source + 1) % self._n
@@ -124,7 +124,7 @@ class Subscriber:
             return None
         self._answered = True
         if message.life != (self.life or message.life):
-            return self._end(ClusterReset("the cluster was started anew since the last event; subscribe anew"))
+            return self._end(ClusterReset("the cluster was re-created since the last event; subscribe again"))
         self.life = message.life
         if message.last is None:
             return self._ask_another(source)
@@ -171,7 +171,7 @@ class Subscriber:
     def _end_as_missed(self) -> None:
         what = f"the events after position {self.after} are not kept any more"
         if self._doubts:
-            what = f"the log has no position {self.after}, which may be from before the cluster was started anew"
+            what = f"the log has no position {self.after}, which may be from before the cluster was re-created"
         self._end(EventsMissed(f"{what}; subscribe from now on, and then read the state"))
 
     def stop(self) -> None:

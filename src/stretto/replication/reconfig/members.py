@@ -53,7 +53,7 @@ from stretto.replication.views.config_barrier import needed_to_end, needed_to_st
 JOIN_INTERVAL_NS = 100_000_000
 """The nanoseconds after which a process says again that it wants to become a member."""
 
-_NO_ADMIN = "the key that asks is not an admin's"
+_NO_ADMIN = "this command requires an admin key"
 _LATE_NS = 10 * JOIN_INTERVAL_NS
 _ALIVE_NS = 5_000_000_000
 """The age up to which a new member's ticket counts, in nanoseconds. On a slow disk, it waits for several syncs on its way."""
@@ -89,7 +89,7 @@ class Joining(NamedTuple):
     def __str__(self) -> str:
         where, fetched = _text(self.join.place), self.join.fetched_bytes
         if self.is_close:
-            return f"{where} has yet to answer the leader"
+            return f"{where} has not replied to the leader yet"
         if self.state_bytes > fetched:
             return f"{where} has fetched {fetched / 1e6:,.0f} of about {self.state_bytes / 1e6:,.0f} MB"
         if self.state_bytes:  # the state has grown since it was measured
@@ -198,7 +198,7 @@ class Reconfiguration(Part):
         new = [self.joining[place] for place in wanted if place not in self._config.places]
         progress = sum(process.join.fetched_bytes - process.log_bytes for process in new)
         if behind := [process for process in new if not self._is_ready(process)]:
-            return f"new members still fetch the state: {', '.join(map(str, behind))}", progress
+            return f"new members are still fetching the state: {', '.join(map(str, behind))}", progress
         staying = [member for member, place in enumerate(self._config.places) if place in wanted]
         if not self._clock.is_with(staying, min(sum(map(self._is_heard, staying)), len(wanted) // 2 + 1)):
             return "members that stay do not have the cluster's time yet", progress
@@ -210,11 +210,11 @@ class Reconfiguration(Part):
         """Why these cannot be the members; empty if they can."""
         group, n = self.group, len(wanted)
         if epoch != group.epoch:
-            return "the members have changed since; look at them, and decide again"
+            return "the membership has changed meanwhile; check it with stretto member list, then retry"
         if self._config.sequencers:
             return f"the protocol {self._config.protocol} has sequencers, which know the replicas from the file: its members cannot change"
         if n % 2 == 0:
-            return f"{n} are an even number; an odd one (2f+1 to survive f failures) is needed"
+            return f"{n} is an even number of members; use an odd number (2f+1 to survive f failures)"
         staying = [place for place in wanted if place in self._config.places]
         needed = needed_to_stay(group.n, n)
         if len(staying) < needed:
@@ -222,26 +222,26 @@ class Reconfiguration(Part):
         if sum(map(self._is_heard, range(group.n))) < group.quorums.majority:
             own = _text(self._config.places[group.index])
             return (
-                f"{own} answers as the leader, but hears no majority: start the other members, or mend the network. It may have the"
-                " only copy of answered calls, so end it only if stretto status shows a majority that serves under another leader"
+                f"{own} acts as the leader, but cannot reach a majority: start the other members, or fix the network. It may have the"
+                " only copy of acknowledged calls, so stop it only if stretto status shows a majority that serves under another leader"
             )
         absent = [_text(place) for place in wanted if place not in self._config.places and not self._is_joining(place)]
         if absent:
             return (
                 f"no process waits at {', '.join(absent)} to become a member; start it with: stretto replica --at HOST:PORT."
-                " If it runs, it asks other members: start it again with the present file, and without data from before a restore"
+                " If it is running, it contacts other members: restart it with the current file, and without data from before a restore"
             )
         in_memory = [_text(place) for place in wanted if place not in staying and self.joining[place].join.is_in_memory]
         if in_memory and self._config.durability == "disk":
             return (
-                f'the leader has durability "disk", but not {", ".join(in_memory)}: a power cut could lose answered calls. Start new'
+                f'the leader has durability "disk", but not {", ".join(in_memory)}: a power cut could lose acknowledged calls. Start new'
                 ' members with "disk" and --data'
             )
         needed = needed_to_end(group.n, n)
         silent = [place for place in staying if not self._is_heard(self._config.places.index(place))]
         if len(staying) - len(silent) < needed:
             who = ", ".join(map(_text, silent))
-            return f"{needed} of the members that stay must have the state, and nothing is heard of {who}: start it, or replace it first"
+            return f"{needed} of the members that stay must have the state, but {who} does not respond: start it, or replace it first"
         return ""
 
     def _is_heard(self, member: Address) -> bool:

@@ -75,7 +75,7 @@ _MARK_INTERVAL_NS = 1_000_000_000
 _MAX_WAITING = 16_384
 """The stale reads that may wait for a fresher state. Further ones are dropped, and their clients retransmit."""
 
-_RECREATED = "the cluster was started anew, or has lost what this observer has; start it again"
+_RECREATED = "the cluster was re-created, or has lost entries that this observer has; restart the observer"
 
 
 class _Mark(NamedTuple):
@@ -254,7 +254,7 @@ class Observer:
             if chunk.following is None:
                 self.state.install(chunk)
         except msgspec.DecodeError as error:
-            return self._stop(f"the state of replica {source} is not one of this service ({error}): run the same code as the members")
+            return self._stop(f"the state of replica {source} does not match this service ({error}): run the same code as the members")
         going_on = chunk.following is not None
         self._next = FetchCheckpoint(chunk.position, chunk.hash, chunk.following or b"", _CHUNK_BYTES) if going_on else None
         return self._go_on(source)

@@ -75,11 +75,11 @@ class Skipping(Part):
         """Record whether a request was skipped, now that its outcome is committed."""
         record = self.state.sessions.records.get(session)
         if record is None:
-            reason: str | None = "its session does not exist any more: it has ended, or will not be executed"
+            reason: str | None = "its session no longer exists: it has completed, or will not be executed"
         elif record.number > number:
-            reason = "its client has gone on to the next request: it has ended, or will not be executed"
+            reason = "its client has sent its next request: it has completed, or will not be executed"
         else:
-            reason = None if record.results == (SKIPPED,) else f"it has ended, at position {record.position}"
+            reason = None if record.results == (SKIPPED,) else f"it completed at position {record.position}"
         if self.shared.skipped == (session, number):
             self.shared.skipped = None
         if (session, number) in self.settled:

@@ -188,7 +188,7 @@ class Versions(Part):
         if role_of(source) is Role.ADMIN:
             version, reason = self._upgradable(set(message.without))
         else:
-            version, reason = self.state.configuration.version, "the key that asks is not an admin's"
+            version, reason = self.state.configuration.version, "this command requires an admin key"
         if not reason and not self._stamp_upgrade():
             return  # the operator's node asks again
         self.port.send(source, UpgradeReply(message.nonce, version, reason))
@@ -204,7 +204,7 @@ class Versions(Part):
         if len(members) < group.quorums.majority:
             return active, f"these are not a majority: {len(members)} of {group.n} replicas"
         if missing:
-            return active, f"not known what code these replicas have: {missing}; start them, or go on without them"
+            return active, f"the code version of replicas {missing} is unknown; start them, or upgrade without them"
         version = min(self.told[member].known.version for member in members)
         if version <= active:
             codes = ", ".join(f"replica {member}: {self.told[member].known.version}" for member in members)

@@ -65,8 +65,8 @@ class AmnesiaCheck(Part):
     def stop_as_old_copy(self) -> None:
         """Stop, since other entries are committed here than those that led to the present members."""
         self.port.stop(
-            "the members have changed without what is committed here: this data, or that of the others, was restored from an old copy and"
-            " has served since. --repair gives it up, and recovers from the others",
+            "the membership changed without entries committed here: this data, or that of the others, was restored from an old copy and"
+            " has served since. --repair sets this data aside and recovers from the others",
             distrust=True,
         )
 

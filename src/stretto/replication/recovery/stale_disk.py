@@ -121,7 +121,7 @@ class Resumption(Part):
             return self._refuse(f"replica {source} {_MORE_WRITTEN}")
         log = self.state.log
         if message.committed > 0 and message.committed >= log.start and not log.matches(message.committed, message.hash):
-            heard = f"replica {source} has heard what it committed at position {message.committed}"
+            heard = f"replica {source} knows the hash that it committed at position {message.committed}"
             return self._refuse(f"{heard}, and this data has another history")
         if not group.epoch and group.last_normal_view < 0:
             return self._count(source)  # a first start that was interrupted compares the incarnations itself

@@ -121,10 +121,10 @@ class Startup(Part):
         try:
             self.backup = self._read_backup()
         except ConfigurationError as error:
-            return self.port.stop(f"no cluster begins without its backup: {error}")
+            return self.port.stop(f"cannot bootstrap the cluster without its backup: {error}")
         if self.bootstrapping and self._recorded_mark not in (0, self._backup_mark):
             return self.port.stop(
-                "its first start was interrupted, and began with another backup than this one, or only one of them with any: start it"
+                "this replica's bootstrap was interrupted, and --restore has been added, removed or changed since: start it"
                 " with the same --restore as then, or move its data away"
             )
         self.server_nonce = 0  # if this replica has joined the others before its own order comes, that order must not begin again
@@ -193,7 +193,7 @@ class Startup(Part):
         elif not group.in_service:
             self._take_incarnation(start_number(group.incarnation) + 1)
         elif start_number(group.incarnation) > start_number(own):
-            self.port.stop(f"replica {group.index} has been started again since this process was: there must be one of it")
+            self.port.stop(f"replica {group.index} was started again by a newer process: run only one process per replica")
 
     # Asking
 
@@ -284,9 +284,9 @@ class Startup(Part):
             if self.backup is not None and not self.state.log.last:  # else it has copied that state from the others before a restart
                 self.state.begin_with(self.backup.life, self.backup.records)
         except msgspec.DecodeError as error:
-            self.port.stop(f"the backup does not fit this service ({error}): run the code of the cluster that it was made of")
+            self.port.stop(f"the backup does not fit this service ({error}): run the code of the cluster that was backed up")
         except ConfigurationError as error:
-            self.port.stop(f"no cluster begins without its backup: {error}")
+            self.port.stop(f"cannot bootstrap the cluster without its backup: {error}")
         else:
             return True
         return False
@@ -304,8 +304,8 @@ class Startup(Part):
             return group.ignore("answer to an earlier question")
         if message.backup not in (None, self._backup_name):
             return self.port.stop(
-                f"replica {source} begins with another backup than this one, or only one of them with any. If the cluster has served"
-                " already, start both again without --bootstrap, and leave the others running. If it is new, end all replicas, move"
+                f"replica {source} and this one bootstrap from different backups, or only one has a backup. If the cluster has served"
+                " already, start both again without --bootstrap, and leave the others running. If it is new, stop all replicas, move"
                 " their data away, and start all of them with the same --restore"
             )
         if {message.first[index], message.incarnations[index]} - {0, group.incarnation}:
@@ -316,7 +316,7 @@ class Startup(Part):
         if all(message.first):
             if group.life and message.first != group.first:
                 return self.port.stop(
-                    f"replica {source} knows other first starts of the replicas than this one, which some of them cannot have forgotten."
+                    f"replica {source} took part in a different bootstrap of the cluster than this replica."
                     " If a majority serves, start this replica empty, without --bootstrap. If not, copy any state by stretto backup rescue."
                     " Then start all replicas with empty directories, and with that backup, and run stretto begin"
                 )
@@ -401,7 +401,7 @@ class Startup(Part):
             self._set_first(first)
         elif first != group.first:
             return self.port.stop(
-                "the others are of another life of the cluster, which was started anew since. If theirs is the right state, move this"
+                "the other replicas have a different cluster ID: the cluster was re-created. If theirs is the right state, move this"
                 " replica's identity or data away, and start it again, to recover from them"
             )
         witnesses = {peer: told for peer, told in witnesses.items() if told.first == first and group.is_of_this_cluster(told.incarnations)}

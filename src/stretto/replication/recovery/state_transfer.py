@@ -381,7 +381,7 @@ class StateTransfer(Part):
         except msgspec.DecodeError as error:
             transfer.early.clear()
             self.port.stop(
-                f"the checkpoint of replica {source} is not one of this replica's service ({error}): all replicas must run the same code"
+                f"the checkpoint of replica {source} does not match this replica's service ({error}): all replicas must run the same code"
             )
             return None
         self.port.report("checkpoint installed", position=message.position, bytes=self.state.checkpoints.size, source=source)

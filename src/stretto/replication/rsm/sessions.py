@@ -160,7 +160,7 @@ class SessionTable:
 
         In the unlikely case that a session has the name already, the opening is refused, and the client tries another.
         """
-        assert request.number not in self._by_nonce, "a request to open a session stands in the log twice"
+        assert request.number not in self._by_nonce, "a request to open a session is in the log twice"
         if name in self.records:
             return None, None
         dropped: list[tuple[int, SessionRecord]] = []

@@ -207,7 +207,7 @@ class ReplicatedState:
         if self._repeats and self.sessions.has_executed(request):
             pass
         elif record is not None and record.opening.client == request.client:
-            assert request.number > record.number, "an operation stands in the log twice, or after a later one of its session"
+            assert request.number > record.number, "an operation is in the log twice, or after a later one of its session"
             try:
                 results, undos, large = execute(self.machine, request, time_ns, self.configuration)
             except Interrupted:

@@ -21,11 +21,11 @@ class LeadershipTransfer(Part):
         """Start the next view that the successor leads, or say why not."""
         group, successor, reason = self.group, message.successor, ""
         if role_of(source) is not Role.ADMIN:
-            reason = "the key that asks is not an admin's"
+            reason = "this command requires an admin key"
         elif successor >= group.n:
             reason = f"there is no replica {successor}"
         elif successor in group.ended:
-            reason = f"the process of replica {successor} has ended"
+            reason = f"the process of replica {successor} has exited"
         elif successor != group.index:
             self.view_change.start_led_by(successor, "an operator wants another leader")
         self.port.send(source, TransferReply(message.nonce, group.view, reason))
