@@ -1,4 +1,4 @@
-"""Three machines as docs/security.md sets them up, and a fourth from which a stranger attacks what it hears of them."""
+"""Three machines as docs/how-to/deploy.md sets them up, and a fourth from which a stranger attacks what it hears of them."""
 
 from __future__ import annotations
 

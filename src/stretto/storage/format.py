@@ -1,4 +1,4 @@
-"""The layout of the files, byte by byte. docs/storage.md says how they are used, and how damage is told from a torn write.
+"""The layout of the files, byte by byte. docs/reference/file-formats.md says how they are used, and how damage is detected.
 
 A file is a header followed by frames. All numbers are big-endian, all checksums CRC-32.
 

@@ -1,4 +1,4 @@
-"""The OpenFlow recipe of docs/network.md, with its own files and commands, on Open vSwitch without a controller."""
+"""The OpenFlow recipe of docs/how-to/openflow.md, with its own files and commands, on Open vSwitch without a controller."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ from stretto.runtime.local.cluster import LocalCluster
 
 pytestmark = [pytest.mark.thorough, pytest.mark.xdist_group("testbed")]
 
-PAGE = (Path(__file__).parents[3] / "docs" / "network.md").read_text(encoding="utf-8")
+HOW_TO = Path(__file__).parents[3] / "docs" / "how-to"
+PAGE = "".join((HOW_TO / name).read_text(encoding="utf-8") for name in ("openflow.md", "ordered-multicast.md"))
 REPLICAS, CLIENTS = ("replica1", "replica2", "replica3"), ("client1", "client2")
 GROUP, OTHER_GROUP = "239.83.84.1", "239.83.84.2"
 

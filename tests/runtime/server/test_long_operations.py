@@ -109,7 +109,7 @@ def test_a_disk_that_is_slow_changes_no_view(clusters: list[LocalCluster], tmp_p
 @pytest.mark.thorough
 @pytest.mark.parametrize("slower_ms", [30, 150])
 def test_callers_share_the_syncs_of_slow_disks(clusters: list[LocalCluster], tmp_path: Path, slower: Path, slower_ms: int) -> None:
-    """With the default times. `pytest -s --thorough` shows the figures of docs/operations.md; the test asks for only some."""
+    """With the default times. `pytest -s --thorough` shows the figures; the test asks for only some."""
     slower.write_text(f"{slower_ms / 1e3}")
     cluster = cluster_of(tmp_path / "cluster", "adaptive", "disk", Timeouts(request_timeout_ms=60_000))
     clusters.append(cluster)

@@ -1,0 +1,51 @@
+"""The messages, warnings and metrics that the pages for operators name exist."""
+
+import ast
+import re
+
+from manual_machines import ROOT, commands, section
+
+from stretto.runtime.admin.health import KINDS
+
+PACKAGE = ROOT / "src" / "stretto"
+
+
+def first_column(text):
+    """The quoted terms in the first column of the tables in a text."""
+    cells = re.findall(r"^\| (.*?) \|", text, re.MULTILINE)
+    assert cells
+    return re.findall(r"`([^`]+)`", " ".join(cells))
+
+
+def string_literals(path):
+    """The strings of a module, without its docstrings."""
+    nodes = list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    return {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in docstrings}
+
+
+def test_quoted_messages_and_log_events_are_in_the_source():
+    modules = [path for package in ("core", "replication", "runtime", "storage") for path in (PACKAGE / package).rglob("*.py")]
+    strings = set().union(*map(string_literals, modules))
+    messages = set(first_column(section("troubleshoot#Messages"))) - {"Connection refused"}  # that one is the system's
+    assert {message for message in messages if not any(message in string for string in strings)} == set()
+    assert set(first_column(section("../reference/monitoring#Log events"))) - strings == set()
+
+
+def test_every_warning_is_listed_under_its_severity():
+    critical, others = section("../reference/monitoring#Warnings").split("With the other kinds")
+    listed = dict.fromkeys(first_column(critical), "critical") | dict.fromkeys(first_column(others), "warning")
+    assert listed == {kind.name: kind.severity for kind in KINDS}
+
+
+def test_named_metrics_exist():
+    exporter = (PACKAGE / "runtime" / "admin" / "prometheus.py").read_text(encoding="utf-8")
+    named = re.findall(r"`(stretto_\w+)`", section("overload") + section("monitor") + section("../reference/monitoring"))
+    assert named
+    assert [name for name in named if f'"{name}"' not in exporter] == []
+
+
+def test_the_command_without_systemd_is_that_of_the_unit():
+    unit = (ROOT / "deploy" / "stretto@.service").read_text(encoding="utf-8")
+    [command] = commands("deploy#Without systemd")
+    assert f"/{command}\n" in unit.replace("%i", "10.0.0.1:7000").replace(" --config /etc/stretto/cluster.toml", "")
