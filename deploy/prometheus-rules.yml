@@ -38,7 +38,7 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: no call completes, because the disk is full at the leader or at a majority; make room."
+          summary: "{{ $labels.job }}: no call completes, because the disk is full at the leader or at a majority; free up space."
       - alert: StrettoNothingCommitted
         expr: min by (job) (stretto_warning{kind="nothing_committed"}) > 0
         for: 15s
@@ -56,7 +56,7 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: calls with this configuration are ignored: the cluster has begun anew since."
+          summary: "{{ $labels.job }}: calls with this configuration are ignored: the cluster has been re-created since."
       - alert: StrettoReplicaDown
         expr: max by (job) (stretto_warning{kind="replica_down"}) > 0
         for: 1m
@@ -74,7 +74,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: a replica runs, but is cut off from the others and falls behind; look at the network."
+          summary: "{{ $labels.job }}: a replica runs, but is cut off from the others and falls behind; check the network."
       - alert: StrettoNoTime
         expr: max by (job) (stretto_warning{kind="no_time"}) > 0
         for: 1m
@@ -86,7 +86,7 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: a replica is in one operation for long, or waits for its disk; stretto status says which."
+          summary: "{{ $labels.job }}: a replica is executing a long operation, or waiting for its disk; stretto status says which."
       - alert: StrettoOverloaded
         expr: max by (job) (stretto_warning{kind="overloaded"}) > 0
         for: 1m
@@ -116,25 +116,25 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: an observer has heard nothing new from the members; its state is old."
+          summary: "{{ $labels.job }}: an observer receives no updates from the members; its state is stale."
       - alert: StrettoSeveralLives
         expr: max by (job) (stretto_warning{kind="several_lives"}) > 0
         for: 15s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: the members serve different data, because one has begun anew by itself."
+          summary: "{{ $labels.job }}: the members have different cluster IDs, because one was bootstrapped separately."
       - alert: StrettoDiskFull
         expr: max by (job) (stretto_warning{kind="disk_full"}) > 0
         for: 15s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: the disk of a replica is full; delete something, or make room."
+          summary: "{{ $labels.job }}: the disk of a replica is full; delete data, or free up space."
       - alert: StrettoMixedDurability
         expr: max by (job) (stretto_warning{kind="mixed_durability"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: some replicas store their state on disk, and others do not; a power cut can lose answered calls."
+          summary: "{{ $labels.job }}: some replicas store their state on disk, and others do not; a power cut can lose acknowledged calls."
       - alert: StrettoDataDeleted
         expr: max by (job) (stretto_warning{kind="data_deleted"}) > 0
         for: 15s
@@ -158,13 +158,13 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: no replica receives multicasts; look at IGMP snooping in the switch."
+          summary: "{{ $labels.job }}: no replica receives multicasts; check IGMP snooping in the switch."
       - alert: StrettoHearsNoMulticast
         expr: max by (job) (stretto_warning{kind="hears_no_multicast"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: multicasts do not reach a replica; look at IGMP snooping in the switch."
+          summary: "{{ $labels.job }}: multicasts do not reach a replica; check IGMP snooping in the switch."
       - alert: StrettoNetwork
         expr: max by (job) (stretto_warning{kind="network"}) > 0
         for: 5m
@@ -176,7 +176,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: the members have different key files; copy one ring to all of them."
+          summary: "{{ $labels.job }}: the members have different key files; copy one keyring to all of them."
       - alert: StrettoClockOff
         expr: max by (job) (stretto_warning{kind="clock_off"}) > 0
         for: 5m
@@ -200,13 +200,13 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: the members have changed since a configuration was written; let it have them: stretto member list --write"
+          summary: "{{ $labels.job }}: the members have changed since a configuration was written; update it: stretto member list --write"
       - alert: StrettoBeganEmpty
         expr: max by (job) (stretto_warning{kind="began_empty"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: --bootstrap has begun an empty cluster. If it had state before, that is lost."
+          summary: "{{ $labels.job }}: --bootstrap has created an empty cluster. If it had state before, that is lost."
       # What only Prometheus sees.
       - alert: StrettoNobodyAnswers
         expr: sum by (job) (up{job=~"stretto.*"}) == 0

@@ -165,7 +165,7 @@ def test_what_one_disk_has_is_rescued(tmp_path: Path, capsys: pytest.CaptureFixt
             assert cluster.call(KeyValueStore.get, b"a") == b"1"
         capsys.readouterr()
         assert run(["cluster", "up", str(again.directory), "--restore", str(file)]) == 2
-        assert "this cluster has been in service, and only a new one begins with a backup" in capsys.readouterr().err
+        assert "this cluster has been in service, and a backup needs a new one" in capsys.readouterr().err
         assert run(["backup", "make", str(file), "--config", str(again.file)]) == 2
         assert "exists and is left as it is" in capsys.readouterr().err
     finally:
@@ -421,7 +421,7 @@ def test_a_restore_that_begin_has_finished_does_not_go_on(tmp_path, durability, 
         if is_stopped:
             new.stop()
         new.start((told := []).append)
-    assert not [line for line in told if "has not ended" in line or "begins with" in line]
+    assert not [line for line in told if "unfinished restore" in line or "begins with" in line]
 
 
 @pytest.mark.thorough

@@ -410,7 +410,7 @@ def test_a_grown_cluster_without_a_majority_is_no_first_start(grown, capsys):
     joined[0].wait()
     kill(cluster, states(cluster).index("running"))
     assert run(["cluster", "up", str(cluster.directory)]) == 1
-    assert "first save the state of what still runs" in capsys.readouterr().err
+    assert "first save the state of the running replicas" in capsys.readouterr().err
 
 
 @pytest.mark.thorough
@@ -475,7 +475,7 @@ def test_no_more_is_set_aside_than_a_majority_can_replace(directory: Path, capsy
     damage(cluster, 2)
     assert run(["cluster", "up", str(directory)]) == 1
     # One that ends at that moment may be named.
-    assert re.search(r"ending (replica 0, )?replica 1(, replica 2)?, started in vain\n", capsys.readouterr().err)
+    assert re.search(r"stopping (replica 0, )?replica 1(, replica 2)?, which did not come into service\n", capsys.readouterr().err)
     assert "running" not in states(cluster)
     assert run(["cluster", "up", "--repair", str(directory)]) == 1
     error = capsys.readouterr().err
@@ -527,7 +527,7 @@ def test_ctrl_c_ends_what_does_not_serve_yet_and_nothing_else(
     wait_for(lambda: cluster.state(1) == "running", "it is started again")
     command.send_signal(signal.SIGINT)
     output, errors = command.communicate(timeout=60)
-    assert (command.returncode, output, errors.strip()) == (130, "", "ending replica 1, started in vain")
+    assert (command.returncode, output, errors.strip()) == (130, "", "stopping replica 1, which did not come into service")
     assert [pid_file.pid() for pid_file in cluster.pid_files] == [before[0], None, before[2]]
 
 
@@ -630,7 +630,7 @@ def test_a_configuration_that_is_lost_while_its_replicas_run_is_not_replaced(dir
 @pytest.mark.parametrize("name", ["up", "down", "status"])
 def test_a_directory_without_a_cluster(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["cluster", name, str(tmp_path)]) == 2
-    assert "there is none" in capsys.readouterr().err
+    assert "no such file" in capsys.readouterr().err
 
 
 def test_the_store_of_a_cluster_that_is_down(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -412,7 +412,7 @@ def test_nobody_follows_one_member_into_the_life_before_a_restore(machines, capl
     wait_for(lambda: (metrics_or_none(load_config(file), 2) or {}).get("epoch"), "the old copy does not answer")
 
     status, output, _ = outcome(("status", "--json"), machines.folder)
-    assert (status, f"the data at {old} is of another life" in output, "--write" in output) == (1, True, False)
+    assert (status, f"the data at {old} has a different cluster ID" in output, "--write" in output) == (1, True, False)
     with stretto.connect(file) as cluster:
         assert [cluster.call(Counters.add_to_counter, "calls", 1) for _ in range(20)] == list(range(8, 28))
         machines.start(former, "--config", "former.toml")
@@ -551,7 +551,7 @@ def test_nobody_follows_a_member_with_the_directory_of_a_clone_whose_members_hav
         for count in range(9, 29):
             assert cluster.call(Counters.add_to_counter, "calls", 1) == count
             time.sleep(0.1)  # the others ask it meanwhile
-    assert f"the data at {cloned} is of another life" in outcome(("status", "--json"), machines.folder)[1]
+    assert f"the data at {cloned} has a different cluster ID" in outcome(("status", "--json"), machines.folder)[1]
     assert [fetch_metrics(config, index)["epoch"] for index in range(3)] == [1, 1, 3]
 
 
@@ -720,7 +720,7 @@ def test_all_addresses_are_edited_after_the_members_have_changed(machines):
         data(old).rename(data(place))
     shutil.copy(file, machines.folder / "first.toml")
     status, _, errors = outcome(("replica", "--at", new[0], "--data", str(data(new[1]))), machines.folder)
-    assert (status, f"has the data of replica 1, at {new[1]}, and this is replica 0" in errors) == (2, True)
+    assert (status, f"has the data of replica 1, at {new[1]}, but this is replica 0" in errors) == (2, True)
     for place in new:
         machines.start(place)
     wait_for(machines.serving, "a member does not serve at its new address")

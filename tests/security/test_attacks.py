@@ -133,12 +133,12 @@ def test_who_has_no_key_is_not_heard_and_learns_why(sealed: Sealed, caplog: pyte
     without = msgspec.structs.replace(sealed.config, keys="", timeouts=Timeouts(request_timeout_ms=3_000))
     with stretto.connect(without) as cluster, pytest.raises(OutcomeUnknown):
         count(cluster)
-    assert "does not hear this one: it has no keys" in caplog.text
+    assert "rejects this one: it has no keys" in caplog.text
     other = sealed.folder / "other.keys"
     write_keys(other, client_key(new_keyring(), Role.ADMIN, "eve"))
     with stretto.connect(msgspec.structs.replace(without, keys=str(other))) as cluster, pytest.raises(OutcomeUnknown):
         count(cluster)
-    assert "does not hear this one: its keys are those of another cluster" in caplog.text
+    assert "rejects this one: its keys are those of another cluster" in caplog.text
 
 
 @pytest.mark.thorough
@@ -149,7 +149,7 @@ def test_a_client_with_keys_learns_that_the_cluster_has_none(
     processes(config)
     with stretto.connect(msgspec.structs.replace(config, keys=str(sealed.file))) as cluster, pytest.raises(OutcomeUnknown):
         count(cluster)
-    assert "does not hear this one: it has keys, and the other node has none" in caplog.text
+    assert "rejects this one: it has keys, and the other node has none" in caplog.text
 
 
 def test_a_reader_changes_nothing(sealed: Sealed) -> None:

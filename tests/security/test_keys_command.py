@@ -64,8 +64,8 @@ MISTAKES: dict[str, tuple[Callable[[], object], list[str], str]] = {
         ["client", "a"],
         "can be read by others; run: chmod 600",
     ),
-    "cut off": (lambda: cut("cluster.keys"), ["client", "a"], "is no key file, or a damaged one"),
-    "without the secret that it uses": (lambda: edit('"used": 1', '"used": 7'), ["client", "a"], "is no key file, or a damaged one"),
+    "cut off": (lambda: cut("cluster.keys"), ["client", "a"], "is not a key file, or is damaged"),
+    "without the secret that it uses": (lambda: edit('"used": 1', '"used": 7'), ["client", "a"], "is not a key file, or is damaged"),
     "missing": (lambda: os.remove("cluster.keys"), ["revoke", "a"], "cluster.keys: cannot be read: No such file or directory"),
     "a directory": (lambda: None, ["show", "."], "cannot be read: Is a directory"),
     "a client's key": (
@@ -73,10 +73,10 @@ MISTAKES: dict[str, tuple[Callable[[], object], list[str], str]] = {
         ["rotate", "--ring", "shop.keys"],
         "is the key of the client 'shop'; here",
     ),
-    "a name that is none": (lambda: None, ["client", "../x"], "'../x' is no name; use up to 64 letters, digits and . _ @ -"),
-    "the operator": (lambda: None, ["revoke", "operator"], "'operator' is whoever has the ring; to take that away"),
+    "a name that is none": (lambda: None, ["client", "../x"], "'../x' is not a valid name; use up to 64 letters, digits and . _ @ -"),
+    "the operator": (lambda: None, ["revoke", "operator"], "'operator' stands for all holders of the keyring"),
     "an unknown name": (lambda: None, ["revoke", "shp"], "has issued no key for 'shp'; its clients are shop"),
-    "a revoked name": (lambda: run(["keys", "revoke", "a", "--unknown"]), ["client", "a"], "'a' is revoked; names do not come back"),
+    "a revoked name": (lambda: run(["keys", "revoke", "a", "--unknown"]), ["client", "a"], "'a' is revoked and cannot be reused"),
 }
 
 
@@ -111,7 +111,7 @@ def test_a_member_needs_the_ring(capsys: pytest.CaptureFixture[str]) -> None:
     file = Path("trial/cluster.toml")
     file.write_text(file.read_text().replace("cluster.keys", "../shop.keys"))
     assert run(["replica", "--config", str(file), "--index", "0", "--bootstrap"]) == 2
-    assert "is the key of the client 'shop'; a member needs the ring" in capsys.readouterr().err
+    assert "is the key of the client 'shop'; a member needs the keyring" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("slow", [["client", "reports"], ["rotate"], ["revoke", "--unknown", "other"]], ids=lambda line: line[0])

@@ -134,7 +134,7 @@ def test_an_observer_and_a_client_of_the_members_do_not_take_each_other_for_stra
     assert [process.warnings for process in wire.processes.values()] == [[], [], []]
     stranger = wire.client(client_key(new_keyring(), Role.WRITER, "stranger"), 2_000)
     stranger.say(0, b"hello")
-    assert stranger.warnings == ["does not hear this one: its keys are those of another cluster"]
+    assert stranger.warnings == ["rejects this one: its keys are those of another cluster"]
 
 
 def test_the_first_frame_arrives_after_an_introduction(wire: Wire) -> None:
@@ -247,7 +247,7 @@ def test_a_client_cannot_pass_for_another_or_for_a_member(wire: Wire) -> None:
     higher = wire.client(ClientKey(ALICE.cluster, 1, Role.ADMIN, "alice", ALICE.secret), 4_000)
     higher.say(0, b"I am an admin")
     assert len(member.heard) == known
-    assert set(liar.warnings) == set(higher.warnings) == {"does not hear this one: its key does not belong to its name"}
+    assert set(liar.warnings) == set(higher.warnings) == {"rejects this one: its key does not belong to its name"}
 
 
 def test_a_frame_names_the_sender_whose_key_it_has(wire: Wire) -> None:
@@ -347,8 +347,8 @@ def test_revoked_names_and_replaced_keys(wire: Wire) -> None:
     alice = wire.client()
     alice.say(0, b"hello")
     assert member.heard == []
-    assert set(alice.warnings) == {"does not hear this one: its name is revoked"}
-    assert set(member.warnings) == {"is not heard: its name is revoked"}
+    assert set(alice.warnings) == {"rejects this one: its name is revoked"}
+    assert set(member.warnings) == {"is rejected: its name is revoked"}
 
     ring, _ = rotated(RING)
     newer = client_key(ring, Role.WRITER, "alice")
@@ -395,7 +395,7 @@ def test_a_second_process_of_a_member_takes_its_place(wire: Wire) -> None:
     other.channels.set_cluster_id(b"ours")
     again.say(1, b"second")
     assert other.heard == [(100, b"first"), (200, b"second")]
-    assert "is not heard as member 0 any more" in other.warnings[0]
+    assert "has been replaced as member 0" in other.warnings[0]
 
 
 def test_when_the_members_change_another_process_is_expected_once(wire):
@@ -406,7 +406,7 @@ def test_when_the_members_change_another_process_is_expected_once(wire):
     wire.member(0, place=200).say(1, b"second")
     assert other.warnings == []
     of_life(wire, b"ours", 0, 300).say(1, b"third")
-    assert "is not heard as member 0 any more" in other.warnings[0]
+    assert "has been replaced as member 0" in other.warnings[0]
 
 
 def test_junk_is_bounded(wire: Wire) -> None:
@@ -476,13 +476,13 @@ def test_a_client_does_not_hear_a_restored_copy_with_the_same_keys(wire, trial_i
     for member in trial + running if trial_is_first else running + trial:
         assert says_to(member, client, b"from %d" % member.here) == (member in running)
     assert [client.endpoints[index] for index in range(3)] == [100, 101, 102]
-    assert "is not heard as member 2" in client.warnings[-1]
+    assert "is rejected as member 2" in client.warnings[-1]
 
 
 def test_a_client_follows_a_move_that_one_listed_member_vouches_for(wire):
     client, moved = wire.client(), of_life(wire, b"running", 2, 202)
     assert not says_to(moved, client, b"early")
-    assert "write the file anew" in client.warnings[-1]
+    assert "update the file" in client.warnings[-1]
     assert says_to(of_life(wire, b"running", 1), client, b"listed")
     assert says_to(moved, client, b"moved")
     assert client.endpoints[2] == 202

@@ -328,7 +328,7 @@ class SecureChannels:
         kind, process = data[3], data[8:START_BYTES]
         if kind == REFUSAL:
             if process == self._id and (why := refusal_in(data)) is not None:
-                self._owner.warn_of(place, f"does not hear this one: {why.text}")
+                self._owner.warn_of(place, f"rejects this one: {why.text}")
         elif data[4:8] != self._keys.cluster:
             if self._keys.cluster == cluster_apart(data[4:8]):  # members count this observer's place as theirs
                 self.places.on_unknown_sender(place)
@@ -416,7 +416,7 @@ class SecureChannels:
         self._drop_unknown_senders()
         if verdict is Verdict.HEARD:
             return True
-        self._owner.warn_of(new.place, f"is not heard as member {member}: {verdict.value}")
+        self._owner.warn_of(new.place, f"is rejected as member {member}: {verdict.value}")
         if verdict is not Verdict.TAKEN:
             places.on_unknown_sender(new.place)
         elif member in places.holders and places.is_to_be_asked(member, self._now_ns()):
@@ -472,9 +472,7 @@ class SecureChannels:
         is_expected = node in self._succeeded
         self._succeeded.discard(node)
         if former is not None and former.place != place and not is_expected:
-            self._owner.warn_of(
-                former.place, f"is not heard as member {node} any more, since a newer process is; if both run, end one of them"
-            )
+            self._owner.warn_of(former.place, f"has been replaced as member {node} by a newer process; if both run, stop one of them")
 
     def _make_room(self, node: Address) -> None:
         """Forget this client's former process; or the oldest client, if there are too many. A forgotten client is challenged again."""
@@ -491,7 +489,7 @@ class SecureChannels:
     def _refuse(self, place: int, why: Why, process: bytes = bytes(8)) -> None:
         """Log why a node is not heard, and send it a refusal."""
         if self._may_answer(place):
-            self._owner.warn_of(place, f"is not heard: {why.text}")
+            self._owner.warn_of(place, f"is rejected: {why.text}")
             self._owner.send_control(place, start_of(REFUSAL, self._keys.cluster, process) + bytes((why,)))
 
 

@@ -42,7 +42,7 @@ class PlainSealer:
     def seal(self, frame: bytes | bytearray) -> bytes:
         """The frame, sealed with the next number. Raises RuntimeError in a forked child, which would repeat its parent's nonces."""
         if getpid() != self._process:
-            raise RuntimeError("nothing is sealed in a forked child with its parent's keys")
+            raise RuntimeError("cannot encrypt in a forked child with its parent's keys")
         header = self._start + next(self._numbers).to_bytes(NUMBER_BYTES, "big")
         return header + self._encrypt(header[_NONCE_OFFSET:], frame, header)
 

@@ -67,7 +67,7 @@ class Keyring(msgspec.Struct, frozen=True, tag_field="stretto", tag="ring", forb
 
     def __repr__(self) -> str:
         """Without secrets: a traceback or a log may show it."""
-        return f"<ring {self.cluster.hex()} with generations {sorted(self.secrets)}>"
+        return f"<keyring {self.cluster.hex()} with generations {sorted(self.secrets)}>"
 
     @property
     def generation(self) -> int:
@@ -127,10 +127,14 @@ def new_keyring() -> Keyring:
 def client_key(ring: Keyring, role: Role, name: str) -> ClientKey:
     """The key of a client, of the ring's newest generation. Raises ConfigurationError if the name cannot be used."""
     if not _NAME.fullmatch(name) or name == OPERATOR:
-        taken = "is the name of whoever has the ring" if name == OPERATOR else "is no name; use up to 64 letters, digits and . _ @ -"
+        taken = (
+            "is reserved for holders of the keyring"
+            if name == OPERATOR
+            else "is not a valid name; use up to 64 letters, digits and . _ @ -"
+        )
         raise ConfigurationError(f"{name!r} {taken}")
     if name in ring.revoked:
-        raise ConfigurationError(f"{name!r} is revoked; names do not come back, so take another one")
+        raise ConfigurationError(f"{name!r} is revoked and cannot be reused; choose another name")
     newest = max(ring.secrets)
     secret = ring.client_secret(newest, role, name)
     assert secret is not None
@@ -164,14 +168,14 @@ def read_keys(file: Path) -> Keys:
         keys: Keys = msgspec.json.decode(text, type=Keys)
         if isinstance(keys, ClientKey) or keys.used in keys.secrets:
             return keys
-    raise ConfigurationError("is no key file, or a damaged one; copy it again, or make one with: stretto keys", file=file)
+    raise ConfigurationError("is not a key file, or is damaged; copy it again, or make one with: stretto keys", file=file)
 
 
 def read_keyring(file: Path) -> Keyring:
     """Read a ring. Raises ConfigurationError, also if the file is a client's."""
     keys = read_keys(file)
     if not isinstance(keys, Keyring):
-        raise ConfigurationError(f"is the key of the client {keys.name!r}; here the members' ring is needed", file=file)
+        raise ConfigurationError(f"is the key of the client {keys.name!r}; use the members' keyring here", file=file)
     return keys
 
 
@@ -196,9 +200,9 @@ def rotated(ring: Keyring) -> tuple[Keyring, str]:
         added = {**ring.secrets, newest + 1: secrets.token_bytes(SECRET_BYTES)}
         return msgspec.structs.replace(ring, secrets=added), f"generation {newest + 1} is added, and not used yet"
     if ring.used != newest:
-        return msgspec.structs.replace(ring, used=newest), f"the members speak with generation {newest}; give each client a new key"
+        return msgspec.structs.replace(ring, used=newest), f"the members encrypt with generation {newest}; give each client a new key"
     left = {newest: ring.secrets[newest]}
-    return msgspec.structs.replace(ring, secrets=left), f"generation {newest} is the only one; clients with older keys are not heard"
+    return msgspec.structs.replace(ring, secrets=left), f"generation {newest} is the only one; clients with older keys are rejected"
 
 
 def with_name(ring: Keyring, name: str) -> Keyring:
@@ -210,6 +214,6 @@ def revoked(ring: Keyring, name: str) -> Keyring:
     """Return the ring with this client's name revoked. Raises ConfigurationError for a name that cannot be revoked."""
     if name == OPERATOR:
         raise ConfigurationError(
-            f"{name!r} is whoever has the ring; to take that away from somebody, replace the keys: stretto keys rotate"
+            f"{name!r} stands for all holders of the keyring and cannot be revoked; replace the keys instead: stretto keys rotate"
         )
     return ring if name in ring.revoked else msgspec.structs.replace(ring, revoked=(*ring.revoked, name))

@@ -43,7 +43,7 @@ _TEXTS = {
     Why.NO_KEYS: 'it has no keys; name its key file in the configuration: keys = "FILE"',
     Why.OTHER_CLUSTER: "its keys are those of another cluster",
     Why.OTHER_KEY: "its key does not belong to its name",
-    Why.OLD_KEY: "its key was replaced, or is not known here yet; copy the ring to all members, and give clients new keys",
+    Why.OLD_KEY: "its key was replaced, or is not known here yet; copy the keyring to all members, and give clients new keys",
     Why.REVOKED: "its name is revoked",
     Why.HAS_KEYS: "it has keys, and the other node has none",
     Why.NO_MEMBER: "no member has its index; the members have changed, or the files list different ones",

@@ -51,11 +51,13 @@ class Verdict(Enum):
     """What becomes of a process that wants to be heard as a member. The value says why it is not heard."""
 
     HEARD = ""
-    OTHER_CLUSTER = "it belongs to another life of the cluster, such as a restored backup; give that cluster another name and other keys"
-    UNKNOWN_CLUSTER = "this configuration lists another place, and no member at a listed place vouches for it; write the file anew"
+    OTHER_CLUSTER = "it has a different cluster ID, as a restored backup does; give that cluster another name and other keys"
+    UNKNOWN_CLUSTER = "the configuration lists another address, and no member at a listed address confirms its cluster ID; update the file"
     EARLIER_EPOCH = "it has not followed the last change of members"
-    TAKEN = "the member's former process may still run; if it has ended, this one is heard in some seconds"
-    SURPLUS = "it has no state, and has run beside that member. End it; if it is to replace the member, start it after that has ended"
+    TAKEN = "the member's previous process may still run; if it has exited, this one is accepted in a few seconds"
+    SURPLUS = (
+        "it has no state, and has run at the same time as that member. Stop it; to replace the member, start it after the member has exited"
+    )
 
 
 @dataclass

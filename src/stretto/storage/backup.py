@@ -135,7 +135,7 @@ def read_records(file: Path, types: Any, checked: Header | None = None) -> Itera
     Raises ConfigurationError, at the latest after the last record, if the file has changed since it was checked.
     """
     decode = msgspec.msgpack.Decoder(types).decode
-    changed = ConfigurationError("has changed since it was checked; leave it alone until the cluster has begun", file=file)
+    changed = ConfigurationError("has changed since it was checked; do not modify it until the restore is complete", file=file)
     with _opened(file) as stream:
         if checked not in (None, _header_of(stream, file)):
             raise changed
@@ -180,4 +180,4 @@ def _header_of(stream: BinaryIO, file: Path) -> Header:
             return msgspec.json.decode(stream.readline(), type=Header)
         except msgspec.DecodeError:
             pass
-    raise ConfigurationError("is no backup; make one with: stretto backup make", file=file)
+    raise ConfigurationError("is not a backup; make one with: stretto backup make", file=file)

@@ -68,8 +68,8 @@ def codec_of(codecs: Sequence[Codec], files: ReadableFiles, contents: Sequence[F
 
 def _unknown(files: ReadableFiles, file: File, frame: Frame, error: Exception) -> ConfigurationError:
     reason = (
-        f"is intact, but this Stretto does not know the layout of its records (byte {frame.offset}: {error}). A commit between two releases"
-        " wrote them: only that one reads them. Nothing was changed"
+        f"is intact, but this Stretto does not know the layout of its records (byte {frame.offset}: {error}). They were written by a"
+        " development build, and only that build can read them. Nothing was changed"
     )
     return ConfigurationError(reason, file=f"{files.place}/{file.name}")
 

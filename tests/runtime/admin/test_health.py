@@ -336,7 +336,7 @@ def test_the_removed_members_are_named_if_no_member_has_the_state_from_before_a_
         members = [{"metrics": None if position is None else known | {"committed": position}} for position in positions]
         return "".join(kind.find(Seen(first.with_members(membership), members)))
 
-    assert "Do not end the removed members" in said(19, 0, 0)
+    assert "Do not stop the removed members" in said(19, 0, 0)
     assert not said(20, 0, 0)
     assert not said(19, 0, None)
     (kind,) = (kind for kind in KINDS if kind.name == "not_in_service")
@@ -371,7 +371,7 @@ def test_a_member_that_has_missed_a_change_of_members_does_not_count_as_serving(
 def test_an_observer_at_the_place_of_a_member_is_not_blamed_on_a_restore(monkeypatch):
     def ask(config, *_):
         if config.protocol != OBSERVER:
-            raise stretto.ClusterUnavailable("replica 0 refused the question: only if the cluster was restored")
+            raise stretto.ClusterUnavailable("replica 0 refused the request: only if the cluster was restored")
         return {"status": "observer"}
 
     monkeypatch.setattr("stretto.runtime.admin.metrics.ask", ask)
@@ -395,12 +395,12 @@ def test_status_names_a_process_that_the_files_do_not_list(tmp_path, clusters, s
         wait_for(lambda: any(text in said for _, said in warned(config, ask_members(config))), text)
 
     beside = start_stretto(*line)
-    await_warning(f"the node at {place} is not heard as member 2")
+    await_warning(f"the node at {place} is rejected as member 2")
     beside.kill()
     beside.wait()
     cluster.kill(2)
     start_stretto(*line)
-    await_warning(f"replica 2 is heard at {place}")
+    await_warning(f"replica 2 sends from {place}")
 
     (tmp_path / "listed.toml").write_text(config.to_toml())
     others = ["{}:{}".format(*other) for other in config.places[:2]]

@@ -119,7 +119,7 @@ def test_every_setting_is_public_unless_listed_here():
     ("data", "problem"),
     [
         (b"", "STRETTO_KEYS"),
-        (b"[" * 100_000, "no member"),
+        (b"[" * 100_000, "not a member"),
         (b'{"message_version": 99}', "version 99"),
         (reply(replace(ORDERS, replicas=())), "invalid"),
         (reply(ORDERS.observed_at(("127.0.0.1", 1))), "observer"),

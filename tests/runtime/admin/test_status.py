@@ -63,7 +63,7 @@ def test_an_observer_that_does_not_answer_is_no_replica() -> None:
         ([{}, {}, {}], []),
         ([{}, None, {}], ["replica 1 is away"]),
         ([{}, None, None], ["no call completes: 1 of 3 replicas serve, and 2 must", "replica 1 is away", "replica 2 is away"]),
-        ([{}, {}, {"hears_multicast": False}], ["replica 2 hears no multicast, though others do; it tries to join the group again"]),
+        ([{}, {}, {"hears_multicast": False}], ["replica 2 receives no multicast, though others do; it is rejoining the group"]),
         ([{"clock_offsets_ms": {"2": -2_500.0}}, {}, {}], ["the clock of replica 2 is 2.5 s behind; let NTP set it"]),
         ([{}, {"time_ahead_s": 3_480.0}, {}], ["the cluster's time is 58 minutes ahead of the clocks, for 19 hours more"]),
         ([{}, {"time_ahead_s": -2.5}, {}], ["the cluster's time is 2.5 s behind the clocks, for 50 s more"]),
@@ -76,13 +76,13 @@ def test_an_observer_that_does_not_answer_is_no_replica() -> None:
         ([{}, {"code_versions": {"0": 2, "1": 2, "2": 1}}, {}], ["version 2 of the service waits for newer code at replica 2"]),
         (
             [{"upgrade_written": written, "compacted": 8} for written in (None, 9, 7)],
-            [f"replica {index} has not stored the upgrade yet, so its code must keep the former version" for index in (0, 1)],
+            [f"replica {index} has not stored the upgrade yet, so its code must keep the previous version" for index in (0, 1)],
         ),
         (
             [{"disk_full": {"left_bytes": 10**7, "largest_request_bytes": None, "has_room": has_room}} for has_room in (False, True)],
             [
-                "the disk of replica 0 is full: delete something, or make room; 10 MB are left",
-                "the disk of replica 1 was full, and has room again; this warning ends within a minute",
+                "the disk of replica 0 is full: delete data, or free up space; 10 MB are left",
+                "the disk of replica 1 was full, and has free space again; this warning clears within a minute",
             ],
         ),
         ([{"last_fsync_s": 0.9}, {"last_fsync_s": 2.9}, {}], ["the disk of replica 1 is slow: its last sync took 2.9 s"]),
@@ -90,7 +90,7 @@ def test_an_observer_that_does_not_answer_is_no_replica() -> None:
         (
             [{"ring": "a"}, {"ring": "b"}, {"ring": "a"}],
             [
-                "the members have different keys (replica 0, replica 2; replica 1): copy the newest ring to all, and rotate no further"
+                "the members have different keys (replica 0, replica 2; replica 1): copy the newest keyring to all, and rotate no further"
                 " while this is shown"
             ],
         ),
@@ -129,8 +129,12 @@ def test_a_configuration_of_a_cluster_that_has_begun_anew() -> None:
         ({"status": "view change", "view": 5, "last_normal_view": 4, "cut_off_s": 0.5}, 0, ""),
         ({"status": "recovering", "in_service": False}, 1, "is not in service"),
         ({"status": "lost state", "in_service": False}, 1, "is not in service"),
-        ({"view": 0, "last_normal_view": 0, "leader": 0, "cut_off_s": 47.0}, 1, "is cut off: it has heard no majority for 47 s"),
-        ({"last_normal_view": 4, "cut_off_s": 47.0}, 1, "is cut off: it has heard no leader for 47 s"),
+        (
+            {"view": 0, "last_normal_view": 0, "leader": 0, "cut_off_s": 47.0},
+            1,
+            "is cut off: it has had no contact with a majority for 47 s",
+        ),
+        ({"last_normal_view": 4, "cut_off_s": 47.0}, 1, "is cut off: it has had no contact with a leader for 47 s"),
     ],
 )
 def test_the_exit_status_is_0_only_if_a_member_may_be_stopped(capsys, first, status, said):
@@ -143,13 +147,13 @@ def test_a_replica_that_does_not_get_the_time_is_named(capsys, age_s, uptime_s, 
     fresh = {"time_ahead_s": 0.0, "time_age_s": 0.5}
     answers = members({"time_age_s": age_s, "uptime_s": uptime_s}, fresh, fresh)
     assert show(Path("cluster.toml"), lambda: (CONFIG, answers), watch=False, as_json=True) == status
-    assert ("replica 0 has not got the cluster's time for 47 s" in capsys.readouterr().out) == bool(status)
+    assert ("replica 0 has not received the cluster's time for 47 s" in capsys.readouterr().out) == bool(status)
 
 
 def test_a_cluster_in_which_no_replica_gets_the_time_is_not_healthy(capsys):
     stale = {"time_ahead_s": None, "time_age_s": 47.0}
     assert show(Path("cluster.toml"), lambda: (CONFIG, members(stale, stale, stale)), watch=False, as_json=True) == 1
-    assert capsys.readouterr().out.count("has not got the cluster's time for 47 s") == 3
+    assert capsys.readouterr().out.count("has not received the cluster's time for 47 s") == 3
 
 
 @pytest.mark.parametrize("what", ["waiting for the disk", "waiting for room on the disk, which is full"])

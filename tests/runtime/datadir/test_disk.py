@@ -612,7 +612,7 @@ def test_no_write_is_confirmed_once_a_copy_has_the_place_of_a_renamed_directory(
         files.sync("1.seg")
         shutil.copytree(moved, data)
         files.append("1.seg", b"b")
-        with pytest.raises(StorageFailure, match="another directory has its place"):
+        with pytest.raises(StorageFailure, match="another directory has its path"):
             files.sync("1.seg")
 
 
@@ -623,7 +623,7 @@ def test_a_copy_in_the_place_of_the_working_directory_is_noticed_too(tmp_path, m
         files.replace("1.seg", [b"a"])
         shutil.copytree(app.rename(tmp_path / "moved"), app)
         assert files.is_deleted()
-        with pytest.raises(StorageFailure, match="another directory has its place"):
+        with pytest.raises(StorageFailure, match="another directory has its path"):
             files.sync("1.seg")
 
 

@@ -163,7 +163,7 @@ def test_what_waits_for_room_is_written_once_and_a_process_that_ends_waits_no_mo
     with pytest.raises(NoSpace):
         disk.sync(loop)
     disk.sync(loop)  # does nothing any more
-    with pytest.raises(StorageFailure, match="cannot go on with other members"):
+    with pytest.raises(StorageFailure, match="cannot apply the membership change"):
         disk.keep("epoch", b"")
     disk.close()
     loop.close()

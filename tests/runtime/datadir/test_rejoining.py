@@ -83,5 +83,5 @@ def test_an_empty_process_at_a_members_former_address_does_not_become_it(monkeyp
     said = {"membership": msgspec.to_builtins(members), "places": [f"{started_with}:1"], "listed_endpoints": {"0": f"{resolved}:1"}}
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: said if index == 2 else None)
     monkeypatch.setattr(_Member, "_keep", Mock(side_effect=ConfigurationError("it starts")))
-    with pytest.raises(ConfigurationError, match="former address of replica 0" if is_refused else "it starts"):
+    with pytest.raises(ConfigurationError, match="previous address of replica 0" if is_refused else "it starts"):
         _Member(ADAPTIVE, config, NullMachine, (host, 1), None, None, None, None, None).run(None, config, Start(membership=members))

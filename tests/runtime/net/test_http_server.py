@@ -51,7 +51,7 @@ def test_it_answers(serve: Callable[..., WebServer]) -> None:
     server = serve()
     assert get(HTTPConnection("127.0.0.1", server.port)) == (200, b"/a")
     assert get(HTTPConnection("127.0.0.1", server.port), "/bug")[0] == 500
-    with pytest.raises(ConfigurationError, match=r"http.listen: nothing can listen at 127.0.0.1:\d+: Address already in use"):
+    with pytest.raises(ConfigurationError, match=r"http.listen: cannot listen on 127.0.0.1:\d+: Address already in use"):
         WebServer(("127.0.0.1", server.port), page, LOG, key="http.listen")
 
 

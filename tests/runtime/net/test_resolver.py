@@ -200,7 +200,10 @@ def test_a_name_that_means_a_loopback_address_is_refused(hosts: Hosts, tmp_path:
     ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert ended.returncode == 2
     [line] = ended.stderr.splitlines()
-    assert "replicas[0].host: 'r0.test' means 127.0.1.1 here, a loopback address, at which the other members cannot reach this one" in line
+    assert (
+        "replicas[0].host: 'r0.test' resolves to 127.0.1.1 here, a loopback address, at which the other members cannot reach this one"
+        in line
+    )
     assert "give its name that address in /etc/hosts" in line
 
 
@@ -247,7 +250,7 @@ def test_only_a_name_that_is_needed_is_waited_for(monkeypatch: pytest.MonkeyPatc
 
     names = names_of(monkeypatch, look_up, "quick", "slow")
     assert names.known().keys() == {0}
-    assert names.problems() == {1: "'slow' has no IPv4 address yet: its lookup takes long"}
+    assert names.problems() == {1: "'slow' has no IPv4 address yet: the DNS lookup is slow"}
     threading.Timer(0.05, release.set).start()
     names.wait([1])
     assert names.known().keys() == {0, 1}

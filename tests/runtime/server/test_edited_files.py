@@ -159,7 +159,7 @@ def test_the_pages_go_on_without_the_key_file_and_follow_a_member_that_moves(tmp
         except HTTPError as error:
             error.close()
             return False
-        return len(warnings) == 3 and all("the former keys still count" in text for text in warnings)
+        return len(warnings) == 3 and all("keeping the previous keys" in text for text in warnings)
 
     with stretto.connect(config) as client:
         keys.chmod(0o644)
@@ -182,7 +182,7 @@ def test_a_file_system_that_hangs_holds_a_process_up_once(tmp_path, monkeypatch)
         for _ in range(5):
             encryption.read_again()
             assert (encryption.keys, renewed.value) == (ring, former)
-    assert "does not answer" in encryption.problems[0]
+    assert "does not respond" in encryption.problems[0]
     assert len(looks) <= 2
     answers.set()
     wait_for(lambda: encryption.read_again() or (encryption.keys, encryption.problems) == (newer, []), "the new keys count")

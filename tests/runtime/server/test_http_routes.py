@@ -181,12 +181,12 @@ def test_a_replica_is_alive_while_it_waits_for_room_and_loads_its_state(start_st
     config = patient(loopback_config(1, "adaptive", "slow:Slow", durability="disk", http=True))
     (tmp_path / "cluster.toml").write_text(config.to_toml())
     start_stretto("replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0", "--bootstrap", "--data", str(tmp_path / "data"))
-    await_page(config, "/readyz", 503, "the last warning in its log: the disk is full: waits for room")
+    await_page(config, "/readyz", 503, "the last warning in its log: the disk is full: waiting for free space")
     assert get(config, 0, "/livez") == (200, "alive\n")
     (tmp_path / "after disk").touch()
     wait_for((tmp_path / "in state").exists, "it loads its state")
     assert get(config, 0, "/livez") == (200, "alive\n")
-    assert get(config, 0, "/readyz") == (503, "not ready: the process starts, and loads its data\n")
+    assert get(config, 0, "/readyz") == (503, "not ready: the process is starting and loading its data\n")
     (tmp_path / "after state").touch()
     await_page(config, "/readyz", 200, "ready")
 
@@ -271,7 +271,7 @@ def test_without_them_a_replica_does_not_start(
     (tmp_path / "cluster.toml").write_text(msgspec.structs.replace(config, http=http).to_toml())
     assert run(["replica", "--config", str(tmp_path / "cluster.toml"), "--index", "0", "--bootstrap"]) == 2
     error = capsys.readouterr().err
-    assert error.endswith(f"http: 0.0.0.0 can be reached by others, and there is not {named}; give that, or say that it may be insecure\n")
+    assert error.endswith(f"http: refusing to listen on 0.0.0.0 without {named}: configure that, or use the insecure option\n")
     assert error.count("\n") == 1
 
 

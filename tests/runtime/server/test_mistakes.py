@@ -116,9 +116,9 @@ def test_a_checkpoint_of_other_code_is_refused_in_one_line(tmp_path: Path, monke
                 client.execute(msgspec.msgpack.encode(["add"]))
         cluster.stop()
         (code / "two.py").write_text(text.replace("        self.other = Cell[int](0)\n", ""))
-        with pytest.raises(ConfigurationError, match="holds a checkpoint that is not one of two:Two as it is now"):
+        with pytest.raises(ConfigurationError, match="holds a checkpoint that the current code of two:Two cannot read"):
             cluster.start()
-        assert "holds a checkpoint that is not one of two:Two as it is now" in cluster.last_line(0)
+        assert "holds a checkpoint that the current code of two:Two cannot read" in cluster.last_line(0)
         assert "Traceback" not in cluster.logs[0].read_text()
     finally:
         cluster.stop()

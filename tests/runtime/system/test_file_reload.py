@@ -29,7 +29,7 @@ def test_a_file_that_cannot_be_used_changes_nothing(tmp_path, caplog):
     assert renewed.value == "one"
     file.write_text("")
     assert renewed.value == "one"
-    assert "is empty; what was there before still counts" in caplog.text
+    assert "is empty; keeping the previous contents" in caplog.text
     file.unlink()
     assert renewed.value == "one"
     file.write_text("three")

@@ -29,4 +29,4 @@ for _ in range(200):  # one that has run and ended already has not failed
 
 def test_a_thread_without_memory_fails_to_start_and_the_next_one_runs():
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=120, check=True)
-    assert done.stdout.splitlines() == [*["can't start new thread: it has found no memory"] * 2, "1", "7"]
+    assert done.stdout.splitlines() == [*["can't start new thread: out of memory"] * 2, "1", "7"]

@@ -133,7 +133,7 @@ class SeedLookup:
             problem = f"its configuration is invalid: {error}"
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, Refused):
             keys = f"does not accept the key in {self._key_file}" if self._key_file else f"needs a key file in {KEYS_VARIABLE}"
-            problem = f"it {keys}, or is no member of this release"
+            problem = f"it {keys}, or is not a member of this release"
         self._problems[host, port] = f"{seed}: {problem}"
 
 

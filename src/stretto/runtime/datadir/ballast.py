@@ -160,7 +160,7 @@ class Ballast:
             height = min(1.0, (part - _LAST) / (_SCARCE - _LAST))
             self.room_bytes = int(_SMALLEST_BYTES * (self._reserve * _LARGEST / _SMALLEST_BYTES) ** height)
         if self.room_bytes is None and former[1] is not None:
-            self._log.warning("there is room on the disk: takes all requests again", extra={"details": self._details()})
+            self._log.warning("the disk has free space: accepting all requests again", extra={"details": self._details()})
         elif self.is_full != former[0] or _advice(self.room_bytes) != _advice(former[1]):
             self._log.warning(f"the disk is full: {_advice(self.room_bytes)}", extra={"details": self._details()})
 
@@ -217,7 +217,7 @@ class Ballast:
             is_new = not self.waits
             self.is_full, self.room_bytes = True, 0
         if is_new:
-            self._log.error("the disk is full: waits for room", extra={"details": self._details()})
+            self._log.error("the disk is full: waiting for free space", extra={"details": self._details()})
         self.waits = True
         self._wait()
         return None
@@ -238,7 +238,7 @@ class Ballast:
         until = monotonic() + _AGAIN_S
         while monotonic() < until:
             if self._ends:
-                raise NoSpace(f"{self._directory}: no space is left on the disk, and the process ends")
+                raise NoSpace(f"{self._directory}: no space is left on the disk, and the process is stopping")
             sleep(_NAP_S)
 
     def end(self) -> None:
@@ -266,5 +266,5 @@ class Ballast:
 def _advice(room_bytes: int | None) -> str:
     """What an operator can do, and which requests are taken."""
     if room_bytes == 0:
-        return "make room; takes no requests"
-    return "delete something, or make room" + ("" if room_bytes is None else "; takes only small requests")
+        return "free up space; refusing all requests"
+    return "delete data, or free up space" + ("" if room_bytes is None else "; accepting only small requests")

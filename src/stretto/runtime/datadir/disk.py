@@ -130,7 +130,7 @@ class Disk:
         Each epoch begins with such a file, so no replica runs on a disk that was given up.
         """
         if self._is_given_up:
-            raise StorageFailure(f"{self.place}: the replica has stopped storing, so it cannot go on with other members")
+            raise StorageFailure(f"{self.place}: the replica has stopped storing, so it cannot apply the membership change")
         self.files.replace(name, [content])
         self._small[name] = content
 
@@ -179,7 +179,9 @@ class Disk:
             except NoSpace as error:
                 if self._cut_torn_end():
                     continue
-                _logger.error("the disk is full: waits for room for a copy of the data", extra={"details": {"directory": self.place}})
+                _logger.error(
+                    "the disk is full: waiting for free space for a copy of the data", extra={"details": {"directory": self.place}}
+                )
                 for _ in range(_TRIES):
                     sleep(_AGAIN_S)
                     if self._has_room_for(error.written_bytes):

@@ -93,6 +93,6 @@ def check_same_cluster(config: ClusterConfig) -> None:
     """
     if config.epoch is not None and first_config(config) is None:
         raise ConfigurationError(
-            "the table [epoch], or the data directory, is of a cluster with another name, protocol or service than"
+            "the table [epoch], or the data directory, belongs to a cluster with another name, protocol or service than"
             f" {config.name!r}, {config.protocol} and {config.service}; use that cluster's file. {MOVED_SERVICE}"
         )

@@ -152,7 +152,7 @@ class DirectoryFiles(ReadOnlyDirectory):
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise ConfigurationError("is in use by another replica process", file=self._directory) from None
-        with self._failing("cannot be cleared of what was left unfinished"):
+        with self._failing("cannot be cleared of unfinished files"):
             for unfinished in self._directory.glob("*" + _UNFINISHED):
                 unfinished.unlink()
         self._fsync(self._descriptor, self.place)
@@ -213,7 +213,7 @@ class DirectoryFiles(ReadOnlyDirectory):
         self._count(fsyncs=1)
         if self._is_displaced():
             raise StorageFailure(
-                f"{self.place} was moved while the replica ran, and another directory has its place. The moved one has the newest data:"
+                f"{self.place} was moved while the replica ran, and another directory has its path. The moved one has the newest data:"
                 " move it back, or name it in --data"
             )
 
@@ -255,7 +255,7 @@ class DirectoryFiles(ReadOnlyDirectory):
                     failure.written_bytes = os.stat(unfinished, dir_fd=self._descriptor).st_size
                 os.unlink(unfinished, dir_fd=self._descriptor)
             raise
-        with self._failing("cannot be put in its place", name):
+        with self._failing("cannot be renamed to its final name", name):
             self._with_room(partial(os.rename, unfinished, name, src_dir_fd=self._descriptor, dst_dir_fd=self._descriptor), _ENTRY_BYTES)
         if not spare:
             self.ballast.waits = False

@@ -24,7 +24,7 @@ def refuse_stored_log(directory: Path) -> None:
     """Raise ConfigurationError if a replica with a disk has left its data here: it would become stale, and might later be trusted."""
     for file in sorted(directory.glob("*")):
         if is_data_file(file.name):
-            reason = f'holds {file.name}, data of durability "disk": set that durability again, or give that data up and move it away'
+            reason = f'holds {file.name}, data of durability "disk": set that durability again, or move the data away to discard it'
             raise ConfigurationError(reason, file=directory)
 
 
@@ -62,7 +62,7 @@ class IdentityFile:
             found = msgspec.json.decode(self.files.read(IDENTITY), type=_Identity)
         except msgspec.ValidationError as error:
             raise ConfigurationError(
-                f"is intact, and of a version that this Stretto does not know ({error}); use the one that wrote it", file=file
+                f"is intact, but has an unknown format version ({error}); use the Stretto release that wrote it", file=file
             ) from None
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             reason = f"is damaged ({error}); remove it, and start this replica again: it recovers from the others"

@@ -39,12 +39,12 @@ def begin(
                 tell(f"waiting for replica {silent}" if silent else "making sure that no running cluster has these members")
             sleep(_PAUSE_S)
     if node.objections:
-        raise StrettoError(f"nothing begins: {'; '.join(node.objections)}")
+        raise StrettoError(f"cannot bootstrap: {'; '.join(node.objections)}")
     if not node.server_nonces:
         silent = "; ".join(_why_not_ready(config, node, member) for member in range(config.n) if member not in node.ready)
-        raise ClusterUnavailable(f"nothing begins until all replicas answer: {silent}")
+        raise ClusterUnavailable(f"cannot bootstrap until all replicas answer: {silent}")
     if not node.is_obeyed:
-        raise ClusterUnavailable("all replicas were told to begin, and not all have answered since; see stretto status")
+        raise ClusterUnavailable("the bootstrap request was sent, but not all replicas have acknowledged it; see stretto status")
     return node.backup
 
 

@@ -258,4 +258,4 @@ class Probing:
         for key, ours in self._settings.items():
             if (theirs := settings.get(key)) != ours:
                 shown = repr(theirs)[:_SHOWN_CHARACTERS]
-                self._warn(f"setting {key}", f"{key}: {who} has {shown}, this one {ours!r}; they do not hear each other until it is equal")
+                self._warn(f"setting {key}", f"{key}: {who} has {shown}, this one {ours!r}; they ignore each other until the values match")

@@ -109,8 +109,8 @@ class Peers:
                 member, place = self.config.name_of(address), text_of(self.endpoints[address])
                 self._failures.warn(
                     f"stranger {address}",
-                    f"{text_of(source)} speaks as {member}, and is not heard, since that is at {place} by this configuration:"
-                    " its host is out of date here, or another cluster has the same name and multicast group",
+                    f"ignoring {text_of(source)}, which claims to be {member}: the configuration has that member at {place}. Either its"
+                    " host is out of date here, or another cluster has the same name and multicast group",
                 )
         self._former_strangers, self.unknown_senders = self.unknown_senders, {}
 

@@ -237,9 +237,9 @@ class Transport:
         if len(data) > self.most_datagram_bytes:
             self.refuse("datagram larger than max_datagram_bytes")
         elif (why := refusal_in(data)) is not None:
-            self.failures.warn("refused", f"the node at {text_of(source)} does not hear this one: {why.text}")
+            self.failures.warn("refused", f"the node at {text_of(source)} rejects this one: {why.text}")
         elif (refusal := refusal_of(data)) is not None:
-            self.failures.warn("not heard", f"the node at {text_of(source)} is not heard: {Why.HAS_KEYS.text}")
+            self.failures.warn("not heard", f"the node at {text_of(source)} is rejected: {Why.HAS_KEYS.text}")
             self._send_datagram(source, refusal)
             self.refuse("sealed")
         elif not self.on_unknown_frame(source, data):

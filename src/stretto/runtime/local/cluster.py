@@ -130,7 +130,7 @@ def _refuse_if_lost_while_running(directory: Path) -> None:
     """Raise ConfigurationError if the processes of a cluster still run in this directory, whose configuration is gone."""
     pids = {path.stem: PidFile(path).pid() for path in sorted(directory.glob("*-*.pid"))}
     if running := [f"{name} (process {pid})" for name, pid in pids.items() if pid is not None]:
-        reason = f"is gone, but {', '.join(running)} still run with it: put it back, or end them first"
+        reason = f"is gone, but {', '.join(running)} still run with it: put it back, or stop them first"
         raise ConfigurationError(reason, file=directory / FILE_NAME)
 
 
@@ -155,7 +155,7 @@ class LocalCluster:
         self.file = directory / FILE_NAME
         if not self.file.is_file():
             _refuse_if_lost_while_running(directory)
-            raise ConfigurationError(f"there is none; make one with: stretto cluster init {directory}", file=self.file)
+            raise ConfigurationError(f"no such file; create one with: stretto cluster init {directory}", file=self.file)
         self._prefix = prefix
         self._read()
         self._changing = threading.Lock()
@@ -218,7 +218,7 @@ class LocalCluster:
             is_new = is_first and len(addresses) == len(self.config.members)
             if restore is not None and (not (is_new or restore.absolute() == self._restoring()) or self._has_begun()):
                 reason = (
-                    "this cluster has been in service, and only a new one begins with a backup; to restore, or after a first start that"
+                    "this cluster has been in service, and a backup needs a new one; to restore, or after a first start that"
                     f" failed, run stretto cluster down and move {self.directory}/replica-*.data away"
                 )
                 raise ConfigurationError(reason, file=self.file)
@@ -248,10 +248,10 @@ class LocalCluster:
     def _end_started_in_vain(self, waiting: list[int], is_first: bool, tell: Callable[[str], None]) -> None:
         """End those that still do not serve. A replica in memory writes its identity before it answers a call."""
         if waiting and is_first and not self._on_disk and any(map(self._has_data, range(self.config.n))):
-            tell(f"the replicas run on, since they may have answered calls; to end them: stretto cluster down {self.directory}")
+            tell(f"the replicas keep running, since they may have acknowledged calls; to stop them: stretto cluster down {self.directory}")
         elif idle := sorted(address for address in waiting if address >= self.config.n or not in_service(self._metrics(address))):
             self._end([self.pid_files[address] for address in idle])
-            tell(f"ending {', '.join(map(self.name, idle))}, started in vain")
+            tell(f"stopping {', '.join(map(self.name, idle))}, which did not come into service")
 
     def _restoring(self) -> Path | None:
         """The backup of a restore that has not ended; None if there is none."""
@@ -274,7 +274,7 @@ class LocalCluster:
             except OSError as error:
                 raise ConfigurationError(f"cannot be written: {error.strerror}", file=note) from None
         elif (backup := self._restoring()) is not None and not self._has_begun():  # else only a replica that still loads it reads it
-            tell(f"the restore of {backup} has not ended, and goes on; to give it up, remove {note}")
+            tell(f"resuming the unfinished restore of {backup}; to cancel it, remove {note}")
         return backup
 
     def await_running(self, tell: Callable[[str], None] = lambda line: None) -> None:
@@ -458,7 +458,7 @@ class LocalCluster:
                 if starts[address].process.poll() is not None:
                     waiting.remove(address)
                     ended.append(address)
-                    tell(f"{self.name(address)} has ended; its log is {self.logs[address]}")
+                    tell(f"{self.name(address)} has exited; its log is {self.logs[address]}")
                 elif in_service(metrics := self._metrics(address)) and not decode_status(metrics).is_recreating:
                     waiting.remove(address)
                     tell(f"{self.name(address)} is up")
@@ -531,13 +531,13 @@ class LocalCluster:
         if taken:
             answers = any(metrics_or_none(self.config, address, PROBE_SECONDS) for address in addresses)
             advice = "members answer there, which this command did not start here; see stretto status"
-            advice = advice if answers else "end what uses them, or configure other ports"
+            advice = advice if answers else "stop the processes that use them, or configure other ports"
             raise ConfigurationError(f"{'; '.join(taken)}; {advice}", file=self.file)
 
     def _refuse_to_ignore_data(self, addresses: list[int]) -> None:
         """Raise ConfigurationError if replicas would run in memory, and have the state on disk."""
         if not self._on_disk and (data := [self.data[index] for index in addresses if _holds_state(self.data[index])]):
-            reason = f'is "memory", but {data[0]} holds the data of a replica with "disk": set that again, or give it up and move it away'
+            reason = f'is "memory", but {data[0]} holds the data of a replica with "disk": set that again, or move it away to discard it'
             raise ConfigurationError(reason, key="durability", file=self.file)
 
     def _refuse_if_lost(self, dead: list[int], present: ClusterConfig) -> None:
@@ -553,7 +553,7 @@ class LocalCluster:
         advice = f"the stored data is lost, unless stretto backup rescue copies it from an observer. To start again empty: {down}"
         if left := [f"{host}:{port}" for index, (host, port) in enumerate(self.config.places) if index not in dead]:
             rescue = f"stretto backup rescue {' '.join(left)} FILE --config {self.file}"
-            advice = f"first save the state of what still runs, and name any observer too: {rescue}. Then {down} --restore FILE"
+            advice = f"first save the state of the running replicas, and name any observer too: {rescue}. Then {down} --restore FILE"
         raise ClusterFailure(
             f'{who} died, and no majority is left to recover from: {advice}. With durability "disk" the data would survive. '
             f"The log of replica {dead[0]} ends: {self.last_line(dead[0])}"
@@ -568,7 +568,7 @@ class LocalCluster:
             which = f"replica{'s' * (len(damaged) > 1)} {', '.join(map(str, damaged))}"
             places = [f"{host}:{port}" for host, port in self.config.places]
             intact = " ".join(places[index] if self.state(index) == "running" else str(self.data[index]) for index in left)
-            advice = f"To save what is intact: stretto backup rescue {intact} FILE" if left else "Only a backup can begin a new cluster"
+            advice = f"To save what is intact: stretto backup rescue {intact} FILE" if left else "Restore the cluster from a backup"
             raise ClusterFailure(
                 f"the data of {which} is damaged, and no majority would be left to recover from: nothing was set aside. To see the damage: "
                 f"stretto log verify {self.data[damaged[0]]}. {advice}"

@@ -39,7 +39,7 @@ class Response(NamedTuple):
     status: HTTPStatus = HTTPStatus.OK
 
 
-NOT_FOUND = Response(b"there is no such page\n", status=HTTPStatus.NOT_FOUND)
+NOT_FOUND = Response(b"not found\n", status=HTTPStatus.NOT_FOUND)
 
 
 class WebServer:
@@ -66,7 +66,7 @@ class WebServer:
         try:
             self._server = _Server(place, handler, tls, log)
         except OSError as error:
-            raise ConfigurationError(f"nothing can listen at {place[0]}:{place[1]}: {error.strerror or error}", key=key) from None
+            raise ConfigurationError(f"cannot listen on {place[0]}:{place[1]}: {error.strerror or error}", key=key) from None
         self.port: int = self._server.server_address[1]
 
     def _serve(self) -> None:
@@ -131,7 +131,7 @@ class _Server(ThreadingTCPServer):
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Log a failed connection at debug level only: any sender can cause such a failure."""
-        self._log.debug("connection for HTTP failed", exc_info=True)
+        self._log.debug("HTTP connection failed", exc_info=True)
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -150,7 +150,7 @@ class _Handler(BaseHTTPRequestHandler):
             status = self._page().status
             page = Response(f"{status.phrase}\n".encode(), status=status)
         else:
-            page = Response(b"show the token: Authorization: Bearer TOKEN\n", status=HTTPStatus.UNAUTHORIZED)
+            page = Response(b"missing or wrong token; send Authorization: Bearer TOKEN\n", status=HTTPStatus.UNAUTHORIZED)
         self.send_response(page.status)
         if page.status == HTTPStatus.UNAUTHORIZED:
             self.send_header("WWW-Authenticate", "Bearer")
@@ -168,8 +168,8 @@ class _Handler(BaseHTTPRequestHandler):
         try:
             return self.answer(self.path)
         except Exception:
-            self.log.exception("a page failed", extra={"details": {"path": self.path}})
-            return Response(b"this page failed; the log has the reason\n", status=HTTPStatus.INTERNAL_SERVER_ERROR)
+            self.log.exception("HTTP handler failed", extra={"details": {"path": self.path}})
+            return Response(b"internal error; the log has the reason\n", status=HTTPStatus.INTERNAL_SERVER_ERROR)
 
     def log_message(self, *arguments: object) -> None:
         """Requests are not logged."""

@@ -58,7 +58,7 @@ def _as_used(config: ClusterConfig, keys: Keys) -> Keys:
 def check_successor(file: Path, keys: Keys, former: Keys) -> None:
     """Raise ConfigurationError if `keys` have another owner than `former`, or would undo a step of a rotation or a revocation."""
     if (type(keys), keys.cluster, keys.role, keys.name) != (type(former), former.cluster, former.role, former.name):
-        raise ConfigurationError(f"has {keys!r} now, and this process is {former!r}; put the former file back", file=file)
+        raise ConfigurationError(f"has {keys!r} now, and this process is {former!r}; put the previous file back", file=file)
     if _progress(keys) < _progress(former):
         raise ConfigurationError("is older than the keys of this process, which were rotated since; put the newest file back", file=file)
     for name in former.revoked if isinstance(former, Keyring) else ():

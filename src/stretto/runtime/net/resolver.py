@@ -59,7 +59,7 @@ class Names:
 
     def problems(self) -> dict[Address, str]:
         """Why members have not been found by the last lookup, by their addresses. An earlier answer still counts."""
-        slow = "has no IPv4 address yet: its lookup takes long"
+        slow = "has no IPv4 address yet: the DNS lookup is slow"
         found = {name: f"{name!r} {slow}" for name in self._names - self._addresses.keys()} | self._problems
         return {address: found[member.host] for address, member in enumerate(self.members) if member.host in found}
 
@@ -104,7 +104,7 @@ class Names:
             return
         is_edited = config.digest() == self._digest and config.members != self.members
         reason = self._objection(config) if is_edited else ""
-        refusals = [f"{file}: {reason}; the former addresses still count, until this process is restarted"] if reason else []
+        refusals = [f"{file}: {reason}; keeping the previous addresses until this process is restarted"] if reason else []
         with self._ended:
             if is_edited and not reason:
                 self._take(config.members)

@@ -202,7 +202,7 @@ def exposures(config: ClusterConfig, host: str) -> list[str]:
     """Warnings that other machines can reach a node at this host without keys; none if the configuration allows it."""
     if config.keys or config.security == "none" or is_loopback(endpoint_to_int((host, 0))):
         return []
-    reason = f"{host} can be reached by others, and there are no keys: whoever reaches the members can read and change everything"
+    reason = f"{host} is reachable from other machines, and there are no keys: anyone who can connect can read and change all data"
     return [f'{reason}; make a key file with stretto keys new, or write security = "none" to allow that']
 
 
@@ -225,7 +225,7 @@ def _own_endpoint(config: ClusterConfig, address: int, names: Names) -> int:
         raise NetworkMissing(names.problems()[address], key=key)
     if is_loopback(known[address]) and not all(map(is_loopback, known.values())):
         name, host = config.members[address].host, endpoint_of(known[address])[0]
-        what = f"{host} is" if name == host else f"{name!r} means {host} here,"
+        what = f"{host} is" if name == host else f"{name!r} resolves to {host} here,"
         reason = f"{what} a loopback address, at which the other members cannot reach this one"
         remedy = "write this machine's own address, or give its name that address in /etc/hosts"
         raise ConfigurationError(f"{reason}; {remedy}", key=key)
@@ -255,7 +255,7 @@ def _bind_member(sock: socket.socket, host: str, port: int, key: str) -> None:
         sock.bind((host, port))
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
-            reason = f"{kind} port {port} of {host} is in use; unless this member runs already, end what uses it, or configure another"
+            reason = f"{kind} port {port} of {host} is in use; unless this member runs already, free the port, or configure another"
             raise ConfigurationError(reason, key=f"{key}.port") from None
         if error.errno == errno.EADDRNOTAVAIL:
             reason = f"{host} is not an address of this machine; start it on the machine that has it"

@@ -32,7 +32,7 @@ def tls_context(
     if not (only_this_machine(host) or insecure) and (certificate is None or not has_secret):
         given = {"a certificate": certificate is not None, "a password or token": has_secret}
         lacking = " and ".join(what for what, has in given.items() if not has)
-        raise ConfigurationError(f"{host} can be reached by others, and there is not {lacking}; give that, or say that it may be insecure")
+        raise ConfigurationError(f"refusing to listen on {host} without {lacking}: configure that, or use the insecure option")
     if certificate is None:
         return None
     files = [certificate] if key is None else [certificate, key]

@@ -53,7 +53,7 @@ def present_config(config: ClusterConfig, place: HostPort, known: LastEpoch, dat
     config = (msgspec.structs.replace(config, epoch=None) if is_left_out else config).with_members(known.membership)
     if place in config.places and known.place in named and (index := config.places.index(place)) != (owner := named.index(known.place)):
         host, port = config.places[owner]
-        raise ConfigurationError(f"has the data of replica {owner}, at {host}:{port}, and this is replica {index}", file=data)
+        raise ConfigurationError(f"has the data of replica {owner}, at {host}:{port}, but this is replica {index}", file=data)
     return config
 
 
@@ -74,7 +74,8 @@ def refuse_previous_address(config: ClusterConfig, place: HostPort, membership: 
         listed = status.listed_endpoints.get(str(index))
         if listed not in (None, text_of(member_endpoint(config, index))):
             raise ConfigurationError(
-                f"{own} is a former address of replica {index}, which another member's file has at {listed}; give all the present file",
+                f"{own} is a previous address of replica {index}, which another member's file has at {listed}; give all members the"
+                " current configuration file",
                 key="--at",
             )
 

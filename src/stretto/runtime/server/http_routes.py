@@ -107,7 +107,7 @@ class HttpEndpoints:
             return Response(b"alive\n")  # a replica that is busy, or loads much data, must not be restarted for that
         if shown is not None and shown.has_node:
             return shown.answer(page)
-        text = f"not ready: the process starts, and loads its data\n{self._last.line}"
+        text = f"not ready: the process is starting and loading its data\n{self._last.line}"
         return Response(text.encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
 
 
@@ -199,7 +199,7 @@ class _NodeEndpoints:
         """The page with this path."""
         make = {"/readyz": self._ready, "/metrics": self._exposed, "/status": self._status}.get(page)
         if make is None:
-            return Response(b"there are /metrics, /livez, /readyz and /status\n", status=HTTPStatus.NOT_FOUND)
+            return Response(b"not found; try /metrics, /livez, /readyz and /status\n", status=HTTPStatus.NOT_FOUND)
         with self._asking:
             try:
                 if monotonic() - self._asked >= _FRESH_SECONDS:

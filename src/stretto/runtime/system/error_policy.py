@@ -31,6 +31,16 @@ _WARNINGS_NS = 60_000_000_000
 
 _OVERCOMMIT = Path("/proc/sys/vm/overcommit_memory")
 _STRICT = "2"
+_LOG_NAMES = {
+    "a line of the log": "logging",
+    "a look at the members": "member poll",
+    "a look at the network": "network check",
+    "a look of the watchdog": "watchdog check",
+    "a task beside the node": "background task",
+    "going on with other members": "membership change",
+    "taking datagrams": "handling datagrams",
+}
+"""The log's names for some kinds of failure. The kinds themselves are metric labels, which must not change."""
 
 
 def is_own(error: BaseException) -> bool:
@@ -49,7 +59,9 @@ class Failures:
     def bear(self, what: str, error: BaseException | None) -> None:
         """Count and log a failure of `what` that ends nothing else. Any error but an OSError is a bug, so its traceback is logged."""
         self.counts[what] += 1
-        self.warn(f"failed {what}", f"{what} failed, and nothing else: {error!r}", None if isinstance(error, OSError) else error)
+        reason = str(error) if isinstance(error, OSError) and error.strerror else repr(error)
+        text = f"{_LOG_NAMES.get(what, what)} failed, continuing: {reason}"
+        self.warn(f"failed {what}", text, None if isinstance(error, OSError) else error)
 
     def warn(self, kind: str, text: str, error: BaseException | None = None) -> None:
         """Write a warning, of each kind at most one in a minute."""

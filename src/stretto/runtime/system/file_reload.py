@@ -62,8 +62,8 @@ class Renewed(Generic[T]):
                 self._value = self._read()
                 self._problems.clear()
             except (ConfigurationError, OSError) as error:  # they may be half written; the next change retries
-                self._failures.warn("renewal", f"{error}; what was there before still counts")
-                self._problems[:] = [f"{error}; what was there before counts until this process ends"]
+                self._failures.warn("renewal", f"{error}; keeping the previous contents")
+                self._problems[:] = [f"{error}; keeping the previous contents until this process exits"]
         return self._value
 
 

@@ -61,5 +61,5 @@ def _launch(launcher: Callable[..., object], bootstrap: Any, *arguments: object,
     del entry
     while started is not None and not started.wait(_LOOK_S):
         if held() is None and not started.is_set():
-            raise RuntimeError("can't start new thread: it has found no memory")
+            raise RuntimeError("can't start new thread: out of memory")
     return launched
