@@ -164,5 +164,4 @@ class AdaptiveReplica(SpeculatingReplica):
         return self.leader_log.matched_in_last_view()
 
     def merge(self, votes: Mapping[int, DoViewChange]) -> list[Request]:
-        """See `merge_matched`."""
         return merge_matched(votes, self.session_numbers(votes), self.group.quorums.merge_support)

@@ -100,7 +100,6 @@ class MultiPaxosReplica(PeerReplica):
         return self.leader_log.matched_in_last_view()
 
     def merge(self, votes: Mapping[int, DoViewChange]) -> list[Request]:
-        """See `merge_longest`."""
         return merge_longest(votes)
 
     def check_invariants(self) -> None:

@@ -139,7 +139,6 @@ class NoPaxosReplica(PeerReplica):
         return self.state.log.last if self.group.led_last_view else self.state.committed
 
     def merge(self, votes: Mapping[int, DoViewChange]) -> list[Request]:
-        """See `merging.merge`."""
         return merge(votes)
 
     def on_placed(self, first: int, last: int) -> None:

@@ -88,7 +88,6 @@ class SpeculativeReplica(SpeculatingReplica):
     # Views
 
     def merge(self, votes: Mapping[int, DoViewChange]) -> list[Request]:
-        """See `merge_supported`."""
         return merge_supported(votes, self.session_numbers(votes), self.group.quorums.merge_support)
 
     def on_placed(self, first: int, last: int) -> None:
