@@ -96,7 +96,7 @@ class Admission(Part):
     # The backlog
 
     def defer(self, request: Request) -> None:
-        """Queue a request for a later slice, if there is room."""
+        """Queue a request for a later slice, unless the queue is full."""
         if not self.pending.add(request):
             self.group.ignore("request beyond max_pending_requests")
         if not self.has_backlog:
@@ -151,7 +151,7 @@ class Admission(Part):
         self.executed_ns, self._has_timer = 0, False
         self.port.cancel_timer("slice")
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`. The length of the backlog, and the recent wait in it."""

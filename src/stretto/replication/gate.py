@@ -1,8 +1,10 @@
 """The gate: one table that says which messages count, applied before any handler.
 
-It checks, in this order: the sender, the number of replicas that it assumes, the life or ticket, whether this replica is in service,
-the incarnations, whether the message is for the leader, the view, the status. A handler may rely on all of this, and checks only the
-content. Two messages count in views that are not this replica's: a StartView of a higher view, and a GetStartView of any.
+It checks, in this order: the sender, the number of replicas that it assumes, the cluster ID or
+server nonce, whether this replica is in service, the incarnations, whether the message is for the
+leader, the view, the status. A handler may rely on all of this, and checks only the content. Two
+messages count in views that are not this replica's: a StartView of a higher view, and a
+GetStartView of any.
 """
 
 from __future__ import annotations
@@ -98,11 +100,14 @@ class Action(Enum):
 class Rule:
     """When a message counts.
 
-    - `senders`: the allowed senders; `to_leader`: whether only the leader of the message's view takes it (of our view, if it has none).
+    - `senders`: the allowed senders; `to_leader`: whether only the leader of the message's view
+      takes it (of our view, if it has none).
     - `statuses`: the statuses in which it counts; `otherwise`: the action in another status.
-    - `older`, `higher`: the action for a message about an older or a higher view than ours; None if it is not compared with our view.
-    - `names_life`: whether the message has a `ClusterId` that must be ours. A `PeerMessage` shows its life by its incarnations.
-    - `is_order`: whether the message counts only with its sender's ticket, which it uses up.
+    - `older`, `higher`: the action for a message about an older or a higher view than ours; None if
+      it is not compared with our view.
+    - `names_life`: whether the message has a `ClusterId` that must be ours. A `PeerMessage` shows
+      its cluster ID by its incarnations.
+    - `is_order`: whether the message counts only with its sender's server nonce, which it uses up.
     """
 
     senders: tuple[Sender, ...]
@@ -141,7 +146,7 @@ def in_view_change(*, to_leader: bool = False) -> Rule:
 
 
 REQUEST_RULES: Rules = {Request: Rule(FROM_CLIENT, NORMAL, otherwise=Action.KEEP)}
-"""For protocols whose clients send requests to replicas. Every replica takes them: the leader may not hear the client."""
+"""For protocols whose clients send requests to replicas. Every replica takes them: the leader may not be reachable from the client."""
 
 ORDERED_REQUEST_RULES: Rules = {**REQUEST_RULES, DatedRequest: Rule(FROM_CLIENT, ANY_STATUS)}
 """For protocols whose replicas all take requests in the order of their arrival, or in that of their deadlines."""
@@ -214,13 +219,13 @@ LEADER_LOG_RULES: Rules = {
 
 @dataclass(frozen=True)
 class Actions:
-    """What the gate calls besides the handlers.
+    """The gate's callbacks, besides the message handlers.
 
     - `accept` a client's request, or `keep` it;
     - `ask` a sender for the StartView of its view, `answer` a sender with ours, `join` a view;
     - `learn` the incarnations that a peer knows; `hear`: a peer takes part in our view.
-    - `stir`: a message has come while the replica rests.
-    - `advance`: act on the state's news, if there is any, after the message has been handled.
+    - `stir`: a message has come while the replica is quiescent.
+    - `advance`: process the commit batch, if any, after the message has been handled.
     """
 
     accept: Callable[[Request], None]
@@ -266,7 +271,10 @@ class Gate:
         self._entries = {kind: (rule, handlers[kind], issubclass(kind, PeerMessage)) for kind, rule in rules.items() if kind is not Request}
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Give a message to its handler, or treat it as its rule says; then act on any news. Never raises, whatever is in the message."""
+        """Give a message to its handler, or treat it as its rule says; then process any commit batch.
+
+        Never raises, whatever is in the message.
+        """
         if self._group.quiescent:
             self._do.stir(message)
         if type(message) is Request:
@@ -280,7 +288,7 @@ class Gate:
             self._do.advance()
 
     def take(self, request: Request) -> None:
-        """Take a request that was kept or held as if it arrived now. The caller acts on any news at its end."""
+        """Take a request that was kept or held as if it arrived now. The caller must process any commit batch afterwards."""
         if self._group.status in self._request_statuses and request.client >= self._clients_from:
             self.accept(request)
         else:
@@ -348,7 +356,7 @@ class Gate:
         if source >= n:
             return Sender.SEQUENCER in senders
         if source == self._group.index and Sender.SEQUENCER not in senders:
-            return False  # a peer's outdated name may lead to our own address, and our answer would count as that peer's
+            return False  # a peer's outdated name may lead to our own address, and our reply would count as that peer's
         return Sender.REPLICA in senders or (Sender.LEADER in senders and message.view % n == source)
 
     def _otherwise(self, action: Action, reason: str, handler: Handler, source: Address, message: Any) -> None:

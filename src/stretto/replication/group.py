@@ -1,4 +1,7 @@
-"""The group: what the parts of a replica share. It knows the members, this replica's view, and whose messages may be counted."""
+"""The group: membership and view state that the parts of a replica share.
+
+It knows the members, this replica's view, and whose messages may be counted.
+"""
 
 from __future__ import annotations
 
@@ -21,16 +24,18 @@ from stretto.replication.rsm.state import ReplicatedState
 
 
 class Status(Enum):
-    """What a replica is doing. In the first four statuses it is not in service: it has no vote and answers no client.
+    """The status of a replica. In the first four statuses it is not in service: it has no vote and answers no client.
 
     - BOOTSTRAPPING: it starts for the first time, and not all members know of that yet;
     - LOST_STATE: it was started again without its state, and has no incarnation yet;
     - RECOVERING: it was started again without its state, and has a fresh incarnation;
-    - RESUMING: it was started again with its data, and asks the others whether that data is an old copy;
+    - RESUMING: it was started again with its data, and asks the others whether that data is a stale
+      copy;
     - VIEW_CHANGE: it has left its view and tries to enter a higher one;
-    - SEALED: it has entered its view, whose log ends with a configuration that is not committed yet; it appends nothing until then, and
-      nothing at all if the configuration ends the epoch;
-    - REPAIRING: it is in its view, but its log differs from the committed one; it fetches that, and appends nothing meanwhile;
+    - SEALED: it has entered its view, whose log ends with a configuration that is not committed
+      yet; it appends nothing until then, and nothing at all if the configuration ends the epoch;
+    - REPAIRING: it is in its view, but its log differs from the committed one; it fetches that, and
+      appends nothing meanwhile;
     - NORMAL: it is in its view, and appends and executes requests.
     """
 
@@ -53,28 +58,34 @@ ANY_STATUS = tuple(Status)
 
 
 def cluster_id_of(first: Sequence[int]) -> bytes:
-    """The name of the life of a cluster whose members had these first incarnations. It is the hash at position 0 of every log."""
+    """The ID of the cluster whose members had these first incarnations. It is the hash at position 0 of every log."""
     return blake2b(msgspec.msgpack.encode(first), digest_size=HASH_BYTES).digest()
 
 
 class Group:
-    """The members and this replica's place among them. The parts of a replica read the fields, and change them only by the methods.
+    """The members and this replica's role among them. The parts of a replica read the fields, and change them only by the methods.
 
-    - `n`, `index`, `peers`, `quorums`: the members are 0 to n-1; this one is `index`, the others are `peers`.
-    - `view` never goes down. `status`: see `Status`. `last_normal_view`: the last view that this replica has entered; -1 if there is none.
-      The log does not show it, since a view may end without an entry.
-    - `incarnations`: the highest incarnation of each member that this replica has heard of, its own included; 0 if it has heard of none.
-      Each time a replica starts without its state, it takes a higher incarnation.
-    - `first`: the first incarnation of each member; 0 if it is not known. Once it is full, it never changes. It names the life of the
-      cluster: a cluster that is started anew, empty, has another one. `life` is that name, empty until then.
-    - `epoch`: how often the members have changed. A replica belongs to one epoch, which begins with the state at position `begins_after`,
-      in the view `first_view`.
-    - `ended`: the other replicas and the sequencers whose processes have ended, by a notice, and that have not taken part in a view since.
-      Each has the time until which its messages do not disprove the notice: a process that is leaving still serves.
-    - `quiescent`: whether this replica rests; see `stretto.replication.views.quiescence`.
-    - `server_nonces`: by operator, the ticket with which its next order counts.
+    - `n`, `index`, `peers`, `quorums`: the members are 0 to n-1; this one is `index`, the others
+      are `peers`.
+    - `view` never goes down. `status`: see `Status`. `last_normal_view`: the last view that this
+      replica has entered; -1 if there is none. The log does not show it, since a view may end
+      without an entry.
+    - `incarnations`: the highest incarnation of each member that this replica has heard of, its own
+      included; 0 if it has heard of none. Each time a replica starts without its state, it takes a
+      higher incarnation.
+    - `first`: the first incarnation of each member; 0 if it is not known. Once it is full, it never
+      changes. It determines the cluster ID, so a re-created cluster has a different one. `life` is
+      the cluster ID, empty until then.
+    - `epoch`: how often the members have changed. A replica belongs to one epoch, which begins with
+      the state at position `begins_after`, in the view `first_view`.
+    - `ended`: the other replicas and the sequencers whose processes have exited, according to an
+      exit notification, and that have not taken part in a view since. Each has the time until which
+      its messages do not disprove the notification: a process that is leaving still serves.
+    - `quiescent`: whether this replica is quiescent; see `stretto.replication.views.quiescence`.
+    - `server_nonces`: by operator, the server nonce with which its next command counts.
     - `ignored`: how many messages have changed nothing, by reason.
-    - `membership`: the members of this epoch; None in the first one. It names their first incarnations.
+    - `membership`: the members of this epoch; None in the first one. It names their first
+      incarnations.
     """
 
     def __init__(
@@ -142,7 +153,7 @@ class Group:
         self.view = view
 
     def change_status(self, status: Status) -> None:
-        """Set the status. NORMAL can be set only after a repair or a seal; `enter_view` sets it otherwise."""
+        """Set the status. NORMAL can be set only after a repair or a configuration barrier; `enter_view` sets it otherwise."""
         assert status is not Status.NORMAL or self.status in (Status.REPAIRING, Status.SEALED)
         self.status = status
 
@@ -178,7 +189,7 @@ class Group:
         self._persist()
 
     def set_first(self, first: Sequence[int]) -> None:
-        """Set what is known of the first incarnations. Once all are known, and so the life of the cluster, they never change."""
+        """Set what is known of the first incarnations. Once all are known, and so the cluster ID, they never change."""
         assert not self.life or tuple(first) == self.first
         if tuple(first) != self.first:
             self.first = tuple(first)
@@ -188,7 +199,7 @@ class Group:
             self._persist()
 
     def forget_members(self) -> None:
-        """Forget all incarnations, and with them the life of the cluster. Only for a replica that has no state."""
+        """Forget all incarnations, and with them the cluster ID. Only for a replica that has no state."""
         assert not self.in_service
         if any(self.incarnations):
             self.incarnations = self.first = (0,) * self.n
@@ -196,11 +207,11 @@ class Group:
             self._persist()
 
     def begin_life(self, life: bytes) -> None:
-        """Set the life of the cluster at an observer, which is not a member."""
+        """Set the cluster ID at an observer, which is not a member."""
         self.life = life
 
     def is_of_this_cluster(self, incarnations: Sequence[int]) -> bool:
-        """Whether all these incarnations can be of members in this life of the cluster. False as long as the life is not known."""
+        """Whether all these incarnations can be of members in this cluster. False as long as the cluster ID is not known."""
         life = int.from_bytes(self.life[-CLUSTER_TAG_BITS // 8 :])
         return self.life != b"" and all(
             incarnation in (0, first)
@@ -247,7 +258,7 @@ class Group:
         return len(self.current_voters(spoken)) >= self.quorums.majority
 
     def note_alive(self, member: Address) -> None:
-        """A member takes part in a view. That disproves a notice of its end, unless it has just said that it is leaving."""
+        """A member takes part in a view. That disproves an exit notification, unless it has just said that it is leaving."""
         if member in self.ended and self.port.now_ns >= self.ended[member]:
             del self.ended[member]
 
@@ -256,7 +267,7 @@ class Group:
         for peer in self.peers:
             self.port.send(peer, message)
 
-    # Watching
+    # Introspection
 
     def ignore(self, reason: str) -> None:
         """Count a message that changes nothing, by its reason, which is a fixed phrase."""

@@ -1,19 +1,22 @@
 """Converts records of the first format, which commit e079fa5 wrote. Files of both formats say version 1; only their records differ.
 
-A replica converts them once, when it starts. Replaying them unconverted would keep the former rules in the log, the sessions and the state
-for ever: an entry had one operation, a session was named by its position, and a checkpoint was one value. Converted records look like those
-of a cluster that was stopped, so the protocols do not know the first format.
+A replica converts them once, when it starts. Replaying them unconverted would keep the previous
+rules in the log, the sessions and the state for ever: an entry had one operation, a session was
+named by its position, and a checkpoint was one value. Converted records look like those of a
+cluster that was stopped, so the protocols do not know the first format.
 
 Each replica converts alone, so equal logs must convert to equal logs:
 
-- The cluster gets a life whose name follows from what the replicas have in common: the cluster's digest, and where the log begins, which is
-  at the last checkpoint. Its entries, also those that are not committed, stay entries. The next view merges the logs, as after any restart.
-- That release had no limit on results, and only a checkpoint can say so. A log without one moves up by a position, behind an
-  empty checkpoint. The leader then sets the limit of the configuration.
-- Sessions that were opened after the checkpoint get the names that they would have now. Clients of that release cannot connect any more,
-  but requests in the log belong to these sessions.
-- If a checkpoint had just been taken, one replica may have it and another not. These are of different lives, so their logs do not mix, and
-  the majority of one life goes on. It has everything that was answered, since a majority had that, and two majorities share a replica.
+- The cluster gets a cluster ID that is derived from what the replicas have in common: the cluster's
+  digest, and where the log begins, which is at the last checkpoint. Its entries, also those that
+  are not committed, stay entries. The next view merges the logs, as after any restart.
+- That release had no limit on results, and only a checkpoint can say so. A log without one moves up
+  by a position, behind an empty checkpoint. The leader then sets the limit of the configuration.
+- Sessions that were opened after the checkpoint get the names that they would have now. Clients of
+  that release cannot connect any more, but requests in the log belong to these sessions.
+- If a checkpoint had just been taken, one replica may have it and another not. They get different
+  cluster IDs, so their logs do not mix, and a majority with the same ID continues. It has
+  everything that was answered, since a majority had that, and two majorities share a replica.
 """
 
 from __future__ import annotations
@@ -113,10 +116,11 @@ _decode_containers = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class FirstCluster(NamedTuple):
-    """What the replicas of a cluster had in common.
+    """The settings that the replicas of a cluster shared.
 
-    `digest`: the cluster's digest in their files; `n`: how many there were; `max_sessions`: the limit of their configuration; `is_service`:
-    whether they ran a `Service`, and not a plain state machine; `initial`: a plain state machine's snapshot before any operation.
+    `digest`: the cluster's digest in their files; `n`: how many there were; `max_sessions`: the
+    limit of their configuration; `is_service`: whether they ran a `Service`, and not a plain state
+    machine; `initial`: a plain state machine's snapshot before any operation.
     """
 
     digest: bytes
@@ -195,12 +199,12 @@ def converted(records: Sequence[Message], cluster: FirstCluster, index: int) -> 
 
 
 def is_converted(log: Log, life: bytes, digest: bytes, n: int) -> bool:
-    """Whether `life` began when this log was converted, in a cluster with this digest and `n` replicas."""
+    """Whether the cluster ID `life` comes from converting this log, in a cluster with this digest and `n` replicas."""
     return life == cluster_id_of(_incarnations(digest, n, log.start, log.hash_at(log.start)))
 
 
 def unconverted(log: Log, life: bytes) -> Log:
-    """A converted log with its former positions and hashes. Only these can be compared if the replicas had different checkpoints."""
+    """A converted log with its previous positions and hashes. Only these can be compared if the replicas had different checkpoints."""
     summary = log.hash_at(log.start)
     former = Log(0 if summary == EMPTY_HASH else log.start, summary)
     names: dict[int, int] = {}
@@ -214,7 +218,7 @@ def unconverted(log: Log, life: bytes) -> Log:
 
 
 def _converted_first_start(replica: _Replica, index: int) -> list[Message]:
-    """The records of a replica that was not in service. Its first start continues, unless it has lost its state since."""
+    """The records of a replica that was not in service. Its bootstrap continues, unless it has lost its state since."""
     if not replica.known or replica.known[index] != replica.first_incarnation:
         return []
     own = new_incarnation(FIRST, b"", replica.first_incarnation & (1 << RANDOM_BITS) - 1)

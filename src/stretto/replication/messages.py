@@ -1,6 +1,6 @@
 """Messages that every replication protocol uses. They have the tags 1 to 31, and 64 and more; a protocol's own have 32 to 63.
 
-All shared layouts and their tags, which must not collide, stand in one place.
+All shared layouts and their tags, which must not collide, are defined in one place.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ CONFIGURATION = (1 << 62) - 1
 only operation is an encoded `Configuration`."""
 
 ANNOUNCEMENT = CONFIGURATION - 1
-"""The `session` of an answer to no request, which announces a view to a client; see `stretto.replication.views.leader_hint`."""
+"""The `session` of a reply to no request, which announces a view to a client; see `stretto.replication.views.leader_hint`."""
 
 HASH_BYTES = 16
 """The size of the hash at a position of the log."""
@@ -34,8 +34,11 @@ View: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 
 ClusterId: TypeAlias = bytes
-"""The life of the cluster to which a message belongs. The network may delay a message until the cluster has begun again on the same
-addresses, so a node of another life ignores it."""
+"""The ID of the cluster to which a message belongs.
+
+The network may delay a message until the cluster has been re-created on the same addresses, so a
+node of another cluster ignores it.
+"""
 
 ServerNonce: TypeAlias = bytes
 """See `stretto.replication.nonces`."""
@@ -50,10 +53,13 @@ Results: TypeAlias = tuple[bytes, ...]
 class Request(Message, frozen=True, array_like=True, tag=1, gc=False):
     """A client session to the replicas: please replicate these operations. It is also the entry of the log.
 
-    - `client`: the address for answers;
-    - `session`, `number`: the session, and the request's number in it: each request is executed at most once;
-    - `time_ns`, `entropy`: the cluster's time at the client and 32 random bits, the only time and randomness that operations see;
-    - `operations`: for the state machine, which executes them one after the other, each with its own result; opaque to replication.
+    - `client`: the address for replies;
+    - `session`, `number`: the session, and the request's number in it: each request is executed at
+      most once;
+    - `time_ns`, `entropy`: the cluster's time at the client and 32 random bits, the only time and
+      randomness that operations see;
+    - `operations`: for the state machine, which executes them one after the other, each with its
+      own result; opaque to replication.
     """
 
     client: Annotated[Address, Meta(ge=0, lt=1 << 62)]
@@ -100,7 +106,7 @@ class Fetch(Message, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class Entries(Message, frozen=True, array_like=True, tag=3, gc=False):
-    """The answer to Fetch: committed entries from position `first` on, as many as fit one chunk; at least one."""
+    """The reply to Fetch: committed entries from position `first` on, as many as fit one chunk; at least one."""
 
     first: Position
     entries: list[Request]
@@ -108,10 +114,12 @@ class Entries(Message, frozen=True, array_like=True, tag=3, gc=False):
 
 
 class StoredChunk(Message, frozen=True, array_like=True, tag=4, gc=False):
-    """A piece of a checkpoint, as a record on disk and in a backup.
+    """A chunk of a checkpoint, as a record on disk and in a backup.
 
-    - `position`, `hash`, `outcome`: the checkpoint's position in the log, and the summary hash and the outcome digest there;
-    - `place`, `following`: the place of this piece in the state, b"" for the first; and that of the next one, None after the last;
+    - `position`, `hash`, `outcome`: the checkpoint's position in the log, and the summary hash and
+      the outcome digest there;
+    - `place`, `following`: the cursor of this chunk in the state, b"" for the first; and that of
+      the next one, None after the last;
     - `checksum`: of the `data` (CRC-32).
     """
 
@@ -125,18 +133,19 @@ class StoredChunk(Message, frozen=True, array_like=True, tag=4, gc=False):
 
 
 class CheckpointChunk(StoredChunk, frozen=True, array_like=True, tag=4, gc=False):
-    """The answer to FetchCheckpoint, and to Fetch if the first entry has been compacted.
+    """The reply to FetchCheckpoint, and to Fetch if the first entry has been compacted.
 
-    Replicas have equal checkpoints, so the next piece may come from another replica.
+    Replicas have equal checkpoints, so the next chunk may come from another replica.
     """
 
     life: ClusterId = b""
 
 
 class FetchCheckpoint(Message, frozen=True, array_like=True, tag=5, gc=False):
-    """Requests the chunk of a checkpoint at `place`, of about `room` bytes.
+    """Requests the chunk of a checkpoint at the cursor `place`, of about `room` bytes.
 
-    If the receiver lacks that checkpoint, it replies with the first chunk of one at `position` or later, which it takes if necessary.
+    If the receiver lacks that checkpoint, it replies with the first chunk of one at `position` or
+    later, which it takes if necessary.
     `fallback`: the request to serve instead, if it has no such checkpoint now.
     """
 
@@ -150,16 +159,18 @@ class FetchCheckpoint(Message, frozen=True, array_like=True, tag=5, gc=False):
 class Bootstrap(Message, frozen=True, array_like=True, tag=6, gc=False):
     """A replica that starts for the first time, to all others: which first incarnations do you know?
 
-    `nonce` tells the answers apart from those to earlier questions. On disk, it stands for the backup with which the replica begins.
+    `nonce` tells the replies apart from those to earlier requests. On disk, it stands for the
+    backup with which the replica begins.
     """
 
     nonce: int
 
 
 class BootstrapReply(Message, frozen=True, array_like=True, tag=7, gc=False):
-    """The answer: the first and the highest incarnation of each replica that the sender knows, 0 for one that it does not.
+    """The reply: the first and the highest incarnation of each replica that the sender knows, 0 for one that it does not.
 
-    `backup`: the name of the backup with which the sender begins, empty for none; None if it has begun.
+    `backup`: the name of the backup with which the sender begins, empty for none; None if it has
+    begun.
     """
 
     nonce: int
@@ -171,14 +182,14 @@ class BootstrapReply(Message, frozen=True, array_like=True, tag=7, gc=False):
 class GetIncarnations(Message, frozen=True, array_like=True, tag=8, gc=False):
     """A replica that lost its state to all others: which incarnations do you know?
 
-    `nonce` tells the answers apart from those to its earlier starts.
+    `nonce` tells the replies apart from those to its earlier starts.
     """
 
     nonce: int
 
 
 class IncarnationsReply(Message, frozen=True, array_like=True, tag=9, gc=False):
-    """The answer: the first and the highest incarnation of each replica that the sender knows, and whether it has its state."""
+    """The reply: the first and the highest incarnation of each replica that the sender knows, and whether it has its state."""
 
     nonce: int
     first: Incarnations
@@ -204,7 +215,7 @@ class ViewMessage(PeerMessage, frozen=True, array_like=True, gc=False):
 
 
 class Suspect(ViewMessage, frozen=True, array_like=True, tag=11, gc=False):
-    """A replica to all: I do not hear the leader of `view` (or, from the leader: I hear no majority, or my disk is full)."""
+    """A replica to all: I do not hear from the leader of `view` (or, from the leader: I hear from no majority, or my disk is full)."""
 
 
 class StartViewChange(ViewMessage, frozen=True, array_like=True, tag=12, gc=False):
@@ -272,7 +283,7 @@ class MemoryLow(PeerMessage, frozen=True, array_like=True, tag=116, gc=False):
 
 
 class GetNonce(Message, frozen=True, array_like=True, tag=109, gc=False):
-    """An operator to all replicas: if you lead, give me a ticket for one order. `nonce` is repeated by the reply."""
+    """An operator to all replicas: if you lead, give me a server nonce for one command. `nonce` is repeated by the reply."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
 
@@ -285,8 +296,10 @@ class NonceReply(Message, frozen=True, array_like=True, tag=110, gc=False):
 
 
 class Upgrade(Message, frozen=True, array_like=True, tag=75, gc=False):
-    """An operator to the leader: make the newest version active that all replicas know, except for `without`. `nonce` is repeated by the
-    answer."""
+    """An operator to the leader: make the newest version active that all replicas know, except for `without`.
+
+    `nonce` is repeated by the reply.
+    """
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     without: tuple[Address, ...]
@@ -294,7 +307,7 @@ class Upgrade(Message, frozen=True, array_like=True, tag=75, gc=False):
 
 
 class UpgradeReply(Message, frozen=True, array_like=True, tag=76, gc=False):
-    """The answer: the change to `version` has begun; or `reason` says why not, and `version` is the active one."""
+    """The reply: the change to `version` has begun; or `reason` says why not, and `version` is the active one."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     version: int
@@ -302,7 +315,7 @@ class UpgradeReply(Message, frozen=True, array_like=True, tag=76, gc=False):
 
 
 class TransferLeadership(Message, frozen=True, array_like=True, tag=88, gc=False):
-    """An operator to the leader: let the replica `successor` lead. `nonce` is repeated by the answer."""
+    """An operator to the leader: let the replica `successor` lead. `nonce` is repeated by the reply."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     successor: Annotated[Address, Meta(ge=0, lt=1 << 62)]
@@ -310,7 +323,7 @@ class TransferLeadership(Message, frozen=True, array_like=True, tag=88, gc=False
 
 
 class TransferReply(Message, frozen=True, array_like=True, tag=89, gc=False):
-    """The answer: `view`, which the successor leads, has begun or is about to; or `reason` says why not."""
+    """The reply: `view`, which the successor leads, has begun or is about to; or `reason` says why not."""
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
     view: View
@@ -335,7 +348,7 @@ class Join(Message, frozen=True, array_like=True, tag=96, gc=False):
 
 
 class JoinReply(Message, frozen=True, array_like=True, tag=108, gc=False):
-    """The answer: show with this ticket that the process in this incarnation still runs."""
+    """The reply: show with this server nonce that the process in this incarnation still runs."""
 
     incarnation: Incarnation
     server_nonce: ServerNonce
@@ -351,9 +364,10 @@ class Reconfigure(Message, frozen=True, array_like=True, tag=93, gc=False):
 
 
 class ReconfigureReply(Message, frozen=True, array_like=True, tag=94, gc=False):
-    """The answer: the change has begun; or `reason` says why not.
+    """The reply: the change has begun; or `reason` says why not.
 
-    `progress`: if the only reason is that new members are still fetching the state, a number that rises as they catch up; else None.
+    `progress`: if the only reason is that new members are still fetching the state, a number that
+    rises as they catch up; else None.
     """
 
     nonce: Annotated[int, Meta(ge=0, lt=1 << 62)]
@@ -374,7 +388,7 @@ class Follow(Message, frozen=True, array_like=True, tag=104, gc=False):
 
 
 class Origin(Message, frozen=True, array_like=True, tag=105, gc=False):
-    """The answer to an observer whose log up to `position` is not the beginning of the replica's: `life` is that of the cluster.
+    """The reply to an observer whose log up to `position` is not the beginning of the replica's: `life` is the cluster ID.
 
     `hash`: that of the `Follow`, which may have been a late one.
     """
@@ -404,7 +418,7 @@ class Commit(ViewMessage, frozen=True, array_like=True, tag=17, gc=False):
 class DatedRequest(Message, frozen=True, array_like=True, tag=90, gc=False):
     """A client to the replicas: take this request when the clocks' median is `deadline_ns`, after those with earlier deadlines.
 
-    `sent_ns`: that median when the request was sent; `asks`: answer with the `Delay`.
+    `sent_ns`: that median when the request was sent; `asks`: reply with the `Delay`.
     """
 
     deadline_ns: int
@@ -463,8 +477,11 @@ class PrepareOk(ViewMessage, frozen=True, array_like=True, tag=20, gc=False):
 
 
 class Heartbeat(ViewMessage, frozen=True, array_like=True, tag=21, gc=False):
-    """The leader's sign of life, at regular intervals to its followers: you should have my log up to `prepared`; it is committed up to
-    `committed`; these are the hashes at both positions. `outcome`: that at `committed`, as in Commit; `slow_path`: as in Prepare."""
+    """The leader's heartbeat, at regular intervals to its followers: you should have my log up to
+    `prepared`; it is committed up to `committed`; these are the hashes at both positions.
+
+    `outcome`: that at `committed`, as in Commit; `slow_path`: as in Prepare.
+    """
 
     prepared: Position
     prepared_hash: bytes
@@ -488,7 +505,7 @@ class EntriesCompacted(ViewMessage, frozen=True, array_like=True, tag=23, gc=Fal
 
 
 class WrongCluster(Message, frozen=True, array_like=True, tag=72, gc=False):
-    """A replica to a client: the cluster was started anew, empty, since the session of this request was opened."""
+    """A replica to a client: the cluster was re-created, empty, since the session of this request was opened."""
 
     session: int
     number: int
@@ -515,16 +532,19 @@ class TimeQuality(IntEnum):
 
 
 class TimeReply(Message, frozen=True, array_like=True, tag=65, gc=False):
-    """The answer. Times are nanoseconds since 1970, and 0 if the sender does not know them.
+    """The reply. Times are nanoseconds since 1970, and 0 if the sender does not know them.
 
     - `wall_ns`: the sender's wall clock; `median_ns`: the median of all replicas' wall clocks;
-    - `cluster_ns`, `quality`, `era`: the cluster's time, how reliable it is, and when a leader took it over (see `clocks.cluster_time`);
-    - `life`, `committed`: in this life of the cluster, the log is committed up to this position;
+    - `cluster_ns`, `quality`, `era`: the cluster's time, how reliable it is, and when a leader took
+      it over (see `clocks.cluster_time`);
+    - `life`, `committed`: in the cluster with this tag, the log is committed up to this position;
     - `age_ns`: how long ago the cluster's time was last confirmed to the sender;
     - `replicas`: the number of members, which the digest of a later epoch does not cover;
-    - `confirms`: whether the answer counts for a leader's time. It does not if the sender's epoch ends, or it has not entered its view;
+    - `confirms`: whether the reply counts for a leader's time. It does not if the sender's epoch
+      ends, or it has not entered its view;
     - `view`: the sender's. It takes the time from that view's leader alone;
-    - `slack_ns`: how far the sender's time may be too low, beyond the usual, because the leader's answer was slow;
+    - `slack_ns`: how far the sender's time may be too low, beyond the usual, because the leader's
+      reply was slow;
     - `was_shared`: whether a majority had the sender's time in the last seconds.
     """
 
@@ -553,10 +573,10 @@ class GetResult(Message, frozen=True, array_like=True, tag=81, gc=False):
 
 
 class ResultReply(Message, frozen=True, array_like=True, tag=82, gc=False):
-    """The answer: the result; None if the replica does not have it.
+    """The reply: the result; None if the replica does not have it.
 
-    `interrupted`, sent unasked and without a reference: the session and number of a request that an operator skips, and which of its
-    operations did not end, counted from 0.
+    `interrupted`, sent unasked and without a reference: the session and number of a request that an
+    operator skips, and which of its operations did not end, counted from 0.
     """
 
     reference: bytes
@@ -567,7 +587,7 @@ class ResultReply(Message, frozen=True, array_like=True, tag=82, gc=False):
 class Query(Message, frozen=True, array_like=True, tag=83, gc=False):
     """A client to all replicas: what are the results of these operations, which should change nothing, after your log as it is now?
 
-    `life`: the life of the cluster that the client knows, as the names of sessions show it; 0 if it knows none.
+    `life`: the cluster tag that the client knows; 0 if it knows none.
     """
 
     number: Annotated[int, Meta(ge=0)]
@@ -576,9 +596,10 @@ class Query(Message, frozen=True, array_like=True, tag=83, gc=False):
 
 
 class QueryReply(Message, frozen=True, array_like=True, tag=84, gc=False):
-    """The answer of a replica in `view` whose log ends at `position`, with this hash there.
+    """The reply of a replica in `view` whose log ends at `position`, with this hash there.
 
-    `results`: None for an operation that needs a place in the log; `life`: as in `Query`, if that named none.
+    `results`: None for an operation that needs a log entry; `life`: as in `Query`, if that named
+    none.
     """
 
     view: View
@@ -596,7 +617,8 @@ MadeEvents: TypeAlias = tuple[tuple[int, str, bytes], ...]
 class Subscribe(Message, frozen=True, array_like=True, tag=86, gc=False):
     """A subscriber to a replica: which events were committed after this position (None: from now on), of these topics, or of all?
 
-    `number`: the question's number, which the answers repeat. `stream`: tells apart the subscribers at one address.
+    `number`: the request's number, which the replies repeat. `stream`: tells apart the subscribers
+    at one address.
     """
 
     number: Annotated[int, Meta(ge=0)]
@@ -606,9 +628,9 @@ class Subscribe(Message, frozen=True, array_like=True, tag=86, gc=False):
 
 
 class Published(Message, frozen=True, array_like=True, tag=87, gc=False):
-    """The answer: the events up to position `last`, by their positions. `last` is None if the replica does not have them any more.
+    """The reply: the events up to position `last`, by their positions. `last` is None if the replica does not have them any more.
 
-    `life`: which life of the cluster it is; `leader`: the replica that leads, as far as the sender knows.
+    `life`: the cluster ID; `leader`: the replica that leads, as far as the sender knows.
     """
 
     number: int
@@ -642,8 +664,10 @@ class StaleQuery(Message, frozen=True, array_like=True, tag=106, gc=False):
 
 
 class StaleReply(Message, frozen=True, array_like=True, tag=107, gc=False):
-    """The answer, from the log up to `position`, which has every operation that had completed `age_ns` ago. `result`: None if the operation
-    needs a place in the log."""
+    """The reply, from the log up to `position`, which has every operation that had completed `age_ns` ago.
+
+    `result`: None if the operation needs a log entry.
+    """
 
     number: int
     position: Position
@@ -673,10 +697,11 @@ SEVERAL: Address = -1
 
 
 class Outcomes(PeerMessage, frozen=True, array_like=True, tag=69, gc=False):
-    """The answer, to all: the sender's outcomes; None at positions that it has not got, or not any more.
+    """The reply, to all: the sender's outcomes; None at positions that it has not got, or not any more.
 
-    `copied_from`: the replica from which it has its state, itself if it has executed the log, `SEVERAL` if the pieces came from more than
-    one; `results`: the first bytes of each of its results at the last position.
+    `copied_from`: the replica from which it has its state, itself if it has executed the log,
+    `SEVERAL` if the chunks came from more than one; `results`: the first bytes of each of its
+    results at the last position.
     """
 
     positions: tuple[Position, ...]
@@ -689,7 +714,8 @@ class Outcomes(PeerMessage, frozen=True, array_like=True, tag=69, gc=False):
 class StateDigest(PeerMessage, frozen=True, array_like=True, tag=70, gc=False):
     """A replica to all: my checkpoint of this position has this digest.
 
-    `digest`: a checksum (CRC-32) of all pieces in which the checkpoint is read; `copied_from`: as in Outcomes.
+    `digest`: a checksum (CRC-32) of all chunks in which the checkpoint is read; `copied_from`: as
+    in Outcomes.
     """
 
     position: Position
@@ -724,13 +750,16 @@ class Heard(PeerMessage, frozen=True, array_like=True, tag=85, gc=False):
 
 
 class Quiesce(ViewMessage, frozen=True, array_like=True, tag=27, gc=False):
-    """The leader to all: there are no requests, so let us rest; my log is committed up to its end, `position`. Also a follower's answer."""
+    """The leader to all: there are no requests, so let us quiesce; my log is committed up to its end, `position`.
+
+    Also a follower's reply.
+    """
 
     position: Position
 
 
 class Wake(ViewMessage, frozen=True, array_like=True, tag=28, gc=False):
-    """A follower to its leader, or the leader to its followers: the rest is over."""
+    """A follower to its leader, or the leader to its followers: quiescence is over."""
 
 
 class GetWritten(Message, frozen=True, array_like=True, tag=79, gc=False):
@@ -741,8 +770,9 @@ class GetWritten(Message, frozen=True, array_like=True, tag=79, gc=False):
 
 
 class WrittenReply(Message, frozen=True, array_like=True, tag=80, gc=False):
-    """The answer: the highest such counter, 0 if none, with the position and hash that came with it; and the incarnation of the asking
-    replica that the sender knows."""
+    """The reply: the highest such counter, 0 if none, with the position and hash that came with it;
+    and the incarnation of the asking replica that the sender knows.
+    """
 
     nonce: int
     incarnation: Incarnation
@@ -759,7 +789,7 @@ PEER_MESSAGES: tuple[type[Message], ...] = (
     Join, JoinReply, Follow, Origin, Reconfigure, ReconfigureReply, NewEpoch,
     Remember, Written, GetWritten, WrittenReply, Heard, Busy, Ended, Quiesce, Wake, *COMMON_MESSAGES,
 )  # fmt: skip
-"""The messages of every protocol with several replicas: state transfer, recovery, view changes, and what a client is told of them."""
+"""The messages of every protocol with several replicas: state transfer, recovery, view changes, and notifications to clients."""
 
 
 OBSERVER_MESSAGES: tuple[type[Message], ...] = (

@@ -1,19 +1,23 @@
 """The normal case in one function, for replicas that execute and answer each request as it arrives.
 
-A request passes the gate, `accept`, `place` and `ReplicatedState.append`, which check a dozen conditions that hardly ever change. So after
-a request, the replica caches them as `Preconditions`, and the next requests take a short way:
+A request passes the gate, `accept`, `place` and `ReplicatedState.append`, which check a dozen
+conditions that hardly ever change. So after a request, the replica caches them as `Preconditions`,
+and the next requests take a short way:
 
-    request ---> fits the terms? --yes--> execute, append, answer
+    request ---> preconditions?  --yes--> execute, append, reply
                       | no
                       +--> close the normal case, take the general way, and open it again after two requests in a row,
                            or after one if the request before it took the short way
 
-**The normal case is open only between two requests.** Every other message, timer and command closes it first. So what held for one request
-holds for the next, and no other code has to know of it. Both ways change the replica alike and send the same answer.
+**The normal case is open only between two requests.** Every other message, timer and command closes
+it first. So what held for one request holds for the next, and no other code has to know of it. Both
+ways change the replica alike and send the same reply.
 
-A request takes the general way if it has several operations, which share its cost, or if the replica has a disk, which costs far more.
+A request takes the general way if it has several operations, which share its cost, or if the
+replica has a disk, which costs far more.
 
-The short way is `_normal_case.c`. In Python it would save nothing, so the general way is both its reference in the tests and its fallback.
+The short way is `_normal_case.c`. In Python it would save nothing, so the general way is both its
+reference in the tests and its fallback.
 """
 
 from __future__ import annotations
@@ -38,7 +42,7 @@ from stretto.replication.rsm.state import NEVER, ReplicatedState
 
 
 class Answering(NamedTuple):
-    """How a protocol answers in the normal case: with `reply(view, position, hash, session, number, results, *rest)`.
+    """A protocol's reply in the normal case: `reply(view, position, hash, session, number, results, *rest)`.
 
     `until`: the first position at which the protocol has more to do.
     """
@@ -112,7 +116,7 @@ class SpeculatingReplica(PeerReplica):
         self.on_message = self.normal_case.on_message
 
     def preconditions(self) -> Preconditions | None:
-        """The terms of the normal case now; None if the next request needs the general way."""
+        """The current preconditions of the normal case; None if the next request needs the general way."""
         group, state, admission = self.group, self.state, self.admission
         if self.port.durable or group.status is not Status.NORMAL or self.gate.accept != self.accept or state.is_sealed:
             return None
@@ -143,11 +147,11 @@ class SpeculatingReplica(PeerReplica):
         )
 
     def renew_preconditions(self) -> None:
-        """Recompute the terms, if the normal case is open. For tests that change the replica from outside."""
+        """Recompute the preconditions, if the normal case is open. For tests that change the replica from outside."""
         if self.normal_case.preconditions is not None:
             self.normal_case.preconditions = self.preconditions()
 
-    # What an operation of the normal case may cause
+    # Callbacks from the normal case
 
     def on_large(self, result: bytes, undo: Undo) -> tuple[bytes, Undo]:
         """Shorten a large result. Returns the result that the log keeps, and the operation's undo data."""
@@ -159,7 +163,7 @@ class SpeculatingReplica(PeerReplica):
         return result, undo
 
     def on_published(self) -> None:
-        """Keep the events that the last entry has published, and act on the news."""
+        """Keep the events that the last entry has published, and process the commit batch."""
         self.state.take_events()
         self.advance()
 

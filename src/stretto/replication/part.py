@@ -1,4 +1,4 @@
-"""A replica's parts: what all of them share, the events that a part is informed of, and what it contributes."""
+"""The base class of a replica's parts, with their shared data and their event hooks."""
 
 from __future__ import annotations
 
@@ -35,12 +35,13 @@ class Wish(NamedTuple):
 
 
 class Shared:
-    """What the parts of a replica share.
+    """The data that the parts of a replica share.
 
     - `parts`: all of them, in the order in which they are informed of events.
     - `wish`: the first request for a new view in the present call, or None.
     - `skipped`: the session and number of a request that the next view is to skip, if we lead it.
-    - `upgrade_ns`: the cluster's time when this replica last asked for a newer version; 0 if it never has.
+    - `upgrade_ns`: the cluster's time when this replica last asked for a newer version; 0 if it
+      never has.
     """
 
     __slots__ = ("config", "group", "parts", "pending", "port", "skipped", "state", "upgrade_ns", "wish")
@@ -85,10 +86,10 @@ class Part:
         """Keep what is still useful from `former`, the same part of this process's replica in the previous epoch."""
 
     def enter_view(self) -> None:
-        """The view has been entered. It begins now, or, if it is sealed, once its configuration is committed."""
+        """The view has been entered. It begins now, or, behind a configuration barrier, once its configuration is committed."""
 
     def begin_view(self) -> None:
-        """Begin the view's normal operation: the view has been entered, and is not sealed."""
+        """Begin the view's normal operation: the view has been entered, and no configuration barrier remains."""
 
     def leave_view(self) -> None:
         """The view has been left: forget its work in progress, and cancel the timers."""
@@ -100,17 +101,17 @@ class Part:
         """A repair within the view has ended."""
 
     def on_ended(self, member: Address) -> None:
-        """The process of a replica or sequencer has ended, and is in `Group.ended` now: wait for it no longer."""
+        """The process of a replica or sequencer has exited, and is in `Group.exited` now: wait for it no longer."""
 
     def on_resting(self) -> None:
-        """The replica begins to rest, or a further offer prolongs its rest; see `stretto.replication.views.quiescence`."""
+        """The replica becomes quiescent, or a further offer keeps it so; see `stretto.replication.views.quiescence`."""
 
     def may_rest_on(self) -> bool:
-        """At a resting leader, whether this part has heard all that it expects since the last offer."""
+        """At a quiescent leader, whether this part has received all the messages that it expects since the last offer."""
         return True
 
     def on_woken(self, rested_ns: int) -> None:
-        """A rest of this length is over. That time does not count as a member's silence."""
+        """A quiescent period of this length has ended. That time does not count as a member's silence."""
 
     def replay(self, record: Message) -> None:
         """Redo the change that an earlier start of this replica persisted as `record`."""

@@ -64,24 +64,24 @@ class PeerReplica(Replica):
         self.detector = self.add(FailureDetector(shared, self.view_change.on_busy, self._look))
         self.quiescence = self.add(Quiescence(shared, self.detector, self.queries))
 
-    # What a protocol fills in
+    # Protocol hooks
 
     @abstractmethod
     def merge(self, votes: Mapping[int, DoViewChange]) -> Sequence[Request]:
         """Merge exactly f+1 votes. Returns the entries after the commit base with which our view starts. Our log is committed up to it."""
 
     def on_placed(self, first: int, last: int) -> None:
-        """The view starts with the entries from `first` to `last` at these positions. For a protocol that tells its clients."""
+        """The view starts with the entries from `first` to `last` at these positions. For a protocol that notifies its clients."""
 
     def on_committed(self, first: int, last: int) -> None:
         """We lead, and a majority has the entries from `first` to `last`. The view change and `LeaderLog` call this."""
 
     def on_timer(self, name: str) -> None:
-        """See `Replica`. Periodic timers wait while the replica rests."""
+        """See `Replica`. Periodic timers wait while the replica is quiescent."""
         if not (self.group.quiescent and self.quiescence.postpones(name)):
             super().on_timer(name)
 
-    # Acting on news
+    # Commit batches
 
     def tell(self, news: CommitBatch) -> None:
         super().tell(news)
@@ -129,7 +129,7 @@ class PeerReplica(Replica):
         if keeps_incarnation and start.written is not None and self.group.peers:
             self.resumption.begin(start.written, go_on)
         else:
-            go_on()  # it has no vote that an old copy could misuse, or nobody to ask
+            go_on()  # it has no vote that a stale copy could misuse, or nobody to ask
 
     def _resume(self) -> None:
         """Go on in the view that was entered last. If there is none in this epoch, begin it."""
@@ -183,7 +183,7 @@ class PeerReplica(Replica):
         """Has no effect, since `Admission` applies the limit to each request. It exists for users' protocols that call it."""
 
     def answer_range(self, first: int, last: int) -> None:
-        """Answer the clients of the entries from position `first` to `last` that are the last of their sessions.
+        """Reply to the clients of the entries from position `first` to `last` that are the last of their sessions.
 
         A session has one request at a time, so no client waits for an earlier one.
         """
@@ -238,7 +238,7 @@ class PeerReplica(Replica):
     def _heard_since(self, member: Address, time_ns: int) -> bool:
         return self.detector.heard_since(member, time_ns)
 
-    # Watching; see `stretto.core.node`
+    # Introspection; see `stretto.core.node`
 
     @property
     def remembered(self) -> int:

@@ -41,7 +41,7 @@ class PendingRequests:
         return next(reversed(self._requests.values()), None)
 
     def add(self, request: Request) -> bool:
-        """Keep a request. False if there is no room for it."""
+        """Keep a request. Returns False if the queue is full."""
         if request not in self:
             if len(self._requests) >= self._limit or self._bytes >= MAX_BYTES:
                 return False
@@ -101,7 +101,8 @@ class PendingRequests:
     def forget_superseded(self) -> None:
         """Keep only the newest request of each session. Only for a new view: within a view, other replicas may have appended older ones.
 
-        A client sends its next request when the older one was answered, so the log has it, or when its call has ended without an answer.
+        A client sends its next request when the older one was answered, so the log has it, or when
+        its call has ended without a reply.
         """
         newest: dict[tuple[int, int], int] = {}
         for request in self:

@@ -1,4 +1,4 @@
-"""Quorum sizes, computed from f in one place, and a tally of answers."""
+"""Quorum sizes, computed from f in one place, and a tally of replies."""
 
 from __future__ import annotations
 
@@ -15,8 +15,10 @@ class Quorums:
     """The sizes for n = 2f+1 replicas (Ports et al., NSDI 2015, section 4).
 
     - `majority`, f+1: any two majorities have a replica in common;
-    - `superquorum`, f+⌈f/2⌉+1: a client or a synchronisation needs this many equal answers for a commit in two message delays;
-    - `merge_support`, ⌈f/2⌉+1: of any f+1 logs, at least this many have each entry that a superquorum has.
+    - `superquorum`, f+⌈f/2⌉+1: a client or a synchronisation needs this many equal replies for a
+      commit in two message delays;
+    - `merge_support`, ⌈f/2⌉+1: of any f+1 logs, at least this many have each entry that a
+      superquorum has.
     """
 
     n: int
@@ -56,9 +58,10 @@ class Outcome(Enum):
 
 
 class Tally(Generic[Answer]):
-    """The latest answer of each voter, and whether some answer has, can still get, or can no longer get `needed` votes.
+    """The latest reply of each voter, and whether some reply has, can still get, or can no longer get `needed` votes.
 
-    A voter that answers again replaces its answer. Invariant: `_votes` counts the `answers` that are not None.
+    A voter that answers again replaces its reply. Invariant: `_votes` counts the `answers` that are
+    not None.
     """
 
     __slots__ = ("_needed", "_voters", "_votes", "answers")
@@ -70,7 +73,7 @@ class Tally(Generic[Answer]):
         self._needed = needed
 
     def add(self, voter: int, answer: Answer | None) -> Outcome:
-        """Count an answer. None agrees with no other answer. When this returns WON for the first time, the given answer is the winner."""
+        """Count a reply. None agrees with no other reply. When this returns WON for the first time, the given reply is the winner."""
         former = self.answers.get(voter)
         if former is not None:
             self._votes[former] -= 1

@@ -1,7 +1,9 @@
 """The records that a replica of any protocol persists, so that it can go on when it is started again. Their tags begin at 200.
 
-The log itself is persisted as it grows: each entry is its own record (`stretto.replication.messages.Request`). Replaying the records in
-order gives back log, sessions and state machine. A checkpoint is persisted as its pieces. A first start is recorded by its `Bootstrap`.
+The log itself is persisted as it grows: each entry is its own record
+(`stretto.replication.messages.Request`). Replaying the records in order gives back log, sessions
+and state machine. A checkpoint is persisted as its chunks. A bootstrap is recorded by its
+`Bootstrap`.
 """
 
 from __future__ import annotations

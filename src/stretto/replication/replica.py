@@ -5,7 +5,7 @@
                    +-----> accept(request) ---> place(request)             a request that the log does not have yet, once it is admitted
                                           +---> on_retransmission(...)     a request that the log has
 
-    end of the call ---> advance()                                         acts on the news of commits, in a fixed order
+    end of the call ---> advance()                                         processes the commit batch, in a fixed order
 
 A protocol whose replicas have peers extends `stretto.replication.peer.PeerReplica`.
 """
@@ -130,7 +130,7 @@ class Replica(ABC):
         self.parts.append(part)
         return part
 
-    # What a protocol fills in
+    # Protocol hooks
 
     @abstractmethod
     def place(self, request: Request) -> None:
@@ -178,12 +178,12 @@ class Replica(ABC):
         return 0
 
     def on_checkpoint_read(self, checkpoint: Checkpoint, digest: int) -> None:  # noqa: B027, likewise
-        """A checkpoint has been read; this is the checksum of its pieces."""
+        """A checkpoint has been read; this is the checksum of its chunks."""
 
     # Calls of the host; the gate takes messages itself
 
     def on_timer(self, name: str) -> None:
-        """Give a timer to its part, and act on any news."""
+        """Give a timer to its part, and process any commit batch."""
         self._timers[name]()
         if self.state.has_batch:
             self.advance()
@@ -193,13 +193,14 @@ class Replica(ABC):
         if self.state.has_batch:
             self.advance()
 
-    # Acting on news
+    # Commit batches
 
     def advance(self) -> None:
-        """Act on the news of this call: tell the parts, read a committed checkpoint, and grant a wish for a new view.
+        """Process the commit batch of this call: notify the parts, read a committed checkpoint, and start a requested view.
 
-        News of commits and of published events can wait until now, since no message is sent before the call ends. Votes, answers that name
-        a view, and changes of the view cannot wait. A part's wish for another view comes last, since it may end the present view.
+        Commits and published events can wait until now, since no message is sent before the call
+        ends. Votes, replies that name a view, and changes of the view cannot wait. A part's wish
+        for another view comes last, since it may end the present view.
         """
         shared, state = self.shared, self.state
         while state.has_batch:
@@ -212,7 +213,7 @@ class Replica(ABC):
                 self.grant(wish)
 
     def tell(self, news: CommitBatch) -> None:
-        """Pass the news to the parts that act on it."""
+        """Pass the commit batch to the parts that act on it."""
         self.versions.tell(news)  # may stop this replica
         self.skipping.tell(news)
         self.events.tell(news)
@@ -265,7 +266,7 @@ class Replica(ABC):
             self.port.stop(check.objection)
 
     def actions(self) -> Actions:
-        """What the gate does with messages, besides giving them to their handlers."""
+        """The gate's callbacks, besides the message handlers."""
         return Actions(accept=self.accept, keep=self.keep, advance=self.advance)
 
     def records_that_count(self, records: Sequence[Message]) -> Sequence[Message]:
@@ -398,21 +399,21 @@ class Replica(ABC):
         self.gate.take(request)
 
     def keep(self, request: Request) -> None:
-        """Keep a request until it can be appended, if there is room. If the epoch is over, redirect its client."""
+        """Keep a request until it can be appended, unless the queue is full. If the epoch is over, redirect its client."""
         if self.group.successor is not None:
             self.group.redirect(request.client)
         elif not self.pending.add(request):
             self.group.ignore("request beyond max_pending_requests")
 
     def tell_of_other_life(self, request: Request) -> bool:
-        """If a request is of another life of the cluster, tell its client, and return True. The client believes f+1 replicas."""
+        """If a request belongs to another cluster, notify its client, and return True. The client believes f+1 replicas."""
         session = request.session
         if session == OPEN_SESSION or is_of_cluster(session, self.group.life):
             return False
         self.port.send(request.client, WrongCluster(session, request.number))
         return True
 
-    # Watching; see `stretto.core.node.Replica`
+    # Introspection; see `stretto.core.node.Replica`
 
     @property
     def view(self) -> int:
@@ -426,7 +427,7 @@ class Replica(ABC):
 
     @property
     def standing(self) -> Standing | None:
-        """This replica's incarnation, life, last view and matched position; None if it is not in service."""
+        """This replica's incarnation, cluster ID, last view and matched position; None if it is not in service."""
         group = self.group
         if not group.in_service:
             return None

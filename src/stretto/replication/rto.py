@@ -26,12 +26,15 @@ def transfer_ns(size: int) -> int:
 class Rto:
     """A retransmission timeout: the smoothed round trip plus four times its mean deviation.
 
-    It is at least twice the round trip, since an answer that has just missed a disk's sync, or a full queue, takes as long again.
+    It is at least twice the round trip, since a reply that has just missed a disk's sync, or a full
+    queue, takes as long again.
 
-    `timeout`: how long to wait for an answer now, from `shortest` to `longest`. All times are integers in one unit.
+    `timeout`: how long to wait for a reply now, from `shortest` to `longest`. All times are
+    integers in one unit.
 
-    An answer to a retransmission says nothing about the round trip, since it may answer any copy. So when only such answers come, or none,
-    the caller must `double` the timeout, which also discards the estimate (Karn's algorithm).
+    A reply to a retransmission says nothing about the round trip, since it may answer any copy. So
+    when only such replies come, or none, the caller must `double` the timeout, which also discards
+    the estimate (Karn's algorithm).
     """
 
     __slots__ = ("_deviation", "_longest", "_mean", "_shortest", "timeout")
@@ -44,7 +47,7 @@ class Rto:
         self._deviation = 0  # times _DEVIATION_SCALE
 
     def learn(self, round_trip: int) -> None:
-        """Learn from the round trip of a question that was sent only once."""
+        """Learn from the round trip of a request that was sent only once."""
         if self._mean is None:
             self._mean = round_trip * _MEAN_SCALE
             self._deviation = round_trip * _DEVIATION_SCALE // 2

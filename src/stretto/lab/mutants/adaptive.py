@@ -1,4 +1,4 @@
-"""Bugs in Adaptive Speculative Paxos: what completes a call, what is matched, the leader's log in its view, how logs are merged."""
+"""Bugs in Adaptive Speculative Paxos: completion of calls, log matching, the leader's log, and the merge."""
 
 from __future__ import annotations
 

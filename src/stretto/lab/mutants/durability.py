@@ -1,4 +1,4 @@
-"""Bugs in persistence: what a replica finds on its disk after a restart."""
+"""Bugs in persistence: the data that a replica recovers from its disk."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _FORMAT = "stretto.storage.format"
 _STORE = "stretto.storage.store"
 
 _SLOW_COMPACTIONS = ("disk.compaction.base_ns=1000000000", "think_ns=3000000", "fault_ns=100000000")
-"""Older segments are still in use when a fault strikes."""
+"""Older segments are still in use when a fault occurs."""
 
 _LONG_BURSTS = (
     "disk.sync.base_ns=500000",

@@ -1,4 +1,4 @@
-"""Bugs in Fast Paxos: what the leader counts, what its followers match, the merge."""
+"""Bugs in Fast Paxos: the leader's quorums, log matching, and the merge."""
 
 from __future__ import annotations
 

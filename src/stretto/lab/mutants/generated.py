@@ -29,10 +29,10 @@ PARTS = ("replication", "protocols")
 
 _UNTOUCHED_FUNCTIONS = {"__init__", "snapshot", "_snapshot_of", "checkpoint_positions", "check_invariants"}
 _FOR_PEOPLE = {"str", "dict[str, Any]"}
-"""What functions return that make texts and metrics."""
+"""The return types of functions that produce texts and metrics."""
 _UNTOUCHED_CALLS = {"report", "ignore", "_ignore"}
 _TIMES = ("_ns", "_ms", "_tick", "_ticks")
-"""How names of times end."""
+"""The suffixes of names that hold times."""
 _BOUNDARIES: dict[type[ast.cmpop], ast.cmpop] = {ast.Lt: ast.LtE(), ast.LtE: ast.Lt(), ast.Gt: ast.GtE(), ast.GtE: ast.Gt()}
 _OPPOSITES: dict[type[ast.cmpop], ast.cmpop] = {
     ast.Eq: ast.NotEq(),
@@ -54,8 +54,10 @@ Location: TypeAlias = tuple[str, str, int]
 class Change(NamedTuple):
     """One generated mutant.
 
-    - `module`, `function`: the qualified name of the function, or of the outermost one around the place; `first_line`: where that begins;
-    - `line`, `last_line`: the place in the module; `old`, `new`: the text there, as it is and as it would be;
+    - `module`, `function`: the qualified name of the function, or of the outermost one around the
+      change; `first_line`: where that begins;
+    - `line`, `last_line`: the location in the module; `old`, `new`: the text there, as it is and as
+      it would be;
     - `nth`: how often the same change of the same text comes before this one in the function;
     - `is_statement`: whether the text is a statement, not an expression;
     - `start`, `end`: offsets in the module's source, in bytes.
@@ -75,7 +77,7 @@ class Change(NamedTuple):
 
     @property
     def key(self) -> Key:
-        """Names the change."""
+        """The identifier of the change."""
         return self.module, self.function, self.old, self.new, self.nth
 
     @property
@@ -85,7 +87,7 @@ class Change(NamedTuple):
 
     @property
     def place(self) -> Location:
-        """Where the function is."""
+        """The location of the function."""
         return str(self.file), self.function, self.first_line
 
     def code(self, source: bytes) -> CodeType:
@@ -149,7 +151,7 @@ def _changes_of(module: str, name: str, function: ast.FunctionDef, source: bytes
 
 
 _Mutated: TypeAlias = Iterator[tuple[ast.stmt | ast.expr, str]]
-"""What is replaced, and by which text."""
+"""The replaced node, and its replacement text."""
 
 
 def _mutated_block(function: ast.FunctionDef) -> _Mutated:
@@ -187,7 +189,7 @@ def _targets(target: ast.expr) -> list[ast.expr]:
 
 
 def _only_speaks(node: ast.AST) -> bool:
-    """Whether this is a call that only tells people something, or a statement with nothing else."""
+    """Whether this is a call that only logs or reports, or a statement that contains nothing else."""
     return _calls(node.value if isinstance(node, ast.Expr) else node, _UNTOUCHED_CALLS)
 
 

@@ -1,4 +1,4 @@
-"""What must find a mutant: a search that fits the rule that the mutant breaks, or a scenario where no search can notice."""
+"""Hunters: the search that must detect a mutant, or a scenario if no search can."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Hunter:
         return " ".join((self.command, *self.options, *(["--after its schedule"] if self.beginning else [])))
 
     def words(self, seconds: float, schedule: Path) -> list[str]:
-        """The module to run and its words, for a hunt of at most that many seconds. `schedule`: the file with the beginning, if any."""
+        """The module to run and its arguments, for a hunt of at most that many seconds. `schedule`: the file with the beginning, if any."""
         after = ["--after", str(schedule)] if self.beginning else []
         return ["stretto", self.command, *_USUAL[self.command], *self.options, *after, "--seconds", f"{seconds:g}", "--json"]
 

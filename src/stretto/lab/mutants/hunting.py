@@ -26,7 +26,7 @@ from stretto.lab.mutants.mutant import Mutant
 PACKAGE = Path(stretto.__file__).parent
 _EFFORTS = ("operations", "runs", "states", "walks", "steps")
 _NO_PROGRAM = ("AttributeError", "NameError", "TypeError", "UnboundLocalError")
-"""What a mutant raises whose text does not fit the code around it: that it fails says nothing about the checks."""
+"""The exceptions of a mutant whose text does not fit the surrounding code. Such a failure says nothing about the checks."""
 _SCENARIOS = PACKAGE.parents[1] / "tests" / "scenarios"
 _PYTEST_OPTIONS = ("-o", "addopts=", "-p", "no:cacheprovider", "--tb=line", "--no-header", "-q", "-rN")
 """Without the summary, whose lines pytest cuts to the terminal's width except in CI, the output ends with the errors."""
@@ -142,7 +142,7 @@ def _shown(report: dict[str, Any], directory: Path) -> tuple[str, str, list[str]
 
 
 async def _run(words: Sequence[str], package: Path, limit: float) -> tuple[int | None, bytes, str]:
-    """Run a module, with the package in this directory. Returns its exit status (None if ended at `limit` seconds) and its output."""
+    """Run a module, with the package in this directory. Returns its exit status (None if killed at `limit` seconds) and its output."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
@@ -158,7 +158,7 @@ async def _run(words: Sequence[str], package: Path, limit: float) -> tuple[int |
     except TimeoutError:
         return None, b"", ""
     finally:
-        # End its workers too: the mutant may have made a run of one endless.
+        # Kill its workers too: the mutant may have made a run of one endless.
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         await process.wait()

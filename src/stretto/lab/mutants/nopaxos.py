@@ -1,4 +1,4 @@
-"""Bugs in NOPaxos: sessions of sequencers, gaps, what is counted, the merge."""
+"""Bugs in NOPaxos: sessions of sequencers, gaps, quorums, the merge."""
 
 from __future__ import annotations
 

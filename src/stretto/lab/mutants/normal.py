@@ -1,4 +1,4 @@
-"""Bugs in the normal case: the client's count of answers, synchronisation, repair, the first merge."""
+"""Bugs in the normal case: the client's count of replies, synchronisation, repair, the first merge."""
 
 from __future__ import annotations
 

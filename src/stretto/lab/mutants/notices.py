@@ -1,4 +1,4 @@
-"""Bugs in what replicas do with a notice that a process has ended. Notices are hints, so each of these costs time, and none safety."""
+"""Bugs in the handling of exit notifications. Notifications are only hints, so these bugs cost time but do not affect safety."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs in what operators meet: new releases, directories that are restored or damaged, first starts by mistake, skipped operations."""
+"""Bugs in operational tasks: upgrades, restored or damaged directories, accidental bootstraps, skipped operations."""
 
 from __future__ import annotations
 

@@ -1,12 +1,14 @@
-"""Probes: they tell which tests can notice a mutant, while the tests run once on code without one.
+"""Probes find the tests that can detect each mutant, in one run on unmutated code.
 
-A test can fail because of a change only if the changed text does something else while it runs. So each place of a change is wrapped in a
-call of `probe`, which is also given what the new text gives there:
+A test can fail because of a change only if the changed text does something else while it runs. So
+each mutation site is wrapped in a call of `probe`, which also gets the value of the mutated
+expression:
 
     position > self.committed          probe(7, position > self.committed, lambda: (position >= self.committed))
     self.round = None                  probe(8, True, lambda: (self.round) == (None)); self.round = None
 
-Where the new text cannot be computed on the side, since it may have effects, each test that reaches the place counts as different.
+Where the new text cannot be computed on the side, since it may have effects, each test that reaches
+the site counts as different.
 """
 
 from __future__ import annotations
@@ -24,19 +26,22 @@ _CONSUMING = {"min", "max", "any", "all"}
 
 
 class Probes:
-    """What the probes have told since `clear`: the numbers of the changes that were `reached`, and of those that make a `difference`."""
+    """The probes' results since `clear`: the numbers of the changes that were `reached`, and of those that make a `difference`."""
 
     def __init__(self) -> None:
         self.reached: set[int] = set()
         self.difference: set[int] = set()
 
     def clear(self) -> None:
-        """Forget it."""
+        """Discard the results."""
         self.reached.clear()
         self.difference.clear()
 
     def probe(self, number: int, value: Any, changed: Callable[[], Any] | None = None) -> Any:
-        """The code has come to a place. Returns `value`, which is what its text gives; `changed` returns what the new text gives."""
+        """Record that a mutation site was reached.
+
+        Returns `value`, which is what its text gives; `changed` returns what the new text gives.
+        """
         if number not in self.difference:
             self.reached.add(number)
             if changed is None or not _gives(changed, value):
@@ -52,7 +57,7 @@ def _gives(changed: Callable[[], Any], value: Any) -> bool:
 
 
 def with_probes(source: bytes, changes: Iterable[tuple[int, Change]]) -> bytes:
-    """A module's source with a probe at the place of each change, which has this number. The lines stay where they are."""
+    """A module's source with a probe at the site of each change, which has this number. The lines stay where they are."""
     inserted = []  # sorted by the offset; at one offset, inner calls end first, and outer calls begin first
     for number, change in changes:
         before, after = _probe(number, change)
@@ -65,7 +70,7 @@ def with_probes(source: bytes, changes: Iterable[tuple[int, Change]]) -> bytes:
 
 
 def _probe(number: int, change: Change) -> tuple[str, str]:
-    """What is put before and after the old text."""
+    """The text to insert before and after the old text."""
     if not change.is_statement:
         return f"probe({number}, ", f", lambda: ({change.new}))" if _can_be_repeated(change.old) else ")"
     statement = ast.parse(change.old).body[0]

@@ -1,4 +1,4 @@
-"""Bugs in the answers that have no place in the log."""
+"""Bugs in queries, which are served without a log entry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs in resting. Each of these costs time or a leader, and none safety."""
+"""Bugs in quiescence. They cost time or cause a leader change, but do not affect safety."""
 
 from __future__ import annotations
 

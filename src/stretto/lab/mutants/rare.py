@@ -223,7 +223,7 @@ _BOTH_FOLLOWERS_DIFFER_FROM_THE_LEADER = Script(
 _VOTES_WITH_AND_WITHOUT_A_NO_OP = Script(
     "nopaxos",
     "sequencers=1,operations=2,timers=6,views=1",
-    # r0 and r2 have a no-op where r1 has a, and b has completed with their answers. Both followers suspect the leader.
+    # r0 and r2 have a no-op where r1 has a, and b has completed with their replies. Both followers suspect the leader.
     """
     c0 calls
     c1 calls
@@ -248,7 +248,7 @@ _VOTES_WITH_AND_WITHOUT_A_NO_OP = Script(
 _GAP_WHERE_A_CALL_HAS_COMPLETED = Script(
     "nopaxos",
     "sequencers=1,operations=2,timers=6,views=1",
-    # a has completed with the answers of r0 and r2. r1 has waited for it twice in vain. Both followers suspect the leader.
+    # a has completed with the replies of r0 and r2. r1 has waited for it twice in vain. Both followers suspect the leader.
     """
     c0 calls
     c1 calls

@@ -1,4 +1,4 @@
-"""Bugs in coming into service: incarnations, recovery, the first start."""
+"""Bugs in coming into service: incarnations, recovery, the bootstrap."""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
 """A sweep: each generated mutant is tried against the fast tests that can notice it.
 
-All tests run once, and probes say which mutants each of them can notice. Then, for each mutant, a fork of this process gives the function
-its changed code and runs those tests, the likeliest first, until one fails. So a mutant costs no start of an interpreter. The sweep goes in
-rounds: what has passed the tests of one second is given those of the next four when all others have had their turn.
+All tests run once, and probes say which mutants each of them can notice. Then, for each mutant, a
+fork of this process gives the function its changed code and runs those tests, the likeliest first,
+until one fails. So a mutant costs no start of an interpreter. The sweep goes in rounds: what has
+passed the tests of one second is given those of the next four when all others have had their turn.
 
-What the tests have told is kept. So a sweep that goes on runs only those that are new or have changed, and gives only those to the mutants
-that have survived the others.
+The probes' results are cached. So a sweep that goes on runs only those that are new or have
+changed, and gives only those to the mutants that have survived the others.
 """
 
 from __future__ import annotations
@@ -68,16 +69,17 @@ class _Candidate:
         self.seconds = _FIRST_ROUND_S
 
     def trial(self, killed: bool) -> Trial:
-        """What is known of it now."""
+        """The mutant's result so far."""
         return Trial(killed, self.reached_by, self.noticeable_by, len(self.tests))
 
 
 class Sweep:
     """A plugin of pytest which runs the tests on the mutants, instead of once.
 
-    Parameters: `made`, all mutants; `wanted`, those to be tried, in this order, each with the keys of the tests that it has survived;
-    `known`, what tests have told before; `jobs`, how many mutants at a time; `deadline`, in monotonic seconds, after which none is begun.
-    `on_noticed(noticed)` is called after each test without a mutant, `on_trial(change, trial)` after each round of a mutant.
+    Parameters: `made`, all mutants; `wanted`, those to be tried, in this order, each with the keys
+    of the tests that it has survived; `known`, the cached probe results; `jobs`, how many mutants
+    at a time; `deadline`, in monotonic seconds, after which none is begun. `on_noticed(noticed)` is
+    called after each test without a mutant, `on_trial(change, trial)` after each round of a mutant.
     """
 
     def __init__(
@@ -120,7 +122,7 @@ class Sweep:
         if status != pytest.ExitCode.OK:
             raise StrettoError(f"the tests in {tests} cannot be run: pytest exited with {status}; run it there to see why")
 
-    # What pytest calls
+    # pytest hooks
 
     def pytest_runtest_logreport(self, report: Any) -> None:
         """Note a test that has failed."""
@@ -283,7 +285,7 @@ def _skip(_: int, interrupted: FrameType | None) -> None:
 
 
 def _end_when_idle() -> None:
-    """From now on, end this process as one that has failed if it waits for ever."""
+    """From now on, exit with a failure if this process hangs."""
     before = process_time()
 
     def look(*_: object) -> None:

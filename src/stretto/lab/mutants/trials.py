@@ -1,4 +1,4 @@
-"""What a sweep finds out: what each test has told without a mutant, and what is known of each mutant."""
+"""The results of a sweep: for each test on unmutated code, and for each mutant."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ import msgspec
 
 
 class Noticed(msgspec.Struct, frozen=True, tag="test"):
-    """What a test has told without a mutant.
+    """The probe results of one test on unmutated code.
 
     - `digest`: of the mutated code, and of the test's file; `seconds`: its processor time;
-    - `reached`, `noticeable`: which mutants it comes to, and which make a difference there, by their numbers among all that are made.
+    - `reached`, `noticeable`: which mutants it comes to, and which make a difference there, by
+      their numbers among all that are made.
     """
 
     test: str
@@ -20,16 +21,16 @@ class Noticed(msgspec.Struct, frozen=True, tag="test"):
 
     @property
     def key(self) -> tuple[str, str]:
-        """Names the test as it was."""
+        """The identifier of this version of the test."""
         return self.test, self.digest
 
 
 class Trial(msgspec.Struct, frozen=True):
-    """What is known of a mutant.
+    """The result of testing one mutant.
 
-    - `killed`: whether a test has failed, or come to no end;
-    - `reached_by`: how many tests run the place; `noticeable_by`: in how many of them it does something else; `left`: how many of those
-      have not been tried yet.
+    - `killed`: whether a test has failed, or timed out;
+    - `reached_by`: how many tests reach the mutation site; `noticeable_by`: in how many of them it
+      does something else; `left`: how many of those have not been tried yet.
     """
 
     killed: bool

@@ -1,11 +1,12 @@
-"""Mending: where replicas have received requests in different orders, the leader sends the end of its log, and the fast path goes on.
+"""Log repair: where replicas have received requests in different orders, the leader sends the end of its log, and the fast path goes on.
 
-    a client's answers differ   client ---Conflict---> r0 (leader) ---Prepare(all that a follower may lack)---> all
+    a client's replies differ   client ---Conflict---> r0 (leader) ---Prepare(all that a follower may lack)---> all
     late at the leader          r0 (leader) ---Prepare(from where it belongs)---> all
     late at a follower          r1 ---Late(where it belongs)---> r0 (leader) ---Prepare(from there)---> r1
 
-The last two are for requests with deadlines. The clients of the requests that were sent are answered as on the slow path. So a difference
-costs a round trip. If many requests need mending, the slow path is faster; see `stretto.protocols.adaptive.reordering`.
+The last two are for requests with deadlines. The clients of the requests that were sent are
+answered as on the slow path. So a difference costs a round trip. If many requests need log repair,
+the slow path is faster; see `stretto.protocols.adaptive.reordering`.
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ _SOON_NS = 200_000
 class LogRepair(Part):
     """The part of a replica that keeps logs from differing for long.
 
-    - `first`: the position from which the order is to be mended when the timer fires; None if there is nothing to mend;
-    - `sent`: the last position that the leader has sent for mending; `entries`: how many entries had another order elsewhere.
+    - `first`: the position from which the order is to be repaired when the timer fires; None if
+      there is nothing to repair;
+    - `sent`: the last position that the leader has sent for log repair; `entries`: how many entries
+      had another order elsewhere.
     """
 
     def __init__(self, shared: Shared, leader_log: LeaderLog, slow_path: SlowPath) -> None:
@@ -46,7 +49,7 @@ class LogRepair(Part):
         self.port.cancel_timer("mend")
 
     def mend(self, first: int, wait_ns: int = 0) -> None:
-        """Mend the order from position `first` on, at the end of this burst or after `wait_ns`."""
+        """Repair the order from position `first` on, at the end of this burst or after `wait_ns`."""
         if self.first is None or not wait_ns:
             self.port.set_timer("mend", wait_ns)
         self.first = first if self.first is None else min(first, self.first)
@@ -64,7 +67,7 @@ class LogRepair(Part):
             self.port.send(group.leader, Late(group.incarnations, group.view, first))
 
     def on_conflict(self, source: Address, message: Conflict) -> None:
-        """A client got answers that can no longer agree. If we have sent that position since, matching answers are on their way.
+        """A client got replies that can no longer agree. If we have sent that position since, matching replies are on their way.
 
         Some follower's log may have differed before, so each gets all that it has not acknowledged.
         """
@@ -77,7 +80,7 @@ class LogRepair(Part):
             self.slow_path.round_trips.on_delayed(message.first, through)
 
     def on_difference(self) -> None:
-        """Mend soon, unless that is under way: our log has another order than the leader's, and perhaps no client has noticed."""
+        """Repair soon, unless that is under way: our log has another order than the leader's, and perhaps no client has noticed."""
         self.mend(self.leader_log.matched + 1, _SOON_NS)
 
     def on_late(self, source: Address, message: Late) -> None:
@@ -102,7 +105,7 @@ class LogRepair(Part):
             self.leader_log.send_log(follower, first)
         self.slow_path.on_order_repaired(mended)
 
-    # Watching
+    # Introspection
 
     def _count_delayed(self, first: int, differing: Sequence[Address]) -> None:
         """Count the requests from position `first` on as delayed, unless a superquorum agrees without the `differing` followers."""

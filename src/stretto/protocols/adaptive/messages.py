@@ -19,7 +19,7 @@ from stretto.replication.messages import (
 )
 
 SPECULATIVE, MATCHED, COMMITTED = range(3)
-"""What is known of a request's position: it may change; it is the leader's, so it stays in this view; it is final."""
+"""The levels of a request's position: it may change; it matches the leader's, so it holds in this view; it is final."""
 
 
 class AdaptiveReply(Message, frozen=True, array_like=True, tag=32, gc=False):
@@ -44,7 +44,7 @@ class AdaptiveReply(Message, frozen=True, array_like=True, tag=32, gc=False):
 
 
 class Conflict(Message, frozen=True, array_like=True, tag=33, gc=False):
-    """A client to the leader of `view`: the answers to the request at this position of your log can no longer agree."""
+    """A client to the leader of `view`: the replies to the request at this position of your log can no longer agree."""
 
     view: View
     position: Position

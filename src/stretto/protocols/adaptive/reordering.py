@@ -1,8 +1,9 @@
 """The rule that decides when the network reorders so many requests that the leader should order them.
 
-If more than a fifth of `WINDOW` requests had to be mended, the leader orders the next `SLOW_REQUESTS`. It cannot observe reordering
-meanwhile, because clients send to it alone. It can observe the cause, concurrent requests of different clients, and stops early when at
-most a fifth of the requests are concurrent.
+If more than a fifth of `WINDOW` requests had to be repaired, the leader orders the next
+`SLOW_REQUESTS`. It cannot observe reordering meanwhile, because clients send to it alone. It can
+observe the cause, concurrent requests of different clients, and stops early when at most a fifth of
+the requests are concurrent.
 """
 
 from __future__ import annotations
@@ -12,11 +13,14 @@ from typing import Any
 from stretto.core.node import Address
 
 WINDOW = 1_024
-"""The number of log positions over which mended requests are counted. One conflict affects all requests in flight, so a much shorter
-window would react to isolated conflicts."""
+"""The number of log positions over which repaired requests are counted.
+
+One conflict affects all requests in flight, so a much shorter window would react to isolated
+conflicts.
+"""
 
 MAX_SHARE = 0.2
-"""The share of mended requests above which the slow path is faster."""
+"""The share of repaired requests above which the slow path is faster."""
 
 SLOW_REQUESTS = 32 * WINDOW
 """The number of requests that the leader orders before it tries the fast path again. A failed try costs at most one window."""
@@ -42,7 +46,7 @@ class ReorderingMonitor:
         return last < self._slow_until
 
     def on_order_repaired(self, count: int, last: int, now_ns: int) -> None:
-        """Count requests that were mended on the fast path."""
+        """Count requests that were repaired on the fast path."""
         if last >= self._window_end:
             self._window_end, self._mended = last + WINDOW, 0
         self._mended += count

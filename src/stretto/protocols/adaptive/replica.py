@@ -5,20 +5,22 @@ Fast path, as in Speculative Paxos: two message delays, if replicas receive in o
     client          r0 (leader)     r1              r2
       |---Request---->|-------------->|-------------->|   (one multicast)  append, execute
       |<--------------|<--------------|<--------------|   AdaptiveReply(view, position, hash, results)
-      done, with a superquorum of equal answers, including the leader's
+      done, with a superquorum of equal replies, including the leader's
 
-Slow path, within the view: requests go to the leader, which sends its log, and followers take it over.
+Slow path, within the view: requests go to the leader, which sends its log, and followers take it
+over.
 
       |---Request---->|----Prepare--->|-------------->|   roll back to the first difference, execute
       |<--------------|<--------------|<--------------|   AdaptiveReply, level MATCHED
-      done, with f+1 equal answers that are matched; the leader's always is
+      done, with f+1 equal replies that are matched; the leader's always is
 
-While the followers have the leader's log anyway, the leader only announces its position now and then (`Heartbeat`), and matching costs
-almost nothing. When they do not, or a replica does not respond, `SlowPath` sends the log until a quiet interval has passed.
+While the followers have the leader's log anyway, the leader only announces its position now and
+then (`Heartbeat`), and matching costs almost nothing. When they do not, or a replica does not
+respond, `SlowPath` sends the log until a quiet interval has passed.
 
-The leader's log only grows within its view, and every quorum includes the leader. So each completed operation is in the leader's log. It
-survives the leader, because f+1 replicas have matched it, or ⌈f/2⌉+1 of any f+1 replicas have it (`merge_matched`). Different orders never
-cause a view change.
+The leader's log only grows within its view, and every quorum includes the leader. So each completed
+operation is in the leader's log. It survives the leader, because f+1 replicas have matched it, or
+⌈f/2⌉+1 of any f+1 replicas have it (`merge_matched`). Different orders never cause a view change.
 """
 
 from __future__ import annotations
@@ -80,7 +82,7 @@ class AdaptiveReplica(SpeculatingReplica):
     # Normal case
 
     def place(self, request: Request) -> None:
-        """Append a request to our log, and answer."""
+        """Append a request to our log, and reply."""
         state = self.state
         if self.leader_log.slow_path:
             if not self.group.is_leader:
@@ -104,14 +106,14 @@ class AdaptiveReplica(SpeculatingReplica):
         return Answering(AdaptiveReply, (SPECULATIVE, slow_path.leader_only), slow_path.next_sync_position)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
-        """Answer again. A retransmission suggests that the fast path fails, unless our announcement of the view has prompted it."""
+        """Reply again. A retransmission suggests that the fast path fails, unless our announcement of the view has prompted it."""
         self.slow_path.round_trips.on_delayed(position, position)
         if not (self.announcing.is_recent and self.detector.has_superquorum):
             self.slow_path.suspect()
         self.answer(request, position, results)
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:
-        """Answer a request with its position in the log, and that position's present level."""
+        """Reply to a request with its position in the log, and that position's present level."""
         level = COMMITTED if position <= self.state.agreed else MATCHED if position <= self.matched_in_last_view() else SPECULATIVE
         summary = self.state.log.hash_at(position) if position >= self.state.log.start else b""
         view, session, number, slow_path = self.group.view, request.session, request.number, self.slow_path
@@ -120,12 +122,12 @@ class AdaptiveReplica(SpeculatingReplica):
         self.port.send(request.client, reply)
 
     def on_matched(self, first: int, last: int, is_awaited: bool) -> None:
-        """We have matched entries that the leader sent: answer. A call completes with f such answers and the leader's."""
+        """We have matched entries that the leader sent: reply. A call completes with f such replies and the leader's."""
         if is_awaited:
             self.answer_range(max(first, self.state.committed + 1), last)
 
     def on_committed(self, first: int, last: int) -> None:
-        """A majority has these entries. Its answers complete the calls; the next Prepares may be sent."""
+        """A majority has these entries. Its replies complete the calls; the next Prepares may be sent."""
         self.slow_path.on_committed()
 
     def hasten(self) -> None:

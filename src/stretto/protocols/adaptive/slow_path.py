@@ -3,9 +3,10 @@
     on the fast path    clients multicast; now and then a Heartbeat announces the position and hash that followers should have
     on the slow path    clients send only to the leader; it sends a Prepare for each burst of requests, a few of them in flight
 
-The leader enters the slow path if a client sends a request again, a follower asks for the log, too few followers answer for a
-superquorum, or too many requests need mending (`ReorderingMonitor`). It returns to the fast path when the slow path has not been needed
-for a quiet interval. That interval grows each time the slow path is needed again soon after the return.
+The leader enters the slow path if a client sends a request again, a follower asks for the log, too
+few followers answer for a superquorum, or too many requests need log repair (`ReorderingMonitor`).
+It returns to the fast path when the slow path has not been needed for a quiet interval. That
+interval grows each time the slow path is needed again soon after the return.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class SlowPath(Part):
     """The part of a leader that chooses between the two paths.
 
     - `next_sync_position`: when an append reaches this position, `on_sync_position` is called.
-    - `leader_only`: whether our answers ask clients to send requests only to us.
+    - `leader_only`: whether our replies ask clients to send requests only to us.
 
     Parameters: `answer_range` answers the clients of a range of entries.
     """
@@ -131,9 +132,10 @@ class SlowPath(Part):
             self.port.set_timer("answer", 0)
 
     def _send_and_answer(self) -> None:
-        """Send the Prepare before our answers, so that followers answer while we do.
+        """Send the Prepare before our replies, so that followers answer while we do.
 
-        In the other order, all callers wait for the followers at once, and the leader is idle meanwhile.
+        In the other order, all callers wait for the followers at once, and the leader is idle
+        meanwhile.
         """
         first, self._unanswered = self._unanswered, NEVER
         if self.active:
@@ -178,16 +180,17 @@ class SlowPath(Part):
         self.leader_only = True
         self.activations += 1
         self.port.report("slow path", view=group.view, committed=state.committed, last=state.log.last)
-        # Entries that were committed without a superquorum may have too few answers. Those of the view's start were answered by all in it.
+        # Entries that were committed without a superquorum may have too few replies. Those of the view's start were answered by all in it.
         answered = reached_by(group.quorums.superquorum - 1, self.leader_log.acknowledged.values())
         self._answer_range(max(answered, state.log.start, self.view_change.start_last) + 1, state.committed)
         self.pipeline.restart()
         self._set_next_sync_position()
 
     def suspect(self) -> None:
-        """A client lacks answers, so replicas probably lack its request.
+        """A client lacks replies, so replicas probably lack its request.
 
-        With deadlines, the cause may be a late request, which is mended anyway: then only let the followers compare their logs.
+        With deadlines, the cause may be a late request, which is repaired anyway: then only let the
+        followers compare their logs.
         """
         if not self.deadlines.in_use:
             self.need()
@@ -201,7 +204,7 @@ class SlowPath(Part):
             self.need()
 
     def on_order_repaired(self, count: int) -> None:
-        """The leader has mended the order of `count` more requests."""
+        """The leader has repaired the order of `count` more requests."""
         self._reordering.on_order_repaired(count, self.state.log.last, self.port.now_ns)
         self._need_if_reordered()
 
@@ -237,7 +240,7 @@ class SlowPath(Part):
     def _has_been_quiet(self, intervals: int) -> bool:
         return self.port.now_ns - self._last_needed_ns >= intervals * self._interval_ns
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`. Whether the slow path is active, how often it was entered, and how many requests were appended on it."""

@@ -1,5 +1,8 @@
-"""Fast Paxos: Lamport, "Fast Paxos", Distributed Computing 19, 2006, as a replicated log. Clients multicast, and the leader answers when a
-superquorum has the request at the same position, after three message delays."""
+"""Fast Paxos: Lamport, "Fast Paxos", Distributed Computing 19, 2006, as a replicated log.
+
+Clients multicast, and the leader replies when a superquorum has the request at the same position,
+after three message delays.
+"""
 
 from functools import partial
 

@@ -137,7 +137,7 @@ class FastPath(Part):
             self.detector.give_up_waiting_for(peers - heard - self.differing)
             self._resolve()
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         return {"collisions": self.collisions}

@@ -53,7 +53,7 @@ class FastPaxosReplica(PeerReplica):
         self.begin(start)
 
     def place(self, request: Request) -> None:
-        """Append a request to our log, and tell the leader."""
+        """Append a request to our log, and notify the leader."""
         group, log = self.group, self.state.log
         self.state.append(request)
         if group.is_leader:
@@ -62,7 +62,7 @@ class FastPaxosReplica(PeerReplica):
             self.port.send(group.leader, Accepted(group.incarnations, group.view, log.last, log.last_hash, self.state.outcome_at(log.last)))
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
-        """Answer again if the request is committed. A follower does too: the leader may not reach the client."""
+        """Reply again if the request is committed. A follower does too: the leader may not reach the client."""
         if position > self.state.agreed:
             self.group.ignore("request that is in progress")
         else:
@@ -73,7 +73,7 @@ class FastPaxosReplica(PeerReplica):
         self.port.send(request.client, Reply(self.group.view, request.session, request.number, results, oldest_use))
 
     def on_committed(self, first: int, last: int) -> None:
-        """Answer the clients, and resolve collisions that have come meanwhile."""
+        """Reply to the clients, and resolve collisions that have come meanwhile."""
         self.answer_range(first, min(last, self.state.agreed))
         self.fast_path.resolve_if_needed()
 

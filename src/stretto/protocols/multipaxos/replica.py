@@ -74,14 +74,14 @@ class MultiPaxosReplica(PeerReplica):
         return None
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
-        """Answer again if the request is committed. A follower does too: the leader may not reach the client."""
+        """Reply again if the request is committed. A follower does too: the leader may not reach the client."""
         if position > self.state.agreed:
             self.group.ignore("request that is in progress")
         else:
             self.answer(request, position, results)
 
     def on_committed(self, first: int, last: int) -> None:
-        """Answer the clients, as far as f+1 replicas agree about the outcomes."""
+        """Reply to the clients, as far as f+1 replicas agree about the outcomes."""
         self.answer_range(first, min(last, self.state.agreed))
         if self.pipeline is not None:
             self.pipeline.on_committed()

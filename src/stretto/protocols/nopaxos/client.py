@@ -1,4 +1,4 @@
-"""The client of NOPaxos: a call completes with f+1 equal answers, including the leader's, or with one committed answer."""
+"""The client of NOPaxos: a call completes with f+1 equal replies, including the leader's, or with one committed reply."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from stretto.replication.quorums import Quorums
 
 
 class ReplyTally:
-    """The answers to one request in the highest view that has answered: the latest position, hash and outcome of each replica.
+    """The replies to one request in the highest view that has replied: the latest position, hash and outcome of each replica.
 
-    `results`: those in the leader's answer.
+    `results`: those in the leader's reply.
     """
 
     __slots__ = ("places", "results", "view")
@@ -27,7 +27,7 @@ class ReplyTally:
         self.results: Results | None = None
 
     def has_reply_from(self, leader: Address) -> bool:
-        """Whether the leader has answered."""
+        """Whether the leader has replied."""
         return leader in self.places
 
     def snapshot(self) -> Any:
@@ -36,7 +36,7 @@ class ReplyTally:
 
 
 class NoPaxosClient(SessionClient):
-    """Sends requests to the sequencer of the highest view that it knows, and to all sequencers when no answer comes."""
+    """Sends requests to the sequencer of the highest view that it knows, and to all sequencers when no reply comes."""
 
     new_tally = ReplyTally
 
@@ -57,7 +57,7 @@ class NoPaxosClient(SessionClient):
         return has_leader and votes >= self._majority
 
     def on_message(self, source: Address, message: NoPaxosReply) -> None:
-        """Count an answer."""
+        """Count a reply."""
         if type(message) is not NoPaxosReply or source >= self.n:
             return self.on_other_message(source, message)
         if message.view >= self._view and message.sequencer < len(self._sequencers):

@@ -27,8 +27,9 @@ class NoPaxosReply(Message, frozen=True, array_like=True, tag=32, gc=False):
     - `view`: the replica's view; `sequencer`: the sequencer of that view;
     - `position`, `hash`: the request's position in the replica's log, and the hash there;
     - `outcome`: the checksum of the replica's results;
-    - `results`: only in the leader's answer and in a committed one; None there if the replicas do not have the session;
-    - `committed`: the position is final, so this answer alone completes the call;
+    - `results`: only in the leader's reply and in a committed one; None there if the replicas do
+      not have the session;
+    - `committed`: the position is final, so this reply alone completes the call;
     - `oldest_use`, if the replicas do not have the session: see `SessionTable.oldest_use`.
     """
 
@@ -52,14 +53,14 @@ class OpenSession(Message, frozen=True, array_like=True, tag=33, gc=False):
 
 
 class SessionOpened(Message, frozen=True, array_like=True, tag=34, gc=False):
-    """The answer: requests are stamped for `view`, by this incarnation of the sequencer."""
+    """The reply: requests are stamped for `view`, by this incarnation of the sequencer."""
 
     view: View
     incarnation: SequencerIncarnation
 
 
 class Stamped(Message, frozen=True, array_like=True, tag=35, gc=False):
-    """The sequencer to all replicas: this request has this number, from 1, in the session. Also a replica's answer to a StampRequest."""
+    """The sequencer to all replicas: this request has this number, from 1, in the session. Also a replica's reply to a StampRequest."""
 
     view: View
     incarnation: SequencerIncarnation
@@ -76,8 +77,9 @@ class SequencerAlive(Message, frozen=True, array_like=True, tag=36, gc=False):
 
 
 class Sync(ViewMessage, frozen=True, array_like=True, tag=37, gc=False):
-    """The leader's sign of life, at regular intervals to all: the view's session, its hash at `position`, what is committed,
-    and the outcome there (as in Commit)."""
+    """The leader's heartbeat, at regular intervals to all: the view's session, its hash at
+    `position`, what is committed, and the outcome there (as in Commit).
+    """
 
     sequencer: SequencerIndex
     sequencer_incarnation: SequencerIncarnation
@@ -109,7 +111,7 @@ class GapCommit(ViewMessage, frozen=True, array_like=True, tag=40, gc=False):
 
 
 class SuspectSequencer(ViewMessage, frozen=True, array_like=True, tag=41, gc=False):
-    """A replica to all: I do not hear the sequencer of `view`."""
+    """A replica to all: I do not hear from the sequencer of `view`."""
 
 
 class StampRequest(ViewMessage, frozen=True, array_like=True, tag=42, gc=False):

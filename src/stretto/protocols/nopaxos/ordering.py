@@ -6,11 +6,13 @@
       r0 ---StampRequest---> all ---Stamped---> r0                               the leader lacks a request: another may have it
       r0 ---GapCommit(no-op)---> all                                             no replica has it: a no-op replaces it
 
-The leader's log only grows within its view, so a follower may take entries from it without a vote. In the paper, the leader waits for
-acknowledgements of a no-op. Here it does not: the hashes of all later positions cover the no-op, so f+1 equal answers acknowledge it.
+The leader's log only grows within its view, so a follower may take entries from it without a vote.
+In the paper, the leader waits for acknowledgements of a no-op. Here it does not: the hashes of all
+later positions cover the no-op, so f+1 equal replies acknowledge it.
 Source: Li et al., OSDI 2016, section 5.2.
 
-A stamped request has its position already. So a backlog waits here instead of among the pending requests, and none of it is dropped.
+A stamped request has its position already. So a backlog waits here instead of among the pending
+requests, and none of it is dropped.
 """
 
 from __future__ import annotations
@@ -111,7 +113,7 @@ class Ordering(Part):
         """Up to `position`, our log is the leader's."""
         self.matched = max(self.matched, position)
 
-    # What the sequencer says
+    # Messages from the sequencer
 
     def on_stamped(self, source: Address, message: Stamped) -> None:
         """Append a request at the position of its number, or keep it until all requests before it have come."""
@@ -141,7 +143,7 @@ class Ordering(Part):
         return self.notice(position)
 
     def on_sequencer_alive(self, source: Address, message: SequencerAlive) -> None:
-        """The sequencer's sign of life. We may lack the request with its last number."""
+        """The sequencer's heartbeat. We may lack the request with its last number."""
         if message.incarnation != self.session.incarnation:
             return self.group.ignore("stamp of another session")
         self.session.hear()
@@ -235,7 +237,7 @@ class Ordering(Part):
         self.port.send(group.leader, GapRequest(group.incarnations, group.view, first, last))
 
     def _fill_with_no_ops(self, first: int) -> None:
-        """As the leader, replace the stamped requests that no replica has sent by no-ops, and tell all."""
+        """As the leader, replace the stamped requests that no replica has sent by no-ops, and broadcast them."""
         group = self.group
         log = self.state.log
         while log.last < self.asked:
@@ -284,7 +286,7 @@ class Ordering(Part):
         self._forget_placed()
         return self.go_on()
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`. The figures of the backlog replace those of `Admission`."""

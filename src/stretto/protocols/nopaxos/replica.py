@@ -1,17 +1,20 @@
 """The replica of NOPaxos.
 
-Normal case: two message delays and a sequencer; every replica executes at once, in the order of the sequencer's numbers.
+Normal case: two message delays and a sequencer; every replica executes at once, in the order of the
+sequencer's numbers.
 
     client       sequencer          r0 (leader)     r1              r2
       |--Request---->|---Stamped--------->|-------------->|-------------->|   (one multicast)  append, execute
       |<-----------------------------------<--------------|<--------------|   NoPaxosReply(view, position, hash, results)
-      done, with f+1 equal answers, including the leader's
+      done, with f+1 equal replies, including the leader's
 
-`SequencerSession` finds a sequencer for the view and watches it. `Ordering` makes a log of the stamped requests and decides about lost
-ones. `Synchronisation` commits. When the leader or the sequencer is silent, the next view starts with the merged logs (`merging.merge`).
+`SequencerSession` finds a sequencer for the view and watches it. `Ordering` makes a log of the
+stamped requests and decides about lost ones. `Synchronisation` commits. When the leader or the
+sequencer is silent, the next view starts with the merged logs (`merging.merge`).
 
-Why f+1 answers are enough: within a view, the leader's log only grows, and a follower changes its log only to the leader's. So an accepted
-request stays in the logs of f+1 replicas as long as they are in the view, and at least one of them votes for the next view.
+Why f+1 replies are enough: within a view, the leader's log only grows, and a follower changes its
+log only to the leader's. So an accepted request stays in the logs of f+1 replicas as long as they
+are in the view, and at least one of them votes for the next view.
 
 Source: Li et al., OSDI 2016. docs/explanation/baselines.md lists the differences from the paper.
 """
@@ -77,14 +80,14 @@ class NoPaxosReplica(PeerReplica):
         self.begin(start)
 
     def _on_session_opened(self) -> None:
-        """Tell the followers, then the clients: earlier views' stamps are void, and the sequencer may have changed."""
+        """Notify the followers, then the clients: earlier views' stamps are void, and the sequencer may have changed."""
         self.sync.begin_round()
         announce(self.shared, NoPaxosReply(self.group.view, self.session.sequencer, 0, b"", ANNOUNCEMENT, 0, 0, None, False))
 
     # Normal case
 
     def place(self, request: Request) -> None:
-        """Append the next stamped request to the log, and answer."""
+        """Append the next stamped request to the log, and reply."""
         state = self.state
         try:
             results = state.append(request)
@@ -103,9 +106,10 @@ class NoPaxosReplica(PeerReplica):
         return None
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:
-        """Answer a request that the log has at this position.
+        """Reply to a request that the log has at this position.
 
-        If the log has the request twice, the answer gives its first position: the client may already have other answers with that position.
+        If the log has the request twice, the reply gives its first position: the client may already
+        have other replies with that position.
         """
         if results is None:
             record = self.state.sessions.record_for(request)
@@ -142,9 +146,9 @@ class NoPaxosReplica(PeerReplica):
         return merge(votes)
 
     def on_placed(self, first: int, last: int) -> None:
-        """Each replica answers: f+1 of these answers, including the leader's, complete a call."""
+        """Each replica answers: f+1 of these replies, including the leader's, complete a call."""
         self.answer_range(first, last)
 
     def on_committed(self, first: int, last: int) -> None:
-        """Answer the clients: one committed answer completes a call."""
+        """Reply to the clients: one committed reply completes a call."""
         self.answer_range(first, last)

@@ -22,8 +22,9 @@ _INCARNATION_BITS = 61
 class Sequencer:
     """One sequencer, number `index` in the configuration.
 
-    - `incarnation`: identifies this start; `view`: the highest view whose leader opened a session, -1 if there is none;
-    - `number`: the last number given in that session; `life`: the cluster's, as that leader has named it.
+    - `incarnation`: identifies this start; `view`: the highest view whose leader opened a session,
+      -1 if there is none;
+    - `number`: the last number given in that session; `life`: the cluster ID that this leader sent.
     """
 
     def __init__(self, port: Port, config: ClusterConfig, index: int) -> None:
@@ -41,7 +42,7 @@ class Sequencer:
         self.number = self._announced = 0
 
     def on_message(self, source: Address, message: Message) -> None:
-        """Stamp a request, open a session, rest, or tell the time."""
+        """Stamp a request, open a session, quiesce, or report the time."""
         if type(message) is Request:
             self._stamp(source, message)
         elif type(message) is GetTime:  # `stretto check` uses this to measure the round trip
@@ -63,9 +64,10 @@ class Sequencer:
         return self.port.multicast(Stamped(self.view, self.incarnation, self.number, request))
 
     def _open(self, source: Address, view: int, life: bytes) -> None:
-        """Open the session of a higher view. If it is open already, answer again, and end a rest.
+        """Open the session of a higher view. If it is open already, reply again, and end quiescence.
 
-        The views of two lives cannot be compared, and either message may be the late one. So another life is like a restart.
+        The views of two clusters cannot be compared, and either message may be the late one. So a
+        different cluster ID is treated like a restart.
         """
         if source != view % self._n:
             return self._ignore("not from the leader")
@@ -78,13 +80,13 @@ class Sequencer:
             self.view = view
             self.number = self._announced = 0
             self.port.report("session opened", view=view)
-        else:  # the timer begins anew, so a leader that asks often would hear no sign of life
+        else:  # the timer restarts, so a leader that asks often would get no heartbeat
             self.port.multicast(SequencerAlive(view, self.incarnation, self.number))
         self.port.set_timer("alive", self._interval_ns)
         return self.port.send(source, SessionOpened(view, self.incarnation))
 
     def on_timer(self, name: str) -> None:
-        """Send a sign of life, if no stamp was sent since the last time. By its number, replicas notice the loss of the last stamp too."""
+        """Send a heartbeat, if no stamp was sent since the last time. By its number, replicas notice the loss of the last stamp too."""
         self.port.set_timer("alive", self._interval_ns)
         if self.number == self._announced:
             self.port.multicast(SequencerAlive(self.view, self.incarnation, self.number))

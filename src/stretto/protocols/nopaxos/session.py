@@ -2,9 +2,10 @@
 
       r0 (leader) ---OpenSession(view)---> sequencer ---SessionOpened(view, incarnation)---> r0 ---Sync(sequencer, incarnation)---> all
 
-A view has only one session: that of the first sequencer that answers. It ends when the sequencer fails or loses its numbers. Then a
-majority that does not hear the sequencer starts the next view, with the same leader. (The paper's view numbers are pairs of leader and
-session; here, one number serves for both.) A notice that the sequencer's process has ended counts like its silence.
+A view has only one session: that of the first sequencer that answers. It ends when the sequencer
+fails or loses its numbers. Then a majority that does not hear from the sequencer starts the next
+view, with the same leader. (The paper's view numbers are pairs of leader and session; here, one
+number serves for both.) An exit notification for the sequencer counts like its silence.
 """
 
 from __future__ import annotations
@@ -23,10 +24,14 @@ from stretto.replication.views.quiescence import QUIESCENT_TIMEOUT_NS
 class SequencerSession(Part):
     """The part of a replica that knows the sequencer.
 
-    - `sequencer`: the index of the view's sequencer; before the view has one, of the sequencer to ask first;
-    - `incarnation`: the sequencer's incarnation; NO_SESSION before the view has a session. Stamps of any other do not count;
-    - `suspects`: the replicas that do not hear the sequencer, each with the incarnation in which it said so;
-    - `resumed`: whether this replica was started again from its disk and continues in its former view.
+    - `sequencer`: the index of the view's sequencer; before the view has one, of the sequencer to
+      ask first;
+    - `incarnation`: the sequencer's incarnation; NO_SESSION before the view has a session. Stamps
+      of any other do not count;
+    - `suspects`: the replicas that do not hear from the sequencer, each with the incarnation in
+      which it said so;
+    - `resumed`: whether this replica was started again from its disk and continues in its previous
+      view.
 
     Parameters: `on_opened` is called at the leader when the view has a session.
     """
@@ -53,7 +58,7 @@ class SequencerSession(Part):
 
     @property
     def finds_none(self) -> bool:
-        """At a leader, whether no sequencer has answered for as long as a follower waits for a sign of life."""
+        """At a leader, whether no sequencer has replied for as long as a follower waits for a heartbeat."""
         return not self.is_open and self.port.now_ns - self._heard_ns >= self._timeout_ns
 
     def begin_view(self) -> None:
@@ -65,7 +70,7 @@ class SequencerSession(Part):
             self._ask_one()
 
     def leave_view(self) -> None:
-        """See `Part`. If a replica does not hear the sequencer, the next view asks another one first."""
+        """See `Part`. If a replica does not hear from the sequencer, the next view asks another one first."""
         if self.suspects or self._silent:
             self.sequencer = (self.sequencer + 1) % len(self._addresses)
         self.incarnation = NO_SESSION
@@ -80,15 +85,17 @@ class SequencerSession(Part):
     # Finding a sequencer
 
     def _ask_one(self) -> None:
-        """Ask `sequencer` for a session, or the first one after it that has not ended."""
+        """Ask `sequencer` for a session, or the first one after it that has not exited."""
         if not self.resumed:
             in_turn = [*self._addresses[self.sequencer :], *self._addresses[: self.sequencer]]
             chosen = next((address for address in in_turn if address not in self.group.ended), in_turn[0])
             self.port.send(chosen, OpenSession(self.group.view, self.group.life))
 
     def on_session_timer(self) -> None:
-        """No sequencer has answered: ask all. A leader that was started again ends the view instead, as it may have had a session
-        before."""
+        """No sequencer has replied: ask all.
+
+        A leader that was started again ends the view instead, as it may have had a session before.
+        """
         if self.resumed:
             return self.shared.want_view("its leader was started again")
         self.port.set_timer("session", self._retransmit_ns)
@@ -97,7 +104,7 @@ class SequencerSession(Part):
         return None
 
     def on_session_opened(self, source: Address, message: SessionOpened) -> None:
-        """Take the first sequencer that answers, and tell all replicas at once."""
+        """Take the first sequencer that replies, and notify all replicas at once."""
         if self.is_open or self.resumed:
             return self.group.ignore("the view has a session")
         self.learn(source - self.group.n, message.incarnation)
@@ -114,7 +121,7 @@ class SequencerSession(Part):
     # Watching the sequencer
 
     def hear(self) -> None:
-        """The sequencer's sign of life has come."""
+        """The sequencer's heartbeat has come."""
         self._heard_ns = self.port.now_ns
         if self.group.ended:
             self.group.note_alive(self._address)
@@ -140,9 +147,9 @@ class SequencerSession(Part):
         return self.is_open and self.port.now_ns - self._heard_ns >= time_ns
 
     def on_watch_timer(self) -> None:
-        """Tell all replicas if the sequencer is silent. A replica that hears it drops the others' suspicions, which they repeat.
+        """Notify all replicas if the sequencer is silent. A replica that hears it drops the others' suspicions, which they repeat.
 
-        If only the leader does not hear the sequencer, it lets a follower lead that does.
+        If only the leader does not hear from the sequencer, it lets a follower lead that does.
         """
         group = self.group
         self.port.set_timer("watch", self._timeout_ns // 4)
@@ -151,7 +158,7 @@ class SequencerSession(Part):
         if not self._silent:
             self.suspects = {}
             if self._is_silent_for(self._timeout_ns // 2):
-                self._wake_sequencer()  # it may still rest
+                self._wake_sequencer()  # it may still be quiescent
             return
         self._suspect()
         if self.shared.wish is None and group.is_leader and self._is_silent_for(2 * self._timeout_ns):
@@ -171,14 +178,14 @@ class SequencerSession(Part):
         self._count_suspects()
 
     def _count_suspects(self) -> None:
-        """If a majority, including this replica, does not hear the sequencer, start the next view. A single suspicion starts none."""
+        """If a majority, including this replica, does not hear from the sequencer, start the next view. A single suspicion starts none."""
         if self.group.index in self.suspects and self.group.has_majority(self.suspects):
             self.shared.want_view("sequencer suspected")
 
-    # Resting
+    # Quiescence
 
     def on_resting(self) -> None:
-        """See `Part`. The leader tells the sequencer to rest too; the sequencer answers with one sign of life."""
+        """See `Part`. The leader asks the sequencer to quiesce too, which replies with one heartbeat."""
         group = self.group
         if group.is_leader and self.is_open:
             self.port.send(self._address, Quiesce(group.incarnations, group.view, self.state.log.last))

@@ -65,7 +65,7 @@ class Synchronisation(Part):
     # The leader's part
 
     def on_sync_timer(self) -> None:
-        """Synchronise at least this often. A leader without a sequencer cannot work: it sends no sign of life, and suspects itself too."""
+        """Synchronise at least this often. A leader without a sequencer cannot work: it sends no heartbeat, and suspects itself too."""
         self.port.set_timer("sync", self._interval_ns)
         if self.session.is_open:
             self.detector.heartbeat_or_step_down(self.begin_round)
@@ -107,7 +107,7 @@ class Synchronisation(Part):
     # The follower's part
 
     def on_sync(self, source: Address, message: Sync) -> None:
-        """Compare the logs, ask for entries that differ or are missing, and answer with the position up to which they are equal."""
+        """Compare the logs, ask for entries that differ or are missing, and reply with the position up to which they are equal."""
         group, log, ordering = self.group, self.state.log, self.ordering
         self.detector.on_heartbeat(message.committed)
         self.session.learn(message.sequencer, message.sequencer_incarnation)
@@ -134,7 +134,7 @@ class Synchronisation(Part):
         self.outcomes.learn(message.position, message.outcome)
         return self.ordering.match(message.position)
 
-    # Watching
+    # Introspection
 
     def snapshot(self) -> Any:
         return [self.next_sync_position, sorted(self.acknowledged.items())]

@@ -9,9 +9,10 @@ from stretto.replication.messages import DEADLINE_MESSAGES, PEER_MESSAGES, Forwa
 class SpeculativeReply(Message, frozen=True, array_like=True, tag=32, gc=False):
     """Each replica to the client, as soon as it has executed a request, and again whenever the request's position in the log has changed.
 
-    - `view`: the replica's view; `position`, `hash`: the request's position in its log, and the hash there;
+    - `view`: the replica's view; `position`, `hash`: the request's position in its log, and the
+      hash there;
     - `results`: None if the replicas do not have the session;
-    - `committed`: the position is final, so this answer alone completes the call;
+    - `committed`: the position is final, so this reply alone completes the call;
     - `oldest_use`, if the replicas do not have the session: see `SessionTable.oldest_use`.
     """
 
@@ -26,7 +27,7 @@ class SpeculativeReply(Message, frozen=True, array_like=True, tag=32, gc=False):
 
 
 class Conflict(Message, frozen=True, array_like=True, tag=33, gc=False):
-    """A client to the leader of `view`: the answers to one request can no longer agree. Asks for a synchronisation now."""
+    """A client to the leader of `view`: the replies to one request can no longer agree. Asks for a synchronisation now."""
 
     view: View
     position: Position
@@ -34,8 +35,10 @@ class Conflict(Message, frozen=True, array_like=True, tag=33, gc=False):
 
 
 class Sync(ViewMessage, frozen=True, array_like=True, tag=34, gc=False):
-    """The leader's sign of life, at regular intervals to all: what is your hash at `position`? It also tells what is
-    committed, and the outcome there on which f+1 replicas agree; None if the leader does not know."""
+    """The leader's heartbeat, at regular intervals to all: what is your hash at `position`? It also
+    carries the committed position, and the outcome there on which f+1 replicas agree; None if the
+    leader does not know.
+    """
 
     position: Position
     committed: Position

@@ -1,17 +1,20 @@
 """The replica of Speculative Paxos.
 
-Normal case: two message delays; every replica executes at once, in the order in which requests arrive.
+Normal case: two message delays; every replica executes at once, in the order in which requests
+arrive.
 
     client          r0 (leader)     r1              r2
       |---Request----->|-------------->|-------------->|   (one multicast)  append, execute
       |<---------------|<--------------|<--------------|   SpeculativeReply(view, position, hash, results)
-      done, with a superquorum of equal answers
+      done, with a superquorum of equal replies
 
-`Synchronisation` commits positions, so that the data to undo them can be dropped. A replica whose log differs from the committed one
-repairs it within the view. When no superquorum can agree, or the leader is silent, the logs are reconciled (`merge_supported`), and the
-next view starts with the result.
+`Synchronisation` commits positions, so that the data to undo them can be dropped. A replica whose
+log differs from the committed one repairs it within the view. When no superquorum can agree, or the
+leader is silent, the logs are reconciled (`merge_supported`), and the next view starts with the
+result.
 
-Source: Ports et al., NSDI 2015, section 4. docs/explanation/speculative.md lists what differs from the paper's prototype.
+Source: Ports et al., NSDI 2015, section 4. docs/explanation/speculative.md lists what differs from
+the paper's prototype.
 """
 
 from __future__ import annotations
@@ -56,7 +59,7 @@ class SpeculativeReplica(SpeculatingReplica):
     # Normal case
 
     def place(self, request: Request) -> None:
-        """Append a request to the log, and answer."""
+        """Append a request to the log, and reply."""
         state = self.state
         results = state.append(request)
         log = state.log
@@ -70,7 +73,7 @@ class SpeculativeReplica(SpeculatingReplica):
         return Answering(SpeculativeReply, (False,), self.sync.next_sync_position)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
-        """Answer again, with the request's present position."""
+        """Reply again, with the request's present position."""
         self.answer(request, position, results)
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:
@@ -91,9 +94,9 @@ class SpeculativeReplica(SpeculatingReplica):
         return merge_supported(votes, self.session_numbers(votes), self.group.quorums.merge_support)
 
     def on_placed(self, first: int, last: int) -> None:
-        """Each replica answers: a superquorum of these answers may complete a call."""
+        """Each replica answers: a superquorum of these replies may complete a call."""
         self.answer_range(first, last)
 
     def on_committed(self, first: int, last: int) -> None:
-        """Answer the clients: one committed answer completes a call."""
+        """Reply to the clients: one committed reply completes a call."""
         self.answer_range(first, last)

@@ -26,16 +26,18 @@ NEVER = 1 << 62
 _LONGER = 4
 _LONGEST = 16
 _CALM_ROUNDS = 1_000
-"""The wait for a silent follower grows by the factor `_LONGER` each time that another follower times out, up to `_LONGEST` time-outs. It
-shrinks again after `_CALM_ROUNDS` rounds in which all have answered in time. This helps followers that are often paused. A dead follower is
-waited for only once."""
+"""The wait for a silent follower grows by the factor `_LONGER` each time that another follower times out, up to `_LONGEST` time-outs.
+
+It shrinks again after `_CALM_ROUNDS` rounds in which all have replied in time. This helps followers
+that are often paused. A dead follower is waited for only once.
+"""
 
 MAX_CONFLICTING_CLIENTS = 1_000
 """The number of clients whose conflicts are counted separately."""
 
 
 class SyncRound:
-    """The leader's question about one position, and the answers so far."""
+    """The leader's request about one position, and the replies so far."""
 
     def __init__(self, position: int, quorums: Quorums, started_ns: int) -> None:
         self.position = position
@@ -46,11 +48,12 @@ class SyncRound:
 class Synchronisation(Part):
     """The part of a replica that commits.
 
-    - `next_sync_position`: when an append reaches this position, `on_sync_position` is called: at the leader, a round is due; at a
-      follower, a Sync can be answered.
+    - `next_sync_position`: when an append reaches this position, `on_sync_position` is called: at
+      the leader, a round is due; at a follower, a Sync can be answered.
     - `round`: at the leader, the open round. `wanted`: whether another round is to follow at once.
-    - `awaited`: at a follower, the position of a Sync that it has not answered yet.
-    - `overdue`: a committed position, and its hash, that our log has not reached yet. `conflicts`: how many each client has reported.
+    - `awaited`: at a follower, the position of a Sync that it has not replied yet.
+    - `overdue`: a committed position, and its hash, that our log has not reached yet. `conflicts`:
+      how many each client has reported.
     """
 
     def __init__(
@@ -76,7 +79,7 @@ class Synchronisation(Part):
         self.overdue: tuple[int, bytes] | None = None
         self.conflicts: dict[Address, int] = {}
         self._last_round_ns = self.port.now_ns
-        self._longer = 1  # the leader's wait for answers, as a multiple of the timeout
+        self._longer = 1  # the leader's wait for replies, as a multiple of the timeout
         self._calm_rounds = 0
         self._interval_ns = config.timeouts.ns("sync_interval")
         self._patience_ns = config.timeouts.ns("sync_patience")
@@ -157,7 +160,7 @@ class Synchronisation(Part):
         self.next_sync_position = self.state.log.last + (self._operations if self.detector.has_superquorum else 1)
 
     def _round_in_progress(self) -> bool:
-        """Whether a round is open that can commit something. (A round about a committed position is only a sign of life.)"""
+        """Whether a round is open that can commit something. (A round about a committed position is only a heartbeat.)"""
         return self.round is not None and self.round.position > self.state.committed
 
     def on_sync_timer(self) -> None:
@@ -167,7 +170,7 @@ class Synchronisation(Part):
             self.detector.heartbeat_or_step_down(self._synchronise)
 
     def _synchronise(self) -> None:
-        """Begin a new round, or send the open one's Sync again; notice if too few replicas answer."""
+        """Begin a new round, or send the open one's Sync again; notice if too few replicas reply."""
         pending = self.round
         if pending is None or not self._round_in_progress():
             self._begin_round()
@@ -220,7 +223,7 @@ class Synchronisation(Part):
             self._begin_round()
 
     def _reconcile_if_lost(self, round_: SyncRound) -> None:
-        """Start the next view if this round cannot reach a superquorum and we hear a majority."""
+        """Start the next view if this round cannot reach a superquorum and we hear from a majority."""
         if not self._round_in_progress() or len(round_.tally) < self.group.quorums.majority:
             return
         never = len(self.detector.unresponsive - set(round_.tally.answers))
@@ -228,7 +231,7 @@ class Synchronisation(Part):
             self.shared.want_view("no superquorum")
 
     def on_conflict(self, source: Address, message: Conflict) -> None:
-        """A client got answers that can no longer agree: begin a round now, but not too often."""
+        """A client got replies that can no longer agree: begin a round now, but not too often."""
         if message.position <= self.state.committed:
             return self.group.ignore("conflict about what is committed")
         if source in self.conflicts or len(self.conflicts) < MAX_CONFLICTING_CLIENTS:
@@ -245,7 +248,7 @@ class Synchronisation(Part):
     # The follower's part
 
     def on_sync(self, source: Address, message: Sync) -> None:
-        """Answer with our hash at that position, now or when the log reaches it; learn what is committed."""
+        """Reply with our hash at that position, now or when the log reaches it; learn what is committed."""
         group, log = self.group, self.state.log
         self.detector.on_heartbeat(message.committed)
         self._learn_commit(message.committed, message.committed_hash, message.outcome)
@@ -262,7 +265,7 @@ class Synchronisation(Part):
         return None
 
     def _answer_sync(self) -> None:
-        """Tell the leader our hash at the position that it asked about."""
+        """Send the leader our hash at the position that it asked about."""
         assert self.awaited is not None
         if self.awaited >= self.state.log.start:  # otherwise the position was committed before
             self._reply(self.awaited, self.state.log.hash_at(self.awaited), self.state.outcome_at(self.awaited))
@@ -271,7 +274,7 @@ class Synchronisation(Part):
         self.port.cancel_timer("patience")
 
     def on_patience_timer(self) -> None:
-        """Our log has still not reached the Sync's position: say so. When it gets there, another answer follows."""
+        """Our log has still not reached the Sync's position: say so. When it gets there, another reply follows."""
         if self.awaited is not None:
             self._reply(self.awaited, None, None)
 
@@ -307,7 +310,7 @@ class Synchronisation(Part):
         else:
             self._learn_commit(position, summary, None)
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         return {"conflicts_by_client": dict(self.conflicts)}
@@ -325,7 +328,7 @@ class Synchronisation(Part):
         }
 
     def check_invariants(self) -> None:
-        """See `Part`. Only the leader has a round, about a position of its log; only a follower has a Sync to answer."""
+        """See `Part`. Only the leader has a round, about a position of its log; only a follower has a Sync to reply."""
         if self.round is not None:
             assert self.group.is_leader
             assert self.round.position <= self.state.log.last

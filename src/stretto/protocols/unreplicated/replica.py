@@ -55,7 +55,7 @@ class Server(Replica):
         super().__init__(port, config, index, machine, start)
         self.state.agree(NEVER)  # it agrees with itself
         amnesia_check = self.add(AmnesiaCheck(self.shared))
-        self.transfer = self.add(StateTransfer(self.shared, amnesia_check, ignore_event))  # it only gives, to backups
+        self.transfer = self.add(StateTransfer(self.shared, amnesia_check, ignore_event))  # it only sends, for backups
         self.begin(start)
 
     # Normal case
@@ -68,7 +68,7 @@ class Server(Replica):
         self.answer(request, state.log.last, results)
 
     def on_retransmission(self, request: Request, position: int, results: Results | None) -> None:
-        """Answer again."""
+        """Reply again."""
         self.answer(request, position, results)
 
     def answer(self, request: Request, position: int, results: Results | None) -> None:

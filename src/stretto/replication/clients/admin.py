@@ -1,4 +1,4 @@
-"""The node of an operator's command: it asks the leader, and passes the answer to the command."""
+"""The node of an operator's command: it asks the leader, and passes the reply to the command."""
 
 from __future__ import annotations
 
@@ -29,13 +29,15 @@ IN_DOUBT = "; a leader that was asked earlier has not replied, and may have appl
 
 
 class OperatorRequest(Generic[Reply]):
-    """A node that asks the leader a question until one answers. Then it calls `on_answer`, once.
+    """A node that sends an operator's request to the leader until it gets a reply. Then it calls `on_answer`, once.
 
-    `ask` makes the question with a nonce; `reply` is the type of its answer. The replicas that are `passed_over` are not asked.
+    `ask` makes the request with a nonce; `reply` is the type of its reply. The replicas that are
+    `passed_over` are not asked.
 
-    A replica that was paused may obey a copy of the question after another copy was refused. So the node retransmits only its probe,
-    `GetNonce`. A leader that replies gets one copy of the question, with a nonce of its own and that ticket, so a duplicate does not
-    count. A refusal is final if all copies have been refused; otherwise its reason ends with `IN_DOUBT`.
+    A replica that was paused may execute a copy of the request after another copy was refused. So
+    the node retransmits only its probe, `GetNonce`. A leader that replies gets one copy of the
+    request, with a nonce of its own and that server nonce, so a duplicate does not count. A refusal
+    is final if all copies have been refused; otherwise its reason ends with `IN_DOUBT`.
     """
 
     def __init__(
@@ -58,14 +60,14 @@ class OperatorRequest(Generic[Reply]):
         self.on_timer("ask")
 
     def on_timer(self, name: str) -> None:
-        """Probe, until there is an answer. A leader answers the question before a later probe, unless a message was lost."""
+        """Probe, until there is a reply. A leader answers the request before a later probe, unless a message was lost."""
         if self._on_answer is not None:
             for replica in self._replicas:
                 self._port.send(replica, GetNonce(self._nonce))
             self._port.set_timer("ask", self._interval_ns)
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Ask the leader that has answered a probe, or take the first answer to our question."""
+        """Send the request to the leader that replied to a probe, or accept the first reply to the request."""
         if source not in self._replicas or self._on_answer is None:
             return
         if isinstance(message, NonceReply) and message.nonce == self._nonce:
@@ -79,7 +81,7 @@ class OperatorRequest(Generic[Reply]):
             done(replace(message, reason=message.reason + IN_DOUBT) if message.reason and self._unanswered else message)
 
     def follow(self, membership: Membership) -> None:
-        """See `MembershipListener`. The present leader may not have been a member when the question was asked first."""
+        """See `MembershipListener`. The present leader may not have been a member when the request was first sent."""
         self._replicas = list(range(len(membership.replicas)))
 
     def snapshot(self) -> Any:

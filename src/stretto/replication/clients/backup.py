@@ -23,10 +23,11 @@ _ROOM = 262_144
 class Copying:
     """Fetches a checkpoint at the committed position `target` or later, so that a restore executes no call again.
 
-    - `begin()`: discard the records so far; `add(record)`: take the next record; `done()`: all records have come.
-    - `rescues`: `source` alone has the state. No other replica is asked, and `target` need not be committed. So a rescue copies
-      the checkpoint that the source has, and the entries after it.
-    - `life`: the life of the cluster whose state is wanted.
+    - `begin()`: discard the records so far; `add(record)`: take the next record; `done()`: all
+      records have come.
+    - `rescues`: `source` alone has the state. No other replica is asked, and `target` need not be
+      committed. So a rescue copies the checkpoint that the source has, and the entries after it.
+    - `life`: the ID of the cluster to back up.
     """
 
     def __init__(
@@ -70,7 +71,7 @@ class Copying:
         self._ask()
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Take the next entries, or the next piece of a checkpoint. A late answer must not begin a complete copy anew."""
+        """Take the next entries, or the next chunk of a checkpoint. A late reply must not restart a complete copy."""
         if self._position >= self._target or getattr(message, "life", None) != self._life:
             return
         if type(message) is Entries and self._rescues and self._next is None and message.first == self._position + 1 and message.entries:
@@ -84,7 +85,7 @@ class Copying:
                     self._take(chunk)
 
     def _take(self, chunk: CheckpointChunk) -> None:
-        """Take the next chunk. If it ends a piece that no restore could read, fetch the checkpoint again."""
+        """Take the next chunk. If it completes a segment that no restore could read, fetch the checkpoint again."""
         if not chunk.place:
             self._begin()
             self._assembly = Assembly()
@@ -93,7 +94,7 @@ class Copying:
         try:
             self._assembly.add(chunk.data, following)
         except msgspec.DecodeError:
-            following = b""  # the place of the first chunk
+            following = b""  # the cursor of the first chunk
         if following is None:
             self._next = None
             self._go_on_after(chunk.position)
@@ -102,7 +103,7 @@ class Copying:
             self._ask()
 
     def _is_next(self, chunk: CheckpointChunk) -> bool:
-        """Whether this is the next piece, or the first piece of a newer checkpoint, which then replaces ours."""
+        """Whether this is the next chunk, or the first chunk of a newer checkpoint, which then replaces ours."""
         if crc32(chunk.data) != chunk.checksum:
             return False
         if self._next is not None and (chunk.position, chunk.hash, chunk.place) == (self._next.position, self._next.hash, self._next.place):

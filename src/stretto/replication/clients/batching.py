@@ -1,4 +1,4 @@
-"""How many of a client's waiting calls travel together in one request."""
+"""Request batching: limits on the number of calls that a client sends in one request."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from stretto.replication.clients.inflight import OPERATION_BYTES, Call, SentRequ
 from stretto.replication.messages import Results
 
 _REQUEST_BYTES = HEADER_BYTES + 64
-"""The overhead of a datagram with a request or an answer, in bytes: all but the operations and results."""
+"""The overhead of a datagram with a request or a reply, in bytes: all but the operations and results."""
 
 INITIAL_CALLS = 64
 """The most calls in a request until replies have shown how long they take."""
@@ -61,7 +61,7 @@ class Batching:
         self._max_operations = limits.operations_per_request
         self._datagram_room = limits.max_datagram_bytes - _REQUEST_BYTES
         self._result_room = min(self._datagram_room, MAX_TOGETHER)
-        self._result_bytes = 0  # the mean size of a result in the last answer; this estimate falls only slowly
+        self._result_bytes = 0  # the mean size of a result in the last reply; this estimate falls only slowly
 
     def _max_calls(self) -> int:
         return max(1, min(self._max_operations, self._calls_in_time, self._result_room // (self._result_bytes + OPERATION_BYTES)))

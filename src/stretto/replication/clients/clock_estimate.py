@@ -1,4 +1,4 @@
-"""What a client learns by asking the replicas for the time; see `stretto.replication.clocks.cluster_time`."""
+"""A client's estimate of the cluster's time; see `stretto.replication.clocks.cluster_time`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from stretto.replication.clocks.wall_clocks import ClockSamples
 from stretto.replication.messages import GetTime, TimeQuality, TimeReply
 
 _USABLE_NS = 2_000_000_000
-"""The age up to which a client stamps with an answer, in nanoseconds since it sent the question."""
+"""The maximum age of a reply that is used for timestamps, in nanoseconds since its request was sent."""
 
 _BEHIND_NS = 150_000_000
 """The most that a new offset may be too low, in nanoseconds. It must fit into the margin of `stretto.core.leases`."""
@@ -28,7 +28,7 @@ _LONGEST_PATIENCE_NS = 250_000_000
 """The longest wait before a client that lacks the time, or repeats a request, asks again, in nanoseconds."""
 
 _VAIN_QUESTIONS = 5
-"""The number of questions after which a client accepts the answers of a minority: the other replicas may be deaf to clients."""
+"""The number of requests after which a client accepts the replies of a minority: the other replicas may be unreachable from clients."""
 
 _NEVER = 1 << 63
 
@@ -36,17 +36,22 @@ _NEVER = 1 << 63
 class ClientClock:
     """Asks the replicas for the time once a second. If the host has no wall clock, all nodes share one time, and it never asks.
 
-    - `offset_ns`: how far the cluster's time is ahead of the boot clock. Of the times that f+1 replicas have told, it is the highest
-      of the latest era's origin, since a replica whose machine was paused is behind.
-      `until_ns`: when these answers are too old, by the boot clock. They also end at a step that `pauses` shows;
-    - `wait_ns`: for how long a call waits for its stamp; 0 unless the answers were slow. Then the offset may be too low by their round
-      trip and by the steering that the replicas have missed. A lease that was stamped at once would end before its holder expects it;
+    - `offset_ns`: how far the cluster's time is ahead of the boot clock. Of the times that f+1
+      replicas have reported, it is the highest of the latest era's origin, since a replica whose
+      machine was paused is behind. `until_ns`: when these replies are too old, by the boot clock.
+      They also end at a step that `pauses` shows;
+    - `wait_ns`: for how long a call waits for its timestamp; 0 unless the replies were slow. Then
+      the offset may be too low by their round trip and by the steering that the replicas have
+      missed. A lease that was stamped at once would end before its holder expects it;
     - `samples`: the median of the wall clocks, for deadlines;
     - `progress`: the highest committed position that a replica has reported;
-    - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the client would count wrong quorums.
+    - `told_n`: how many members there really are; 0 until that is known. Unless it is `n`, the
+      client would count wrong quorums.
 
-    Parameters: `bound`, the client's deadline bound, if any. It is told when the median or the members change.
-    `is_n_sure`: False if a replica has to confirm `n`, as in a later epoch, whose digest does not cover it.
+    Parameters: `bound`, the client's deadline bound, if any. It is notified when the median or the
+    members change.
+    `is_n_sure`: False if a replica has to confirm `n`, as in a later epoch, whose digest does not
+    cover it.
     """
 
     def __init__(self, port: Port, n: int, bound: Bound | None, *, is_n_sure: bool = True) -> None:
@@ -59,15 +64,15 @@ class ClientClock:
         self._port = port
         self._has_clock = port.wall_ns is not None
         self.told_n = n if is_n_sure or not self._has_clock else 0
-        self._n_by_life: dict[int, int] | None = None if self.told_n else {}  # None while `n` is sure; life 0 if replies name none
+        self._n_by_life: dict[int, int] | None = None if self.told_n else {}  # None while `n` is sure; cluster tag 0 if replies have none
         self.until_ns = -_NEVER if self._has_clock else _NEVER
         self._readings: dict[Address, Reading] = {}
-        self._lives: set[int] = set()  # those that the readings are from
-        self._wall_only = 0  # the replicas that have told only their wall clock, as bits
+        self._lives: set[int] = set()  # the cluster tags of the readings
+        self._wall_only = 0  # the replicas that have reported only their wall clock, as bits
         self._asked_ns = -_NEVER
-        self._since_ns = -_NEVER  # answers to earlier questions may be from before a pause or a restore
+        self._since_ns = -_NEVER  # replies to earlier requests may be from before a pause or a restore
         self._vain_questions = 0
-        self._heard = self._heard_before = 0  # the replicas that answered the last two questions, as bits
+        self._heard = self._heard_before = 0  # the replicas that answered the last two requests, as bits
 
     @property
     def is_known(self) -> bool:
@@ -91,7 +96,7 @@ class ClientClock:
 
     @property
     def answering(self) -> int:
-        """How many replicas have answered one of the last two questions."""
+        """How many replicas have answered one of the last two requests."""
         return (self._heard | self._heard_before).bit_count()
 
     def awaits_majority(self) -> bool:
@@ -99,9 +104,10 @@ class ClientClock:
         return self._heard.bit_count() <= self.n // 2 and self._asked_ns != -_NEVER
 
     def is_n_right(self, life: int) -> bool:
-        """Whether the cluster is known to have `n` members in this life, which is given as in the names of sessions.
+        """Whether the cluster with this cluster tag is known to have `n` members.
 
-        A restored cluster may reach the same epoch with more members, so no quorum counts before that.
+        A restored cluster may reach the same epoch with more members, so no quorum counts before
+        that.
         """
         told = self._n_by_life
         return told is None or (told.get(life, told.get(0)) if life else self.told_n) == self.n
@@ -116,8 +122,9 @@ class ClientClock:
     def ask(self, patience_ns: int, *, repeats: bool = False) -> None:
         """Ask the replicas, if it is time. `patience_ns`: when to ask again as long as the time is not exact.
 
-        A client that `repeats` a request asks more often, and stamps nothing while no replica answers. All may have stopped, and the time
-        with them. They would then drop its next request for as long as they were down.
+        A client that `repeats` a request asks more often, and issues no timestamps while no replica
+        replies. All may have stopped, and the time with them. They would then drop its next request
+        for as long as they were down.
         """
         if self.pauses.notice():
             self._forget()
@@ -134,18 +141,18 @@ class ClientClock:
                 self._port.send(replica, GetTime(now_ns))
 
     def set_cluster_tag(self, life: int) -> None:
-        """The cluster is in this life, as the names of sessions show it. The time of another life may be far from its time."""
+        """Set the tag of the current cluster. The time of another cluster may be far from its time."""
         if self._lives - {life}:
             self._forget()
 
     def _forget(self) -> None:
-        """Stamp nothing before new questions have been answered."""
+        """Issue no timestamps until new requests have been answered."""
         self._readings.clear()
         self._lives.clear()
         self._since_ns, self._asked_ns, self.until_ns = self._port.boot_ns, -_NEVER, -_NEVER
 
     def take(self, source: Address, message: TimeReply) -> None:
-        """Take a replica's answer."""
+        """Take a replica's reply."""
         now_ns, bit = self._port.boot_ns, 1 << source
         self._heard |= bit
         self.told_n = message.replicas or self.told_n or self.n
@@ -166,7 +173,7 @@ class ClientClock:
             self._lives.add(cluster_tag_of(message.life))
         reading = self._readings.setdefault(source, Reading())
         if reading.take(message, now_ns):
-            reading.max_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it told this replica
+            reading.max_ns += min(message.age_ns, FRESH_NS) // STEERING  # the leader may have steered since it updated this replica
             reading.max_ns += min(message.slack_ns, FRESH_NS)
             self._wall_only = self._wall_only & ~bit if message.cluster_ns else self._wall_only | bit
             usable = self._usable(now_ns)
@@ -194,7 +201,7 @@ class ClientClock:
             self.until_ns = sorted(reading.asked_ns for reading in usable.values())[-needed] + _USABLE_NS
 
     def follow(self, n: int, life: bytes) -> None:
-        """There are `n` replicas now, in this life."""
+        """Switch to the `n` members of a new epoch of this cluster."""
         self.n = self.told_n = n
         self._n_by_life = {cluster_tag_of(life): n} if self._has_clock else None
         if self._bound is not None:

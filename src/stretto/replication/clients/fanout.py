@@ -1,10 +1,12 @@
-"""How a client reaches all replicas: by multicast, or by unicast while its multicasts do not arrive.
+"""Fan-out of a client's messages to all replicas: by multicast, or by unicast while its multicasts do not arrive.
 
-Retransmissions always go by unicast, so no call depends on multicast. A timeout alone says nothing about the network, since the replicas
-may be busy or down. So after a timeout the client sends two probes, one by multicast and one by unicast, and compares the replies. While it
-uses unicast, it repeats the multicast probe until a majority replies.
+Retransmissions always go by unicast, so no call depends on multicast. A timeout alone says nothing
+about the network, since the replicas may be busy or down. So after a timeout the client sends two
+probes, one by multicast and one by unicast, and compares the replies. While it uses unicast, it
+repeats the multicast probe until a majority replies.
 
-A probe is a `GetTime`, which the replicas of every protocol answer without queueing it. The reply echoes its timestamp.
+A probe is a `GetTime`, which the replicas of every protocol reply without queueing it. The reply
+echoes its timestamp.
 """
 
 from __future__ import annotations

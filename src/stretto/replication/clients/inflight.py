@@ -53,7 +53,7 @@ class Tally(Protocol):
 
 
 class Progress(NamedTuple):
-    """In this `life` of the cluster, the log is committed up to `position`."""
+    """The log of the cluster with the tag `life` is committed up to `position`."""
 
     life: bytes = b""
     position: int = 0
@@ -76,11 +76,13 @@ def size_of_calls(calls: Collection[Call]) -> int:
 class SentRequest(msgspec.Struct, eq=False):
     """An outstanding request. It has the operations of `calls`, in their order; one that opens a session has none.
 
-    `began`, `repeated`, `next_transmission`: the ticks in which it was sent first and last, and will be sent again; `transmissions`: how
-    often it was sent; `tally`: the protocol's record of the replies, None before the first; `answered`: whether some replica has answered;
-    `other_cluster`: the replicas, as bits, that have said that the session is of another life of the cluster; `endless`: the operation in
-    which a replica was interrupted, since an operator skips the request; `after`: the committed position that was known before the first
-    transmission; `spans_clusters`: whether the life that the client knows has changed since.
+    `began`, `repeated`, `next_transmission`: the ticks in which it was sent first and last, and
+    will be sent again; `transmissions`: how often it was sent; `tally`: the protocol's record of
+    the replies, None before the first; `answered`: whether some replica has replied;
+    `other_cluster`: the replicas, as bits, that have said that the session is of another cluster;
+    `endless`: the operation in which a replica was interrupted, since an operator skips the
+    request; `after`: the committed position that was known before the first transmission;
+    `spans_clusters`: whether the cluster tag that the client knows has changed since.
     """
 
     request: Request

@@ -1,4 +1,4 @@
-"""How a client tells an overloaded cluster from one that is down: a backlog waits while the cluster makes progress."""
+"""Overload detection in a client: a cluster is overloaded, and not down, if it makes progress while a backlog waits."""
 
 from __future__ import annotations
 

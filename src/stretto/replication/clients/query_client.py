@@ -1,4 +1,4 @@
-"""The calls of a client that are answered without a place in the log; see `stretto.replication.reads.queries`."""
+"""The calls of a client that are answered without a log entry; see `stretto.replication.reads.queries`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ IN_A_ROW = 1_000
 
 
 class SentQuery(msgspec.Struct, eq=False):
-    """An outstanding query, with its calls in the order of its operations, and the answer of each replica that has answered."""
+    """An outstanding query, with its calls in the order of its operations, and the reply of each replica that has replied."""
 
     query: Query
     calls: Sequence[Call]
@@ -37,11 +37,13 @@ class QueryCalls:
 
     Parameters:
 
-    - `completes(votes, has_leader)`: whether `votes` equal answers, with or without the leader's, complete a query;
-    - `place(calls)` sends calls as operations, because they need a place in the log;
-    - `set_cluster_tag(life)` takes the life of the cluster that an answer shows, if the client knows none.
+    - `completes(votes, has_leader)`: whether `votes` equal replies, with or without the leader's,
+      complete a query;
+    - `place(calls)` sends calls as operations, because they need a log entry;
+    - `set_cluster_tag(life)` takes the cluster tag of a reply, if the client knows none.
 
-    `on_answered`: for observers; see `stretto.core.node.Client`. `life`: as in `Query`; the client sets it.
+    `on_answered`: for observers; see `stretto.core.node.Client`. `life`: as in `Query`; the client
+    sets it.
     """
 
     def __init__(
@@ -67,16 +69,16 @@ class QueryCalls:
         self._most_sent = limits.client_sessions
         self._most_operations = limits.operations_per_request
         self._room = limits.max_datagram_bytes - REPLY_BYTES
-        self._result_bytes = 0  # the mean size of a result in the last answer
+        self._result_bytes = 0  # the mean size of a result in the last reply
         self._waiting: list[Call] = []
         self._sent: dict[int, SentQuery] = {}  # by number
-        self._number = port.boot_ns  # above the numbers of all former clients at this address, whose answers may still come
+        self._number = port.boot_ns  # above the numbers of all previous clients at this address, whose replies may still come
         self._since_operation = 0
         self._failures = 0  # since the last query that completed
         self._resumes_ns = 0  # until then, all calls are operations
 
     def follow(self, n: int) -> None:
-        """Switch to the `n` members of a new epoch. Outstanding queries become operations: the former members no longer answer."""
+        """Switch to the `n` members of a new epoch. Outstanding queries become operations: the previous members no longer reply."""
         self._n = n
         self._fail(list(self._sent.values()))
 
@@ -127,11 +129,11 @@ class QueryCalls:
         return waiting[:count]
 
     def on_reply(self, source: Address, reply: QueryReply) -> bool:
-        """Count an answer. False if it comes too late, or makes no sense."""
+        """Count a reply. False if it comes too late, or makes no sense."""
         sent = self._sent.get(reply.number)
         if sent is None or source >= self._n or len(reply.results) != len(sent.calls):
             return False
-        if self.life and reply.life not in (0, self.life):  # the query was sent before the client knew a life
+        if self.life and reply.life not in (0, self.life):  # the query was sent before the client knew a cluster tag
             return False
         answers = sent.answers
         answers[source] = reply
@@ -144,7 +146,7 @@ class QueryCalls:
         return True
 
     def _can_complete(self, answers: dict[Address, QueryReply]) -> bool:
-        """Whether the replicas that have not answered yet can make one of these answers complete."""
+        """Whether the replicas that have not replied yet can make one of these replies complete."""
         missing, all_answers = self._n - len(answers), list(answers.values())
         return any(
             self._completes(all_answers.count(answer) + missing, answers.get(answer.view % self._n, answer) == answer)
@@ -152,7 +154,7 @@ class QueryCalls:
         )
 
     def _finish(self, sent: SentQuery, reply: QueryReply) -> None:
-        """End a query on which a quorum agrees. Some of its operations may still need a place in the log."""
+        """End a query on which a quorum agrees. Some of its operations may still need a log entry."""
         del self._sent[reply.number]
         self._failures = 0
         if reply.life and not self.life:
@@ -181,7 +183,7 @@ class QueryCalls:
         self._place(waiting)
 
     def _give_up_late(self) -> None:
-        """Give up the queries that no quorum has answered in time."""
+        """Give up the queries that no quorum has replied in time."""
         now_ns = self._port.now_ns
         if late := [sent for sent in self._sent.values() if now_ns >= sent.late_ns]:
             self._fanout.check_multicast()

@@ -40,11 +40,13 @@ class Fetch:
 class ResultFetcher:
     """Fetches large results: a few at a time, and first from the replica that gave the last one.
 
-    `fetches`: by reference, in the order in which they began. `waiting`: those of them that no replica was asked for yet.
-    `_repeated`: how many repeated reads are under way. As many go first: at the end of the queue, their results would be dropped again.
+    `fetches`: by reference, in the order in which they began. `waiting`: those of them that no
+    replica was asked for yet.
+    `_repeated`: how many repeated reads are under way. As many go first: at the end of the queue,
+    their results would be dropped again.
 
-    Parameters: `patience`, the client's; `again(call)` repeats a call that changed nothing and whose result no replica has any more;
-    `fail(call, error)` ends a call.
+    Parameters: `patience`, the client's RTO; `again(call)` repeats a call that changed nothing and
+    whose result no replica has any more; `fail(call, error)` ends a call.
     """
 
     def __init__(
@@ -62,7 +64,7 @@ class ResultFetcher:
         self._tick = self._repeated = 0
 
     def follow(self, n: int) -> None:
-        """Repeat the outstanding questions to the `n` members of a new epoch."""
+        """Repeat the outstanding requests to the `n` members of a new epoch."""
         self._n = n
         self._giver %= n
         for fetch in self.fetches.values():

@@ -1,7 +1,8 @@
-"""When a client sends a request again.
+"""The retransmission timer of a client.
 
-Retransmissions are counted in ticks of one timer, which runs while there are calls. The wait before a retransmission follows the round
-trips that the client sees. Under more load than the cluster carries they take long, and copies would only make them longer.
+Retransmissions are counted in ticks of one timer, which runs while there are calls. The wait before
+a retransmission follows the round trips that the client sees. Under more load than the cluster
+carries they take long, and copies would only make them longer.
 """
 
 from __future__ import annotations
@@ -35,13 +36,13 @@ class Pacing:
         longest = min(_MAX_PATIENCE * _TICKS_PER_RETRANSMIT, timeouts.ns("request_timeout") // self._tick_ns // 2)
         self.patience = Rto(_TICKS_PER_RETRANSMIT, max(longest, _TICKS_PER_RETRANSMIT))
         self._round_trip: int | None = None  # of one request that has ended since the last tick, in ticks
-        self._may_double = 0  # the first tick in which the patience may double again
+        self._may_double = 0  # the first tick in which the timeout may double again
         self._departures = port.departures
         self._last_departure = 0  # the last tick before which a message left the machine
 
     @property
     def timeout_ns(self) -> int:
-        """How long to wait for an answer now."""
+        """How long to wait for a reply now."""
         return self.patience.timeout * self._tick_ns
 
     def tick_on(self) -> None:
@@ -74,7 +75,7 @@ class Pacing:
         """Learn from the time that a request has taken."""
         if sent.transmissions > 1:
             if self.tick - sent.repeated > self.patience.timeout // 4:
-                self._double_patience()  # probably an earlier copy was answered: after a loss, the answer comes at once
+                self._double_patience()  # probably an earlier copy was answered: after a loss, the reply comes at once
         elif self._round_trip is None:
             self._round_trip = self.tick - sent.began
 
@@ -89,7 +90,7 @@ class Pacing:
         return True
 
     def _double_patience(self) -> None:
-        """Double the timeout, since answers take longer. Requests that were sent together double it only once."""
+        """Double the timeout, since replies take longer. Requests that were sent together double it only once."""
         if self.tick >= self._may_double:
             self.patience.double()
             self._may_double = self.tick + self.patience.timeout

@@ -1,7 +1,8 @@
-"""Which changes of members a client has left behind.
+"""The epochs that a client has already seen.
 
-After a restore, a client calls the first epoch again. A NewEpoch that the network has delayed then passes for news, and would send the
-client to members that are gone. If this module errs, the client only learns of a change later, when its host asks the members.
+After a restore, a client calls the first epoch again. A NewEpoch that the network has delayed then
+looks new, and would send the client to members that are gone. If this module errs, the client only
+learns of a change later, when its host asks the members.
 """
 
 from __future__ import annotations
@@ -14,22 +15,22 @@ _ALL_EPOCHS = 1 << 31
 
 
 class SeenEpochs:
-    """By life, as the names of sessions show it, the last epoch that a client has followed; all of them if that life is over."""
+    """The highest epoch that a client has adopted, by cluster tag. Once a cluster has been replaced, all its epochs count as seen."""
 
     def __init__(self) -> None:
         self._epochs: dict[int, int] = {}
 
     def is_newer(self, membership: Membership, life: int) -> bool:
-        """Whether to follow these members. `life`: the one that the client knows; 0 for none."""
+        """Whether to follow these members. `life`: the cluster tag that the client knows; 0 for none."""
         theirs = cluster_tag_of(membership.life)
         return life in (0, theirs) and membership.epoch > self._epochs.get(theirs, 0)
 
     def follow(self, membership: Membership) -> None:
-        """The client calls these members from now on."""
+        """Record that the client has adopted these members."""
         self._epochs[cluster_tag_of(membership.life)] = membership.epoch
 
     def end(self, life: int) -> None:
-        """This life is over."""
+        """Mark this cluster as replaced."""
         self._epochs[life] = _ALL_EPOCHS
 
     def copy(self) -> SeenEpochs:

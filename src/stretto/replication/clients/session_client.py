@@ -1,11 +1,12 @@
-"""The calls of one client process: how they travel together in requests, sessions, retransmission, timeouts. A protocol adds where requests
-go and when an answer counts.
+"""The calls of one client process: how they travel together in requests, sessions, retransmission,
+timeouts. A protocol adds where requests go and when a reply counts.
 
     call ---> waiting ---> a request of several operations, in an idle session ---> results ---> each call ends
 
-A client has a few sessions, each with at most one request outstanding. A call leaves at once if a session is idle. Calls that find none
-wait, and leave together when one is idle again. So the cost of a request is paid once for all calls that are made at the same time, and an
-idle system adds no delay.
+A client has a few sessions, each with at most one request outstanding. A call leaves at once if a
+session is idle. Calls that find none wait, and leave together when one is idle again. So the cost
+of a request is paid once for all calls that are made at the same time, and an idle system adds no
+delay.
 
 The client's parts: `call_queue` orders the waiting calls, `batching` sizes requests, `retransmit`
 times retransmissions, `fanout` chooses between multicast and unicast, `clock_estimate` gives
@@ -104,7 +105,7 @@ class SessionClient(ABC):
         self._random_bits = port.random.getrandbits
         self._bound = Bound(config.n, self.remembered_delays) if config.order == "deadline" else None
         self._clock = ClientClock(port, config.n, self._bound, is_n_sure=config.epoch is None)
-        self.life = 0  # the life of the cluster that the newest session or the first query shows; 0 if there is none, or that life is over
+        self.life = 0  # the cluster tag of the newest session or first query; 0 if there is none, or that cluster was replaced
         self.followed = SeenEpochs()
         self._quorums = Quorums.of(config.n)
         self._fanout = Fanout(port, config)
@@ -120,7 +121,7 @@ class SessionClient(ABC):
         self._failures: dict[str, int] = {}
         self._ignored: dict[str, int] = {}
 
-    # What a protocol adds
+    # Protocol hooks
 
     @abstractmethod
     def transmit(self, sent: SentRequest) -> None:
@@ -128,7 +129,7 @@ class SessionClient(ABC):
 
     @abstractmethod
     def on_message(self, source: int, message: Any) -> None:
-        """Count an answer, and `finish` the request when it is decided."""
+        """Count a reply, and `finish` the request when it is decided."""
 
     def send_to_all(self, sent: SentRequest) -> None:
         """Send a request to all replicas: in the network's order if multicast works, and with a deadline if those are in use."""
@@ -141,10 +142,10 @@ class SessionClient(ABC):
         return bound.date(sent.request, self._clock.median_ns)
 
     def completes_query(self, votes: int, has_leader: bool) -> bool:
-        """Whether `votes` equal answers, with or without the leader's, complete a query.
+        """Whether `votes` equal replies, with or without the leader's, complete a query.
 
-        A query needs the quorum that completes an operation at its first transmission. By default no quorum is enough, and all calls are
-        operations.
+        A query needs the quorum that completes an operation at its first transmission. By default
+        no quorum is enough, and all calls are operations.
         """
         return False
 
@@ -196,7 +197,7 @@ class SessionClient(ABC):
         return call
 
     def _place(self, calls: Sequence[Call]) -> None:
-        """Replicate operations that could not be answered without a place in the log."""
+        """Replicate operations that could not be answered without a log entry."""
         for call in calls:
             self._waiting.add(call)
         self._next_deadline_ns = min([self._next_deadline_ns, *(call.deadline_ns for call in calls)])
@@ -270,7 +271,7 @@ class SessionClient(ABC):
         return sent
 
     def on_other_answer(self, message: Any) -> None:
-        """Handle an answer to no outstanding request. If it announces a view, retransmit the requests that its leader has not answered."""
+        """Handle a reply to no outstanding request. If it announces a view, retransmit the requests that its leader has not replied."""
         if message.session != ANNOUNCEMENT:
             return self.ignore("answer to a finished request")
         for sent in self._sent.values():
@@ -290,7 +291,7 @@ class SessionClient(ABC):
                 self._take_session(session_from_results(results), sent.spans_clusters)
         elif (
             cluster_tag_in(session) != self.life
-        ):  # a late answer: its calls must not be sent again, or go on unwarned, in the present life
+        ):  # a late reply: its calls must not be sent again, or go on unwarned, in the present cluster
             self._reset(self._sent.pop(session).calls)
         elif results is None and sent.was_not_executed(oldest_use):
             del self._sent[session]
@@ -357,11 +358,11 @@ class SessionClient(ABC):
         return not self._sent and not self._waiting.count and not self._queries.outstanding and not self._fetcher.fetches
 
     def _take_session(self, session: int, spans_clusters: bool) -> None:
-        """Take a newly opened session into use, unless it may turn the life back, or would change it while no call waits to be told."""
+        """Use a newly opened session, unless it could revert the cluster tag, or would change it with no waiting call to report that."""
         if cluster_tag_in(session) != self.life and (spans_clusters or (self.life and not self._waiting.count)):
             return
         if session in self._sent:
-            self._reset(self._sent.pop(session).calls)  # this name belongs to another session now, so the cluster was started anew
+            self._reset(self._sent.pop(session).calls)  # this name belongs to another session now, so the cluster was re-created
         self._note_life(cluster_tag_in(session))
         self._idle.append((session, 0))
 
@@ -381,7 +382,7 @@ class SessionClient(ABC):
         self._queries.follow(n)
         self._fetcher.follow(n)
 
-    # A cluster that was started anew
+    # A cluster that was re-created
 
     def on_other_message(self, source: int, message: Any) -> None:
         """Handle any message but a reply to a request. The client believes `WrongCluster` once f+1 replicas have sent it."""
@@ -415,20 +416,24 @@ class SessionClient(ABC):
         return None
 
     def _forget_other_life(self, session: int) -> None:
-        """Drop this session, and all idle ones of the same life: the cluster was started anew, empty, since they were opened."""
+        """Drop this session, and all idle ones of the same cluster: the cluster was re-created, empty, since they were opened."""
         if self.life == cluster_tag_in(session):
             self._note_life(0)
         self._reset(self._sent.pop(session).calls)
         self._idle = [(idle, number) for idle, number in self._idle if not share_cluster_tag(idle, session)]
         for sent in self._sent.values():
-            sent.tally = None  # the views of a new life begin at 0
+            sent.tally = None  # the views of a new cluster begin at 0
         self.forget_views()
 
     def forget_views(self) -> None:  # noqa: B027, a hook that not every protocol needs
         """Forget which view the cluster is in."""
 
     def _note_life(self, life: int) -> None:
-        """Note the cluster's life. Calls of a former one end before they reach it: they may be about old leases or values."""
+        """Record the cluster tag.
+
+        Calls meant for a previous cluster fail before they reach this one: they may refer to old
+        leases or values.
+        """
         former, self.life, self._queries.life = self.life, life, life
         self._clock.set_cluster_tag(life)
         for sent in self._sent.values():
@@ -503,7 +508,7 @@ class SessionClient(ABC):
             self._batching.note_timeout(sent)
             if key < 0:
                 self._opening -= 1
-            elif not sent.other_cluster:  # else a new session shows the cluster's life, even if no majority can tell us
+            elif not sent.other_cluster:  # else a new session shows the cluster tag, even if no majority can tell us
                 self._idle.append((key, sent.request.number))
         for call, answered, certainty in late:
             self._waiting.note_timeout(call)
@@ -525,7 +530,7 @@ class SessionClient(ABC):
         """All calls that have not ended."""
         return [*self._waiting, *(call for sent in self._sent.values() for call in open_calls(sent.calls))]
 
-    # Watching
+    # Introspection
 
     def ignore(self, reason: str) -> None:
         """Count a message that changed nothing."""
@@ -578,10 +583,11 @@ class SessionClient(ABC):
 
 
 class LeaderClient(SessionClient):
-    """The client of a protocol in which one answer, the leader's, completes a request.
+    """The client of a protocol in which one reply, the leader's, completes a request.
 
-    Parameters: `to_all`, whether requests go to all replicas at once. If not, a request goes to the leader of the highest view that the
-    client knows, and to all replicas if no answer comes. A new leader then answers, and its answer makes its view known to the client.
+    Parameters: `to_all`, whether requests go to all replicas at once. If not, a request goes to the
+    leader of the highest view that the client knows, and to all replicas if no reply comes. A new
+    leader then answers, and its reply makes its view known to the client.
     """
 
     def __init__(self, port: Port, config: ClusterConfig, to_all: bool = False) -> None:

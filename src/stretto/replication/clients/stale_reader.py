@@ -36,9 +36,9 @@ class StaleReader:
         self._reads: dict[int, _Read] = {}
 
     def read(self, operation: bytes, max_age_ns: int, timeout_ns: int, on_end: OnStaleReply) -> None:
-        """Call `on_end` once: with the answer and its present age, or with ClusterUnavailable.
+        """Call `on_end` once: with the reply and its present age, or with ClusterUnavailable.
 
-        The answer reflects every operation that had completed `max_age_ns` before this call.
+        The reply reflects every operation that had completed `max_age_ns` before this call.
         """
         self._number += 1
         question = StaleQuery(self._number, max_age_ns, operation)
@@ -48,7 +48,7 @@ class StaleReader:
         self._port.send(0, question)
 
     def on_timer(self, name: str) -> None:
-        """Retransmit questions, or give up. A repeated question does not restart the observer's wait."""
+        """Retransmit requests, or give up. A repeated request does not restart the observer's wait."""
         now_ns = self._port.now_ns
         for number, read in list(self._reads.items()):
             if now_ns >= read.deadline_ns:
@@ -66,7 +66,7 @@ class StaleReader:
             read.on_end(ClusterUnavailable("the client switched to another observer"))
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Take an answer, and add the round trip to its age: it may have aged that much on its way."""
+        """Take a reply, and add the round trip to its age: it may have aged that much on its way."""
         read = self._reads.pop(message.number, None) if type(message) is StaleReply and source == 0 else None
         if read is not None:
             age_ns = message.age_ns + self._pauses.now_ns() - read.sent_ns

@@ -12,21 +12,25 @@ from stretto.core.node import Address, Port
 from stretto.replication.messages import MadeEvents, NewEpoch, Published, Subscribe
 
 _INTERVALS = 10
-"""The time after which a subscriber asks again, as a multiple of `client_retransmit_ms`. If no answer came, it asks another replica."""
+"""The time after which a subscriber asks again, as a multiple of `client_retransmit_ms`. If no reply came, it asks another replica."""
 
 
 class Subscriber:
     """Asks for the events after position `after` (None: those that are committed from now on), of these topics, or of all.
 
-    - `on_events(events)`: takes events, each position once and in order. Returns whether to go on; if not, call `go_on` later.
+    - `on_events(events)`: takes events, each position once and in order. Returns whether to go on;
+      if not, call `go_on` later.
     - `on_begun()`: called once: every event that is committed from now on will be delivered.
-    - `on_end(error)`: there will be no more events. EventsMissed: no replica that answers keeps the next ones any more; ClusterReset: the
-      cluster was started anew; ClusterUnavailable: no replica has answered for `request_timeout_ms`.
+    - `on_end(error)`: there will be no more events. EventsMissed: no replica that replies keeps the
+      next ones any more; ClusterReset: the cluster was re-created; ClusterUnavailable: no replica
+      has replied for `request_timeout_ms`.
 
-    `life`: the life of the cluster that `after` belongs to; empty if that is not known. Then the position may be of a former life, so
-    the subscriber first asks where the log ends, and ends with EventsMissed if no replica has come so far.
+    `life`: the cluster ID that `after` belongs to; empty if that is not known. Then the position
+    may be of a previous cluster, so the subscriber first asks where the log ends, and ends with
+    EventsMissed if no replica has come so far.
 
-    `source`: the replica to ask first; None for any. The owner may remove `topics` at any time, but add none.
+    `source`: the replica to ask first; None for any. The owner may remove `topics` at any time, but
+    add none.
     """
 
     def __init__(
@@ -54,11 +58,11 @@ class Subscriber:
         self._heard_ns = port.now_ns
         self._interval_ns = _INTERVALS * config.timeouts.ns("client_retransmit")
         self.source = port.random.randrange(config.n) if source is None else source
-        self._number = port.boot_ns  # above the numbers of all former subscribers at this address, whose answers may still come
+        self._number = port.boot_ns  # above the numbers of all previous subscribers at this address, whose replies may still come
         self._answered = True
         self._missing: set[Address] = set()
-        self._asked_after = 0  # the position in the last question
-        self._committed = 0  # a position that some replica has committed; one that answers with a lower one lags
+        self._asked_after = 0  # the position in the last request
+        self._committed = 0  # a position that some replica has committed; one that replies with a lower one lags
         self._waits = False
         self._ask()
 
@@ -92,9 +96,10 @@ class Subscriber:
             self._ask()
 
     def on_timer(self, name: str) -> None:
-        """Ask again; another replica, if this one has not answered.
+        """Ask again; another replica, if this one has not replied.
 
-        A replica that is cut off from the others answers for a while, but has no news. So each of the others is asked in turn as well.
+        A replica that is cut off from the others still replies for a while, but has no new events.
+        So each of the others is asked in turn as well.
         """
         if self._waits:
             return
@@ -144,7 +149,7 @@ class Subscriber:
         asked_after, self.after = self.after, message.last
         if source != message.leader < self._n:
             self.source = message.leader
-        elif asked_after is not None:  # else ask anew: the answer to a late copy of this question would skip events
+        elif asked_after is not None:  # else ask again: the reply to a late copy of this request would skip events
             return None
         return self._ask()
 

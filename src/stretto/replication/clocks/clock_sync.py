@@ -1,9 +1,10 @@
-"""The replicas' clocks: each replica asks the others for theirs, and tells the cluster's time.
+"""The replicas' clocks: each replica asks the others for theirs, and serves the cluster's time.
 
     client or replica ---GetTime(sent)---> replicas ---TimeReply(sent, wall, cluster)---> client or replica
 
-The answers give the median of the wall clocks (`stretto.replication.clocks.wall_clocks`), and the cluster's time, which follows that median
-without jumps (`stretto.replication.clocks.cluster_time`). A client's wall clock does not matter.
+The replies give the median of the wall clocks (`stretto.replication.clocks.wall_clocks`), and the
+cluster's time, which follows that median without jumps (`stretto.replication.clocks.cluster_time`).
+A client's wall clock does not matter.
 """
 
 from __future__ import annotations
@@ -22,19 +23,19 @@ from stretto.replication.messages import GetTime, StartView, TimeQuality, TimeRe
 from stretto.replication.part import Part, Shared
 
 INTERVAL_NS = 1_000_000_000
-"""The nanoseconds between two questions for the replicas' clocks."""
+"""The nanoseconds between two requests for the replicas' clocks."""
 
 _SOON_NS, _SOON = 20_000_000, 16
-"""The interval, in nanoseconds, and the number of the questions of a replica that has just started, or needs the time."""
+"""The interval, in nanoseconds, and the number of the requests of a replica that has just started, or needs the time."""
 
 _PATIENCE = 5
-"""The number of questions for which a leader without a fresh time waits for all replicas. After that, f answers do."""
+"""The number of requests for which a leader without a fresh time waits for all replicas. After that, f replies do."""
 
 _MAX_WAITING = 1_000
-"""The number of clients that get a second answer as soon as a replica has the time. Others ask again."""
+"""The number of clients that get a second reply as soon as a replica has the time. Others ask again."""
 
 _REMEMBERED = 1_000
-"""The number of answers of each other replica whose round trips are remembered."""
+"""The number of replies of each other replica whose round trips are remembered."""
 
 
 def median_and_p99_ms(times_ns: Sequence[int]) -> dict[str, float]:
@@ -44,9 +45,10 @@ def median_and_p99_ms(times_ns: Sequence[int]) -> dict[str, float]:
 
 
 class ClusterClock(Part):
-    """The part of a replica that tells the time, and asks the other replicas for theirs. Without a wall clock at its host, it never asks.
+    """The part of a replica that serves the time, and asks the other replicas for theirs. Without a wall clock at its host, it never asks.
 
-    `samples`: the wall clocks; `keeper`: the cluster's time; `stamps`: judges requests by that time.
+    `samples`: the wall clocks; `keeper`: the cluster's time; `stamps`: checks the timestamps of
+    requests against that time.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -59,10 +61,10 @@ class ClusterClock(Part):
         self._is_off = False
         self._pauses = Pauses(self.port)
         self._questions = self._asked_ns = 0
-        self._waiting: dict[Address, int] = {}  # the clients whom we could not tell the time, and when they asked
+        self._waiting: dict[Address, int] = {}  # the clients that wait for the time, and when they asked
         self._round_trips_ns = {peer: deque[int](maxlen=_REMEMBERED) for peer in group.peers}
-        self._unheard: set[Address] = set()  # the replicas that have never answered, and that we may ask once in return
-        self._answered_ns: dict[Address, int] = {}  # by replica: when its last answer came
+        self._unheard: set[Address] = set()  # the replicas that have never replied, and that we may ask once in return
+        self._answered_ns: dict[Address, int] = {}  # by replica: when its last reply came
         self.handlers = {GetTime: self.on_get_time, TimeReply: self.on_time_reply}
         self.timers = {"clock": self.on_timer}
 
@@ -132,7 +134,7 @@ class ClusterClock(Part):
             self._waiting.clear()
 
     def on_get_time(self, source: Address, message: GetTime) -> None:
-        """Tell our clocks. Ask a replica in return if it did not run yet when we asked, or if it leads and we lack the time."""
+        """Reply with our clocks. Ask a replica in return if it did not run yet when we asked, or if it leads and we lack the time."""
         if self.port.wall_ns is None:
             return
         self._notice_pause()
@@ -148,13 +150,13 @@ class ClusterClock(Part):
             self._ask_now()
 
     def _ask_now(self) -> None:
-        """Ask the others, unless we just have. A resting replica postpones the timer."""
+        """Ask the others, unless we just have. A quiescent replica postpones the timer."""
         if self.port.boot_ns - self._asked_ns >= _SOON_NS:
             self._questions = 0 if self._questions > _SOON else self._questions
             self.on_timer()
 
     def _ask_soon(self) -> None:
-        """Ask the others after this call, unless we just have. A stamp was refused, so our time may be behind, after a pause."""
+        """Ask the others after this call, unless we just have. A timestamp was refused, so our time may be behind, after a pause."""
         if self.port.boot_ns - self._asked_ns >= _SOON_NS:
             self.port.set_timer("clock", 0)
 
@@ -229,7 +231,7 @@ class ClusterClock(Part):
         self._ask_now()
         return False
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`.

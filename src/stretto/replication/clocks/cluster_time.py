@@ -1,21 +1,26 @@
 """The cluster's time: the leader keeps it, so that setting a wall clock never makes it jump.
 
-    wall clocks ---median---> leader ---once a second---> followers ---when asked---> clients ---stamps---> log
+    wall clocks ---median---> leader ---once a second---> followers ---when asked---> clients ---timestamps---> log
 
-The leader counts the time by its boot clock, and steers it towards the median of the wall clocks by at most a twentieth of the time that
-passes. So a lease is never much shorter or longer than was asked for, whatever happens to the wall clocks; `stretto.core.leases` has the
-margin. A new leader goes on with the highest time that it and f others have. Only if none of them has a time does it use the wall clocks.
+The leader counts the time by its boot clock, and steers it towards the median of the wall clocks by
+at most a twentieth of the time that passes. So a lease is never much shorter or longer than was
+asked for, whatever happens to the wall clocks; `stretto.core.leases` has the margin. A new leader
+goes on with the highest time that it and f others have. Only if none of them has a time does it use
+the wall clocks.
 
-A machine that was paused is behind, and may not know it. So the highest time wins, also one that was not confirmed lately, less what the
-leader may have steered since. A leader steers only while f others have its time fresh: if a majority has only stale times, nobody has
-steered for long. A leader that hears of a later era keeps the time no more.
+A machine that was paused is behind, and may not know it. So the highest time wins, also one that
+was not confirmed lately, less what the leader may have steered since. A leader steers only while f
+others have its time fresh: if a majority has only stale times, nobody has steered for long. A
+leader that hears of a later era keeps the time no more.
 
-Each change of leader loses some time, since a told time is only a lower bound. A replica that was away has a higher time then, which
-would end all leases at once. So each leader begins an *era* when it takes the time over, and everybody counts only the times with the
-*origin* of the latest era that it hears of. An origin lasts only while one leader keeps the time, and is sure of it.
+Each change of leader loses some time, since a reported time is only a lower bound. A replica that
+was away has a higher time then, which would end all leases at once. So each leader begins an *era*
+when it takes the time over, and everybody counts only the times with the *origin* of the latest era
+that it hears of. An origin lasts only while one leader keeps the time, and is sure of it.
 
-A replica gives its time to clients only while f others have it too, so the next leader hears of every time that has stamped a call. It
-judges stamps by such a *shared* time too. The members change only when enough of those that stay have the time fresh.
+A replica gives its time to clients only while f others have it too, so the next leader hears of
+every time that has stamped a call. It also checks timestamps against such a *shared* time. The
+members change only when enough of those that stay have the time fresh.
 
 All times here are offsets from this machine's boot clock.
 """
@@ -35,7 +40,10 @@ _LAG_NS = 250_000_000
 """The largest difference that steering and delays cause between two fresh times, in nanoseconds. A lower time is of a paused machine."""
 
 _LATELY_NS = 2 * FRESH_NS
-"""The age up to which a shared time counts although only a minority still has one, in nanoseconds. It outlasts a rest and an election."""
+"""The age up to which a shared time counts although only a minority still has one, in nanoseconds.
+
+It outlasts a quiescent interval and an election.
+"""
 
 _ORIGINS = 1 << 30
 """The largest step from one origin to the next. It is drawn, so that two leaders do not choose the same."""
@@ -60,10 +68,11 @@ def _highest_ns(times: list[tuple[int, int]]) -> int:
 
 
 class _Poll(NamedTuple):
-    """What a leader knows of the replicas' times.
+    """The replicas' times, as a leader has collected them.
 
-    - `heard`: the others that have answered lately; `is_complete`: whether all have;
-    - `latest`: the latest era that they or the leader have; `times`: the age and offset of each of their times that has its origin.
+    - `heard`: the others that have replied lately; `is_complete`: whether all have;
+    - `latest`: the latest era that they or the leader have; `times`: the age and offset of each of
+      their times that has its origin.
     """
 
     heard: dict[Address, Reading]
@@ -85,8 +94,10 @@ class _Poll(NamedTuple):
 class Timekeeper:
     """The cluster's time at one replica.
 
-    - `offset_ns`: None until the replica has a time; `era`: that of this time; `view`: the last view whose leader is known to have had it;
-    - `slack_ns`: how far our time may be too low, beyond `_LAG_NS`, because the leader's answer was slow;
+    - `offset_ns`: None until the replica has a time; `era`: that of this time; `view`: the last
+      view whose leader is known to have had it;
+    - `slack_ns`: how far our time may be too low, beyond `_LAG_NS`, because the leader's reply was
+      slow;
     - `resumed_view`: the last view that an earlier start has entered.
     """
 
@@ -102,7 +113,7 @@ class Timekeeper:
         self._kept_view = -1  # the last view in which we have taken the time over
         self._shared: tuple[int, int] | None = None  # the last offset that f others had too, and when it was confirmed
         self._led_view = -1  # the last view that we led
-        self._since_ns = -_NEVER  # answers to earlier questions do not count
+        self._since_ns = -_NEVER  # replies to earlier requests do not count
         self._readings = {peer: Reading() for peer in group.peers}
         self._answers: dict[Address, TimeReply] = {}  # the last that counted
 
@@ -130,7 +141,7 @@ class Timekeeper:
         return self._shared is not None and now_ns - self._shared[1] <= _LATELY_NS
 
     def _has_our_time(self, peer: Address, now_ns: int) -> bool:
-        """Whether a replica has lately told a fresh time of our origin that is hardly lower. A next leader may lower a stale one."""
+        """Whether a replica has recently reported a fresh time of our origin that is hardly lower. A next leader may lower a stale one."""
         reading = self._readings[peer]
         since_ns = now_ns - reading.asked_ns
         is_fresh = max(since_ns, self._answers[peer].age_ns) <= FRESH_NS
@@ -179,10 +190,11 @@ class Timekeeper:
         self._since_ns, self._confirmed_ns = now_ns, min(self._confirmed_ns, now_ns - FRESH_NS - 1)
 
     def hear(self, source: Address, message: TimeReply, now_ns: int) -> None:
-        """Take another replica's answer. Follow it if it is the leader's, unless the leader's machine has stood still.
+        """Take another replica's reply. Follow it if it is the leader's, unless the leader's machine has stood still.
 
-        We follow only the time of the view that we are in. That of a former view may have a former origin. The leader of a later one
-        could steer while an earlier change of members may still commit.
+        We follow only the time of the view that we are in. That of a previous view may have a
+        previous origin. The leader of a later one could steer while an earlier change of members
+        may still commit.
         """
         reading = self._readings[source]
         if message.sent_ns < self._since_ns or not reading.take(message, now_ns):
@@ -196,11 +208,12 @@ class Timekeeper:
                 self.slack_ns = max(0, reading.max_ns - reading.offset_ns - _LAG_NS)
 
     def update(self, now_ns: int, log_times_ns: tuple[int, int], *, waits_for_all: bool) -> bool:
-        """Keep the time, if we lead and f others have answered lately. Returns False if only a new view lets us go on.
+        """Keep the time, if we lead and f others have replied lately. Returns False if only a new view lets us go on.
 
-        `log_times_ns`: the least that the time was at the last entry, and that entry's time. Uncommitted entries count: a time that stayed
-        below the log's would jump at the next leader.
-        `waits_for_all`: whether more answers may come soon. One of them may have a fresh time, or outvote a wrong clock.
+        `log_times_ns`: the least that the time was at the last entry, and that entry's time.
+        Uncommitted entries count: a time that stayed below the log's would jump at the next leader.
+        `waits_for_all`: whether more replies may come soon. One of them may have a fresh time, or
+        outvote a wrong clock.
         """
         group = self._group
         poll = self._poll(now_ns)
@@ -215,7 +228,7 @@ class Timekeeper:
         return True
 
     def _poll(self, now_ns: int) -> _Poll | None:
-        """What the replicas of our view have told lately. None unless we lead, f others have answered, and no era is of a later view."""
+        """The recent reports of the replicas in our view. None unless we lead, f others have replied, and no era is of a later view."""
         group = self._group
         if not (group.is_leader and group.is_in_view):
             return None
@@ -262,7 +275,7 @@ class Timekeeper:
         return self._answers[peer].view == self._group.view
 
     def steer(self, now_ns: int) -> None:
-        """Apply the steering that is due, if we keep the time. Whoever hears it next can then bound its error by the answer's age."""
+        """Apply the steering that is due, if we keep the time. The next receiver can then bound its error by the reply's age."""
         if self.offset_ns is not None and self.quality(now_ns) is TimeQuality.KEPT:
             self._keep(now_ns, self.offset_ns, 0)
 

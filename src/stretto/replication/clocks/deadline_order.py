@@ -45,7 +45,7 @@ _MAX_HELD_NS = 1_000_000
 """The longest time for which a request is held, in nanoseconds. A deadline farther ahead means that some clock is wrong."""
 
 _REMEMBERED = 256
-"""The number of recently released requests among which a late request's place is looked for."""
+"""The number of recently released requests among which a late request's position is looked for."""
 
 _SMOOTHING = 64
 """The divisor of the moving average of holding times: each new sample has the weight 1 / this number."""
@@ -72,16 +72,16 @@ class Bound:
         return DatedRequest(time_ns + self.ns, time_ns, asks, request)
 
     def probes(self, request: Request) -> bool:
-        """Whether to multicast this request although others go only to the leader. The answers show whether deadlines would work."""
+        """Whether to multicast this request although others go only to the leader. The replies show whether deadlines would work."""
         return request.number % _PROBES_EVERY == 0
 
     def follow(self, replicas: int) -> None:
-        """There are `replicas` now: learn anew how long requests take to each."""
+        """Set the number of replicas, and measure the delay to each again."""
         self._to_ask = _ASKS_AT_FIRST
         self._delays_ns = [deque[int](maxlen=self._remembered) for _ in range(replicas)]
 
     def set_time(self, before_ns: int, now_ns: int) -> None:
-        """Note that the client's estimate of the median has changed. After a large change, the delays are measured anew."""
+        """Note that the client's estimate of the median has changed. After a large change, the delays are measured again."""
         if abs(now_ns - before_ns) > _FIRST_BOUND_NS:
             self._since_ns = now_ns
             self.follow(len(self._delays_ns))
@@ -221,7 +221,7 @@ class Deadlines(Part):
         if self.held:
             self._wait(time_ns)
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`. How many requests wait for their deadlines, and how many came too late."""

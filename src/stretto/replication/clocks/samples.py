@@ -1,4 +1,4 @@
-"""What one answer of a replica proves about the cluster's time; see `stretto.replication.clocks.cluster_time`."""
+"""Bounds on the cluster's time from one reply of a replica; see `stretto.replication.clocks.cluster_time`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ FRESH_NS = 3_000_000_000
 """The age up to which a replica gives its time to clients, in nanoseconds since the leader, or at the leader a majority, confirmed it."""
 
 _PROMPT_NS = 50_000_000
-"""The longest round trip whose answer is taken without a second question, in nanoseconds."""
+"""The longest round trip whose reply is taken without a second request, in nanoseconds."""
 
 _NEVER = 1 << 63
 
@@ -22,28 +22,29 @@ The counter tells the starts of a replica without peers apart, which stays in it
 
 
 def origin_of(era: Era) -> Era:
-    """What all eras have in common in which one time went on."""
+    """The origin of an era, which all eras with one continuous time share."""
     return era[3:]
 
 
 class Reading:
-    """The time that one replica has told: `offset_ns`, its `era`, and `asked_ns`, when the question for it was sent.
+    """The time that one replica has reported: `offset_ns`, its `era`, and `asked_ns`, when the request for it was sent.
 
-    The offset is the lower bound by the last answer, and `max_ns` the upper one. Earlier answers prove nothing: the time may have fallen.
+    The offset is the lower bound by the last reply, and `max_ns` the upper one. Earlier replies
+    prove nothing: the time may have fallen.
     """
 
     def __init__(self) -> None:
         self.offset_ns = self.max_ns = 0
         self.era: Era = ()
         self.asked_ns = -_NEVER
-        self._slow_since_ns = -_NEVER  # when the last answer came that was slower than expected
-        self._slow_ns = 0  # the round trip of that answer; 0 after a prompt one
+        self._slow_since_ns = -_NEVER  # when the last reply came that was slower than expected
+        self._slow_ns = 0  # the round trip of that reply; 0 after a prompt one
 
     def take(self, answer: TimeReply, now_ns: int) -> bool:
-        """Take an answer's time, or its wall clock if it has none. Returns whether it counts.
+        """Take a reply's time, or its wall clock if it has none. Returns whether it counts.
 
-        A slow answer may have waited while this process stood still. It counts only if its question soon followed another answer that was
-        about as slow.
+        A slow reply may have waited while this process stood still. It counts only if its request
+        soon followed another reply that was about as slow.
         """
         sent_ns, told_ns = answer.sent_ns, answer.cluster_ns or answer.wall_ns
         if not self.asked_ns <= sent_ns <= now_ns:

@@ -1,7 +1,8 @@
-"""How a node notices that its virtual machine was paused.
+"""Detection of virtual machine pauses.
 
-All clocks stand still in such a pause, and only the wall clock is set right afterwards. Nothing but setting it changes its offset from
-the boot clock, since NTP slews both alike. So a node takes every step of that offset for a possible pause.
+All clocks stand still in such a pause, and only the wall clock is set right afterwards. Nothing but
+setting it changes its offset from the boot clock, since NTP slews both alike. So a node takes every
+step of that offset for a possible pause.
 """
 
 from __future__ import annotations

@@ -26,10 +26,11 @@ _NEVER = 1 << 63
 class ClockSamples:
     """The offset of each replica's wall clock from our boot clock, by the most exact sample since that wall clock was last set.
 
-    `offset_ns` is their median; of two in the middle, the lower. While some have not answered, it is no higher than `majority` of the
-    offsets, so a minority of clocks cannot end leases early. `message_ns`: a message's mean delay, half a round trip; 0 if unknown.
+    `offset_ns` is their median; of two in the middle, the lower. While some have not replied, it is
+    no higher than `majority` of the offsets, so a minority of clocks cannot end leases early.
+    `message_ns`: a message's mean delay, half a round trip; 0 if unknown.
 
-    Parameters: `majority`, how many replicas must have answered before the time is known.
+    Parameters: `majority`, how many replicas must have replied before the time is known.
     """
 
     def __init__(self, majority: int) -> None:
@@ -64,7 +65,7 @@ class ClockSamples:
 
     @property
     def known(self) -> bool:
-        """Whether a majority of the replicas has answered."""
+        """Whether a majority of the replicas has replied."""
         return len(self._samples) >= self._needed
 
     def offsets_ns(self) -> dict[int, int]:

@@ -1,10 +1,11 @@
-"""Requests that reach the leader through its followers, because it did not hear them from their clients.
+"""Request forwarding: followers pass on requests that the leader did not receive from their clients.
 
       client ---Request---> r1          and not r0 (leader): the message was lost, or r0 hears no client at all
-             r0 ---sign of life---> r1  twice without the request
+             r0 ---heartbeat---> r1     twice without the request
              r1 ---Forward---> r0       r0 appends it as if it had come from the client
 
-A leader whose log grows only in this way is deaf to clients. It lets the forwarding follower lead.
+A leader whose log grows only in this way is unreachable from clients. It lets the forwarding
+follower lead.
 """
 
 from __future__ import annotations
@@ -22,15 +23,15 @@ from stretto.replication.rto import Backoff, transfer_ns
 MAX_WATCHED = 100
 """The number of requests that a follower watches at a time, to see whether the leader lacks them.
 
-At each sign of life, the follower forwards at most one datagram of them, and backs off for the same ones: an overloaded leader is late with
-every request, and must not get each twice.
+At each heartbeat, the follower forwards at most one datagram of them, and backs off for the same
+ones: an overloaded leader is late with every request, and must not get each twice.
 """
 
 _REQUEST_BYTES = 48
 """The most bytes that an encoded request has besides its operations."""
 
 DEAF_AFTER = 10
-"""The number of forwarded requests, with none from a client in between, after which the leader takes itself for deaf."""
+"""The number of forwarded requests, with none from a client in between, after which the leader considers itself unreachable."""
 
 
 class Relayed(NamedTuple):
@@ -42,11 +43,12 @@ class Relayed(NamedTuple):
 
 
 class Forwarding(Part):
-    """The part of a replica by which requests reach a leader that has not heard them.
+    """The part of a replica that forwards requests that the leader has not received.
 
-    - `lacking`: at a follower, its requests that the leader's log lacked at the last sign of life;
+    - `lacking`: at a follower, its requests that the leader's log lacked at the last heartbeat;
     - `kept`: at a follower that appends nothing of its own, the requests that it has received;
-    - `relayed`: see `Relayed`; None if our log has grown by something else since the last Forward, or there was none.
+    - `relayed`: see `Relayed`; None if our log has grown by something else since the last Forward,
+      or there was none.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -70,12 +72,12 @@ class Forwarding(Part):
     # The follower's part
 
     def keep(self, request: Request) -> None:
-        """Keep a request that only the leader may append, to forward it if need be. A client that gets no answer sends it to all."""
+        """Keep a request that only the leader may append, to forward it if need be. A client that gets no reply sends it to all."""
         if not self.kept.add(request):
             self.group.ignore("request for the leader")
 
     def compare(self, matched: int) -> None:
-        """At a sign of life, forward the requests that the leader has lacked since the last one. Our log is its log up to `matched`."""
+        """At a heartbeat, forward the requests that the leader has lacked since the last one. Our log is its log up to `matched`."""
         log, state = self.state.log, self.state
         first = max(matched, log.start) + 1
         own = [request for request in log.entries(first, first + MAX_WATCHED - 1) if request.session != CONFIGURATION]
@@ -113,7 +115,7 @@ class Forwarding(Part):
         if count >= DEAF_AFTER and now_ns - since_ns >= self._timeout_ns:
             self.shared.want_view("the leader hears no client", leader=source)
 
-    # Watching
+    # Introspection
 
     def snapshot(self) -> Any:
         relayed = self.relayed and [self.relayed.requests, self.relayed.last, self.port.now_ns - self.relayed.since_ns >= self._timeout_ns]

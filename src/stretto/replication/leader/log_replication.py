@@ -49,11 +49,14 @@ class LogEvents:
     """The callbacks by which the leader's log informs the protocol.
 
     - `committed(first, last)`: we lead, and a majority has these entries.
-    - `matched(first, last, is_awaited)`: we follow, and these entries of our log are known to be the leader's. `is_awaited`: the leader
-      sent them because not all replicas had them, so clients may be waiting for our answers.
-    - `acknowledged(diverged)`: we lead, and a follower has our log; `diverged`: it had another order before.
+    - `matched(first, last, is_awaited)`: we follow, and these entries of our log are known to be
+      the leader's. `is_awaited`: the leader sent them because not all replicas had them, so clients
+      may be waiting for our replies.
+    - `acknowledged(diverged)`: we lead, and a follower has our log; `diverged`: it had another
+      order before.
     - `log_requested()`: we lead, and a follower's log differs from ours or lacks entries.
-    - `differs()`: we follow, and our log reaches the position that the leader has announced, but in another order.
+    - `differs()`: we follow, and our log reaches the position that the leader has announced, but in
+      another order.
     """
 
     committed: Callable[[int, int], None]
@@ -146,7 +149,7 @@ class LeaderLog(Part):
         self._matched = self.state.log.last
 
     def begin_view(self) -> None:
-        """See `Part`. The leader sends signs of life from now on."""
+        """See `Part`. The leader sends heartbeats from now on."""
         self.prepared = self.state.log.last
         if self.passive_followers:
             self._matched = self.state.log.last
@@ -238,7 +241,7 @@ class LeaderLog(Part):
             self.events.committed(first, position)
 
     def on_heartbeat_timer(self) -> None:
-        """Send the sign of life, as long as we hear a majority."""
+        """Send the heartbeat, as long as we hear from a majority."""
         self.port.set_timer("heartbeat", self._interval_ns)
         self.detector.heartbeat_or_step_down(self.send_heartbeat)
 
@@ -346,7 +349,7 @@ class LeaderLog(Part):
             self.state.commit_up_to(position)
 
     def on_heartbeat(self, source: Address, message: Heartbeat) -> None:
-        """Take the leader's sign of life: acknowledge our matched entries, and notice missing ones."""
+        """Take the leader's heartbeat: acknowledge our matched entries, and notice missing ones."""
         self.detector.on_heartbeat(message.committed)
         if message.prepared < self.state.committed_in_view:
             self.view_change.amnesia_check.tell()  # the message may just be late: the leader checks its present log
@@ -407,7 +410,7 @@ class LeaderLog(Part):
         """The repaired entries are committed, so they are matched: entries that arrived out of order may follow now."""
         self._take_over_what_follows()
 
-    # What is persisted
+    # Persistence
 
     def replay(self, record: Message) -> None:
         if isinstance(record, Matched):
@@ -418,7 +421,7 @@ class LeaderLog(Part):
     def records(self) -> list[Message]:
         return [] if self.passive_followers else [Matched(self.matched)]
 
-    # Watching
+    # Introspection
 
     def snapshot(self) -> Any:
         return {

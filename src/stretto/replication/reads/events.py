@@ -3,12 +3,15 @@
     subscriber ---Subscribe(after, topics)---> one replica      again from time to time, and for the next events
     subscriber <---Published(last, events)---                   at once, and when more is committed
 
-Committed entries never change, so one replica is enough. Each replica keeps the events of the entries that it has executed lately, outside
-the replicated state. A subscriber that asks for older ones is told so, and asks another replica.
+Committed entries never change, so one replica is enough. Each replica keeps the events of the
+entries that it has executed lately, outside the replicated state. A subscriber that asks for older
+ones is told so, and asks another replica.
 
-Subscribers and history are indexed by topic, so an event costs nothing for subscribers of other topics.
+Subscribers and history are indexed by topic, so an event costs nothing for subscribers of other
+topics.
 
-A replica that is cut off cannot know whether there is news. After `request_timeout_ms` it stops saying that there is none.
+A replica that is cut off cannot know whether there are new events. After `request_timeout_ms` it
+stops saying that there are none.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ _EVENT_BYTES = 200
 """The bytes that an event takes besides its value."""
 
 _MESSAGE_BYTES = 65_536
-"""The bytes of events after which an answer takes no more. The events of one position are never split."""
+"""The bytes of events after which a reply takes no more. The events of one position are never split."""
 
 _MAX_SUBSCRIBERS = 1_024
 """The subscribers that may wait at a replica. Beyond it, the oldest is dropped until it retransmits."""
@@ -204,7 +207,8 @@ class Events(Part):
     def forget(self, position: int, later: Sequence[tuple[int, MadeEvents]] = ()) -> None:
         """The state up to `position` came as a checkpoint, which has no events. A subscriber that needs them has to ask another replica.
 
-        `later`: the events that were committed since. They come first, since an answer covers all that is committed.
+        `later`: the events that were committed since. They come first, since a reply covers all
+        that is committed.
         """
         waiting = self.subscribers.items()
         for subscriber, _ in waiting:

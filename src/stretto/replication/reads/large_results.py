@@ -1,11 +1,12 @@
-"""Large results: all replicas answer with a reference, and the client fetches the result once, from one of them.
+"""Large results: all replicas reply with a reference, and the client fetches the result once, from one of them.
 
-    each replica ---answer(reference)---> client            as always: equal answers decide
+    each replica ---reply(reference)---> client             as always: equal replies decide
     client ---GetResult(reference)---> one replica ---ResultReply(result)---> client
 
-So a large result travels once, after a quorum has agreed on it, and as fast as the client takes it. Replicas keep it for a while, outside
-the replicated state: any replica may send a result that fits its reference. If no replica has the result any more, an operation that
-changed nothing is executed again; any other call ends with `RequestTimeout`, even before its deadline.
+So a large result travels once, after a quorum has agreed on it, and as fast as the client takes it.
+Replicas keep it for a while, outside the replicated state: any replica may send a result that fits
+its reference. If no replica has the result any more, an operation that changed nothing is executed
+again; any other call ends with `RequestTimeout`, even before its deadline.
 """
 
 from __future__ import annotations

@@ -3,13 +3,14 @@
     client          r0              r1              r2
       |----Query----->|-------------->|-------------->|   execute; append nothing
       |<--------------|<--------------|<--------------|   QueryReply(view, position, hash, results)
-      done, with a quorum of equal answers
+      done, with a quorum of equal replies
 
-An answer carries the same evidence as the answer to the log's last entry: a position and a hash. So the quorum that completes an operation
-on its first transmission completes a query as well, and no smaller one does: a single replica's log may lack operations that have completed
-elsewhere.
+A reply carries the same evidence as the reply to the log's last entry: a position and a hash. So
+the quorum that completes an operation on its first transmission completes a query as well, and no
+smaller one does: a single replica's log may lack operations that have completed elsewhere.
 
-Without such a quorum, the client sends the query as an operation. Failed queries alone never lead to the slow path.
+Without such a quorum, the client sends the query as an operation. Failed queries alone never lead
+to the slow path.
 """
 
 from __future__ import annotations
@@ -26,18 +27,18 @@ from stretto.replication.messages import Query, QueryReply
 from stretto.replication.part import Part, Shared
 
 REPLY_BYTES = HEADER_BYTES + 64
-"""The size of a datagram with an answer, without results."""
+"""The size of a datagram with a reply, without results."""
 
 RESULT_BYTES = 5
 """The most bytes of overhead for one result in a message."""
 
 
 class Queries(Part):
-    """The part of a replica that answers queries. If the machine has no `query`, every operation needs a place in the log.
+    """The part of a replica that answers queries. If the machine has no `query`, every operation needs a log entry.
 
     `answering`: the operations of the query that is being answered, if there is one.
 
-    The results fit one datagram. Larger ones need a place in the log, so that one replica can send them.
+    The results fit one datagram. Larger ones need a log entry, so that one replica can send them.
     """
 
     def __init__(self, shared: Shared, admission: Admission) -> None:
@@ -50,10 +51,11 @@ class Queries(Part):
         self.handlers = {Query: self.on_query}
 
     def on_query(self, source: Address, message: Query) -> None:
-        """Execute the operations on our present state, and answer.
+        """Execute the operations on our present state, and reply.
 
-        A client of another life of the cluster gets no results. It sends the operations in a session then, and so learns of the new life.
-        Nor are there results while admission is closed, so that reads wait in the same queue as writes.
+        A client of another cluster gets no results. It sends the operations in a session then, and
+        so learns of the new cluster. Nor are there results while admission is closed, so that reads
+        wait in the same queue as writes.
         """
         log, life = self.state.log, cluster_tag_of(self.group.life)
         results: tuple[bytes | None, ...] = (None,) * len(message.operations)
@@ -80,9 +82,9 @@ class Queries(Part):
         return tuple(results)
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`. How many operations were answered, or refused, without a place in the log."""
+        """See `Part`. How many operations were answered, or refused, without a log entry."""
         return {"queries": self.answered}
 
 
 def _needs_log(operation: bytes) -> None:
-    """The `query` of a machine that has none: every operation needs a place in the log."""
+    """The `query` of a machine that has none: every operation needs a log entry."""

@@ -1,34 +1,40 @@
 """Reconfiguration: other members, while the cluster runs. Each change ends an *epoch*, and the next one is a group of its own.
 
-    a new process ---Join(place, position, ticket)---> all ---JoinReply(ticket)---> it      from time to time, while it fetches the state
+    new process ---Join(address, position, nonce)---> all ---JoinReply(nonce)---> it        periodically, while it fetches the state
     operator ---Reconfigure(members)---> leader                                             which starts its next view:
     leader ---StartView(log, the members)---> all ---ViewEntered---> leader ---ViewBegins---> all
     each member that stays: a replica of the next epoch, with the same state, in the view that the entry names
     each new one: a replica of the next epoch, with the state that it has as an observer; it fetches the rest
     each replica of an epoch that is over ---NewEpoch(members)---> clients, and any node that asks
 
-The members stand in a configuration, so their entry is the last one of its view, and nothing is appended behind it. When it is committed,
-the epoch is over for good: any later view of it has the same log. So an epoch need not know what the next one does, and neither counts a
-message of the other. This is a state machine that stops, and begins again with its last state (Lamport, Malkhi, Zhou, "Reconfiguring a
-State Machine", 2010); Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 7, have the messages.
+The members stand in a configuration, so their entry is the last one of its view, and nothing is
+appended behind it. When it is committed, the epoch is over for good: any later view of it has the
+same log. So an epoch need not know what the next one does, and neither counts a message of the
+other. This is a state machine that stops, and begins again with its last state (Lamport, Malkhi,
+Zhou, "Reconfiguring a State Machine", 2010); Liskov and Cowling, "Viewstamped Replication
+Revisited", 2012, section 7, have the messages.
 
 Two rules make it safe to leave an epoch:
 
-- The entry names an incarnation of each member. Only in that incarnation does a member begin the next epoch with its state. If it has lost
-  its state since, it recovers from the others as usual, even if a quorum of the old epoch has readmitted it.
-- The entry is committed only when enough staying members have it that one is left after as many failures as both epochs tolerate. So the
-  next epoch finds the state among its own members, and does not need those that leave.
+- The entry names an incarnation of each member. Only in that incarnation does a member begin the
+  next epoch with its state. If it has lost its state since, it recovers from the others as usual,
+  even if a quorum of the old epoch has readmitted it.
+- The entry is committed only when enough staying members have it that one is left after as many
+  failures as both epochs tolerate. So the next epoch finds the state among its own members, and
+  does not need those that leave.
 
-If a staying member has died and too few can get the entry, the next view drops it, provided that it certainly was not committed. If the
-leader has died, that cannot be known. But a member that has led with the entry counts as having it, so the others end the epoch.
+If a staying member has died and too few can get the entry, the next view drops it, provided that it
+certainly was not committed. If the leader has died, that cannot be known. But a member that has led
+with the entry counts as having it, so the others end the epoch.
 
-The leader begins a change only when the new members have nearly caught up, as Raft's learners do. Otherwise calls would wait for a whole
-copy of the state: at once if the cluster grows, and at the next failure or change if a member is replaced. Safety does not rest on this.
-Each must also have brought a recent ticket back. A late Join could otherwise make the entry name a start that is over, and
-the present one would count as having lost its state.
+The leader begins a change only when the new members have nearly caught up, as Raft's learners do.
+Otherwise calls would wait for a whole copy of the state: at once if the cluster grows, and at the
+next failure or change if a member is replaced. Safety does not depend on this. Each new member must
+also have echoed a recent server nonce. A late Join could otherwise make the entry name a start that
+is over, and the present one would count as having lost its state.
 
-A majority of the next members must have the cluster's time too, or else all that stay and are heard. A member that has missed steering, or
-a new origin, would let it jump.
+A majority of the next members must have the cluster's time too, or else all that stay and are
+heard. A member that has missed steering, or a new origin, would let it jump.
 """
 
 from __future__ import annotations
@@ -56,10 +62,13 @@ JOIN_INTERVAL_NS = 100_000_000
 _NO_ADMIN = "this command requires an admin key"
 _LATE_NS = 10 * JOIN_INTERVAL_NS
 _ALIVE_NS = 5_000_000_000
-"""The age up to which a new member's ticket counts, in nanoseconds. On a slow disk, it waits for several syncs on its way."""
+"""The age up to which a new member's server nonce counts, in nanoseconds. On a slow disk, it waits for several syncs on its way."""
 
 _MAX_TOLD = 1_024
-"""The number of clients that are told of the next epoch at once, the most recent first. The others are told when they call again."""
+"""The number of clients that are notified of the next epoch at once, the most recent first.
+
+The others are notified when they call again.
+"""
 
 _CLOSE_BYTES = 4_194_304
 """The most bytes that a new member may lack when a change begins. Calls wait while it fetches them."""
@@ -100,10 +109,11 @@ class Joining(NamedTuple):
 class Reconfiguration(Part):
     """The part of a replica that changes the members, and ends the epoch.
 
-    `joining`: by place, the processes that want to become members.
+    `joining`: by host and port, the processes that want to become members.
 
-    Parameters: `subscribers`, the clients that wait for events now; `heard_since(member, time_ns)` tells whether a
-    member has been heard since that time; `on_observer(address)` is called if an observer has state and this replica has lost its own.
+    Parameters: `subscribers`, the clients that wait for events now; `heard_since(member, time_ns)`
+    tells whether a member has been heard since that time; `on_observer(address)` is called if an
+    observer has state and this replica has lost its own.
     """
 
     def __init__(
@@ -121,7 +131,7 @@ class Reconfiguration(Part):
         self._heard_since = heard_since
         self._on_observer = on_observer
         self.joining: dict[HostPort, Joining] = {}
-        self._server_nonces = ServerNonces(self.port)  # by place
+        self._server_nonces = ServerNonces(self.port)  # by host and port
         self._is_leaving = False
         self._unsynced: int | None = None  # `Port.written` when the end of the epoch was persisted
         self._config = shared.config
@@ -148,7 +158,10 @@ class Reconfiguration(Part):
             self.port.send(source, JoinReply(message.incarnation, self._server_nonces.give(message.place)))
 
     def _alive_ns(self, message: Join) -> int | None:
-        """The latest time at which the sender of this Join is known to have run. Another start at its place has to show that anew."""
+        """The latest time at which the sender of this Join is known to have run.
+
+        A restarted process at the same address has to prove that again.
+        """
         former = self.joining.get(message.place)
         if former is None or former.join.incarnation != message.incarnation:
             self._server_nonces.revoke(message.place)
@@ -174,7 +187,7 @@ class Reconfiguration(Part):
     def change(self, epoch: int, wanted: tuple[HostPort, ...]) -> tuple[str, int | None]:
         """As the leader, begin to change the members to these. Returns `reason` and `progress` of a ReconfigureReply."""
         if wanted == self._config.places:
-            return "", None  # the answer to an earlier question was lost
+            return "", None  # the reply to an earlier request was lost
         return self._propose(epoch, wanted)
 
     def enter_view(self) -> None:
@@ -207,7 +220,7 @@ class Reconfiguration(Part):
         return "", None
 
     def _why_not(self, epoch: int, wanted: Sequence[HostPort]) -> str:
-        """Why these cannot be the members; empty if they can."""
+        """The reason why these cannot be the members; empty if they can."""
         group, n = self.group, len(wanted)
         if epoch != group.epoch:
             return "the membership has changed meanwhile; check it with stretto member list, then retry"
@@ -297,12 +310,13 @@ class Reconfiguration(Part):
         else:
             self.group.ignore("an epoch that is known")
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
-        """See `Part`. Processes follow `membership`, and another thread tells it during a sync. So it shows only a durable change.
+        """See `Part`. Processes follow `membership`, and another thread reports it during a sync. So it shows only a durable change.
 
-        `is_ending`: whether a change is committed here that it does not show yet. The next members may be serving already.
+        `is_ending`: whether a change is committed here that it does not show yet. The next members
+        may be serving already.
         `places`: the members' addresses as this replica would recognise them in a change.
         """
         has_ended = self._is_leaving and (self._unsynced is None or self._unsynced != self.port.written)

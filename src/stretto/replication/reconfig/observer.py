@@ -1,19 +1,21 @@
 """Observers: processes that have the committed state of a cluster without being members. They may become members later.
 
-    observer ---Join(place, position)---> all                                        from time to time
+    observer ---Join(address, position)---> all                                      from time to time
     observer ---Follow, as in `stretto.replication.reconfig.observer_feed`---> one replica
     observer ---a call that changes nothing, its *mark*---> the cluster              to find out how old its state is
     program  ---StaleQuery(max_age), Subscribe, Fetch---> observer ---> program
 
-An observer has no vote by construction: this module makes no message that counts in a quorum. It answers no ordinary call either: programs
-see it as the only member of another cluster (`ClusterConfig.observed_at`), which takes no calls.
+An observer has no vote by construction: this module makes no message that counts in a quorum. It
+answers no ordinary call either: programs see it as the only member of another cluster
+(`ClusterConfig.observed_at`), which takes no calls.
 
-No replica can tell an observer how old its state is, since that replica may be cut off itself. But a call that begins after another has
-completed comes later in the log. So once the observer's log has the mark, it has every call that had completed before the mark was made.
-The boot clock measures the time since then, so neither wrong clocks nor a machine's sleep matter.
+No replica can tell an observer how old its state is, since that replica may be cut off itself. But
+a call that begins after another has completed comes later in the log. So once the observer's log
+has the mark, it has every call that had completed before the mark was made. The boot clock measures
+the time since then, so neither wrong clocks nor a machine's sleep matter.
 
-An observer that becomes a member keeps its state. If its port has a disk, it persists that state as a replica does, so a Join names only a
-position that is durable.
+An observer that becomes a member keeps its state. If its port has a disk, it persists that state as
+a replica does, so a Join names only a position that is durable.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ from stretto.replication.rsm.effects import CommitBatch
 from stretto.replication.rsm.state import ReplicatedState
 
 _PATIENCE = 5
-"""The longest wait for a piece of a checkpoint, as a multiple of JOIN_INTERVAL_NS. Then the observer asks another replica."""
+"""The longest wait for a chunk of a checkpoint, as a multiple of JOIN_INTERVAL_NS. Then the observer asks another replica."""
 
 _CHUNK_BYTES = 262_144
 
@@ -123,7 +125,7 @@ class Observer:
         self._source = port.random.randrange(config.n)
         self._next: FetchCheckpoint | None = None  # while a checkpoint is being fetched
         self._early = EarlyChunks()
-        self._fetched_ns = self.pauses.now_ns()  # when entries or a piece last came
+        self._fetched_ns = self.pauses.now_ns()  # when entries or a chunk last came
         self._silent = 0  # how many intervals the source has not answered
         self._client = client
         client.on_sent = self._on_mark_sent
@@ -157,7 +159,7 @@ class Observer:
         self._silent += 1
         if self._silent > (_PATIENCE if self._next is not None else 1):
             self._source = (self._source + 1) % self._n
-            if self._next is not None:  # a cluster that was started anew sends no piece; a Follow without a life makes it tell its own
+            if self._next is not None:  # a cluster that was re-created sends no chunk; a Follow without a cluster ID makes it send its own
                 self._port.send(self._source, Follow(b"", self.state.log.last, self.state.log.last_hash))
             self._ask()
         now_ns = self.pauses.now_ns()
@@ -199,12 +201,12 @@ class Observer:
         self._look_for_mark()
 
     def _stop(self, reason: str) -> None:
-        """End the process. Programs ask at another port, which stays open until then: they get no more answers."""
+        """Stop the process. Programs ask at another port, which stays open until then: they get no more replies."""
         self.reads.end()
         self._port.stop(reason)
 
     def _tell(self, news: CommitBatch) -> None:
-        """Act on the news of the latest commits."""
+        """Process the commit batch."""
         if news.newer_version:  # the entries after the upgrade were executed without it
             return self._stop(f"version {news.newer_version} of the service is active; update the code here")
         if self.state.membership is not None and (news.configured or news.installed):
@@ -227,7 +229,7 @@ class Observer:
             state.commit_up_to(state.log.last, in_view=False)
 
     def _begin(self, life: bytes) -> None:
-        """Adopt the cluster's life. Stop if we have entries already: they are not in the cluster's log."""
+        """Adopt the cluster ID. Stop if we have entries already: they are not in the cluster's log."""
         if self._next is not None and life == self._life:
             return
         if self.state.log.last:
@@ -240,7 +242,7 @@ class Observer:
             self._ask()
 
     def _is_next(self, chunk: CheckpointChunk) -> bool:
-        """Whether this is the next piece, or the first piece of another checkpoint, which then replaces ours."""
+        """Whether this is the next chunk, or the first chunk of another checkpoint, which then replaces ours."""
         if not self._life or crc32(chunk.data) != chunk.checksum:
             return False
         wanted = self._next
@@ -264,7 +266,7 @@ class Observer:
         self._ask()
 
     def cut_off_ns(self) -> int:
-        """For how long news from the members is overdue. Even an idle cluster commits this observer's marks."""
+        """For how long commits from the members have been overdue. Even an idle cluster commits this observer's marks."""
         return max(0, self.pauses.now_ns() - self._fetched_ns - 2 * _MARK_INTERVAL_NS)
 
     def follow(self, membership: Membership) -> None:
@@ -274,7 +276,7 @@ class Observer:
         if self._place in membership.replicas and self._on_joined is not None:
             joined, self._on_joined = self._on_joined, None
             if self._port.durable and self.state.log.last and membership.life != self._life:
-                self._stop(_RECREATED)  # records name no life, so they would pass for the member's; the next start discards them
+                self._stop(_RECREATED)  # records name no cluster ID, so they would pass for the member's; the next start discards them
                 return
             joined(membership, self._incarnation)
         self._say_join()
@@ -304,7 +306,7 @@ class Observer:
             self.fresh_ns, self._mark = mark.made_ns, None
             self.reads.answer()
 
-    # Watching
+    # Introspection
 
     def snapshot(self) -> Any:
         return [
@@ -329,9 +331,10 @@ class Observer:
 
 
 class Reads:
-    """The node that answers programs at an observer's place: late reads, events, and the state as a whole.
+    """The node that serves programs at an observer's address: stale reads, events, and state transfer.
 
-    `waiting`: by sender and number, each waiting query and the time up to which the state must be fresh for it.
+    `waiting`: by sender and number, each waiting query and the time up to which the state must be
+    fresh for it.
     """
 
     def __init__(self, port: Port, config: ClusterConfig, observer: Observer) -> None:
@@ -351,16 +354,16 @@ class Reads:
         self._admins: dict[type[Message], Handler] = {Fetch: self._transfer.on_fetch, FetchCheckpoint: self._transfer.on_fetch_checkpoint}
 
     def begin(self, life: bytes) -> None:
-        """The life of the cluster is known."""
+        """Start serving, now that the cluster ID is known."""
         self._group.begin_life(life)
 
     def end(self) -> None:
-        """The state is not the cluster's any more: answer nobody."""
+        """Stop serving, since the state is no longer the cluster's."""
         self._group.begin_life(b"")
         self.waiting.clear()
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Answer, if it is a question for an observer."""
+        """Reply, if it is a request for an observer."""
         handler = self._handlers.get(type(message)) or (self._admins.get(type(message)) if role_of(source) is Role.ADMIN else None)
         if handler is None or not self._group.life:
             self._group.ignore("nothing for an observer")
@@ -385,7 +388,7 @@ class Reads:
             self._events.on_subscribe(source, message)
 
     def on_stale_query(self, source: Address, message: StaleQuery) -> None:
-        """Answer as soon as the state is fresh enough."""
+        """Reply as soon as the state is fresh enough."""
         if len(self.waiting) >= _MAX_WAITING:
             return self._group.ignore("late query beyond what may wait")  # the sender retransmits
         key = source, message.number
@@ -419,7 +422,7 @@ class Reads:
         result, limit = self._query(operation), self._state.configuration.max_result_bytes
         return result if result is None or len(result) <= limit else too_large(len(result), limit)
 
-    # Watching
+    # Introspection
 
     def snapshot(self) -> Any:
         return [[*map(str, self.waiting)], self._events.snapshot(), self._transfer.snapshot()]

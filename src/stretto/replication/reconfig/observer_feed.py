@@ -1,11 +1,12 @@
 """Following: observers get the log's entries as soon as they are committed.
 
-    observer ---Follow(position, hash)---> one replica        again when it has answered, or if it has not
+    observer ---Follow(position, hash)---> one replica        again when it has replied, or if it has not
     observer <---Entries, or a checkpoint---                  at once, or when more is committed
-    observer <---Origin(life)---                              its log is not a part of ours
+    observer <---Origin(cluster ID)---                        its log is not a part of ours
 
-No replica waits for an observer, and no quorum counts one. Committed entries are the same in every view, so any replica will do. Each
-Follow has the hash of the observer's log, so the observer finds out if the cluster was started anew, or if it got wrong entries.
+No replica waits for an observer, and no quorum counts one. Committed entries are the same in every
+view, so any replica will do. Each Follow has the hash of the observer's log, so the observer finds
+out if the cluster was re-created, or if it got wrong entries.
 """
 
 from __future__ import annotations
@@ -48,12 +49,12 @@ class Following(Part):
             self.state.watch()
 
     def tell(self) -> None:
-        """Answer the observers at the end of the burst, so that one message carries all its commits."""
+        """Reply to the observers at the end of the burst, so that one message carries all its commits."""
         if self.followers:
             self.port.set_timer("follow", 0)
 
     def on_timer(self) -> None:
-        """Answer all waiting observers."""
+        """Reply to all waiting observers."""
         for source, message in list(self.followers.items()):
             self.on_follow(source, message)
 

@@ -5,15 +5,17 @@ The hosts of the replicas that are stuck in the operation interrupt it
 alone, at any time. Only the log decides the outcome: the leader starts the next view, whose log
 ends with a configuration that skips the request.
 
-If the operation may have completed, the logs of a majority have it. The view then starts with it before the configuration, which changes
-nothing. Else the session counts the request as executed from there on, with a failure as its result. A retransmission gets that failure as
-its answer.
+If the operation may have completed, the logs of a majority have it. The view then starts with it
+before the configuration, which changes nothing. Else the session counts the request as executed
+from there on, with a failure as its result. A retransmission gets that failure as its reply.
 
-None of the request's operations has happened then. The replicas that were interrupted have told the client which operation did not end, so
-the client sends the others again. That is a hint outside the log: if it is lost, all calls of the request fail.
+None of the request's operations has happened then. The replicas that were interrupted have told the
+client which operation did not end, so the client sends the others again. That is a hint outside the
+log: if it is lost, all calls of the request fail.
 
-Only a request that is placed as it arrives can be interrupted. An entry from another replica's log is not, since it has finished there. So
-an operation that finishes in one order, but not in the order of a merge, cannot be skipped. Neither can an upgrade of the service.
+Only a request that is placed as it arrives can be interrupted. An entry from another replica's log
+is not, since it has finished there. So an operation that finishes in one order, but not in the
+order of a merge, cannot be skipped. Neither can an upgrade of the service.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ class Skipping(Part):
     def skip(self, session: int, number: int) -> None:
         """Skip a request, unless its outcome is committed: the next view leaves it out. As the leader, start that view."""
         if (session, number) in self.settled:
-            return None  # a question that was repeated
+            return None  # a request that was repeated
         record = self.state.sessions.records.get(session)
         if record is not None and record.number >= number and record.position <= self.state.committed:
             return self._settle(session, number)
@@ -83,7 +85,7 @@ class Skipping(Part):
         if self.shared.skipped == (session, number):
             self.shared.skipped = None
         if (session, number) in self.settled:
-            return  # the first answer stays: its client may have gone on since
+            return  # the first reply stays: its client may have gone on since
         self.port.report("operation skipped" if reason is None else "operation not skipped", session=session, number=number)
         self.settled[session, number] = reason
         for former in list(self.settled)[:-_MAX_SHOWN]:

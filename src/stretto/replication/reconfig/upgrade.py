@@ -3,11 +3,13 @@
     each replica ---CodeVersion---> all others        when it enters a view, and from time to time
     the leader, when all members have said so in their present incarnation: the next view, whose log ends with the configuration
 
-So replicas with newer code can be started one by one, beside those with older code: they behave as the active version until the last
-replica is updated. The same entry carries those settings of the file that decide outcomes. Replicas compare their signatures of the active
-version, and a replica stops if f+1 others contradict it.
+So replicas with newer code can be started one by one, beside those with older code: they behave as
+the active version until the last replica is updated. The same entry carries those settings of the
+file that decide outcomes. Replicas compare their signatures of the active version, and a replica
+stops if f+1 others contradict it.
 
-A new or restored cluster serves no call before that entry: its views stay sealed. If a member stays silent, a majority decides without it.
+A new or restored cluster serves no call before that entry: its views stay behind the configuration
+barrier. If a member stays silent, a majority decides without it.
 """
 
 from __future__ import annotations
@@ -85,7 +87,7 @@ class Versions(Part):
             self.port.set_timer("versions", 0)
 
     def on_timer(self) -> None:
-        """Tell the others again: a message may have been lost."""
+        """Send our CodeVersion again: a message may have been lost."""
         self.port.set_timer("versions", INTERVAL_NS - self.port.random.randrange(INTERVAL_NS // 4))
         if self.group.in_service:
             own = self._own(asks=len(self.told) < self.group.n)
@@ -180,7 +182,7 @@ class Versions(Part):
         return msgspec.structs.replace(present, version=version, **common)
 
     def on_get_nonce(self, source: Address, message: GetNonce) -> None:
-        """Give an operator the ticket without which the gate refuses an upgrade, or any other order."""
+        """Give an operator the server nonce without which the gate refuses an upgrade, or any other command."""
         self.port.send(source, NonceReply(message.nonce, self.group.server_nonces.give(source)))
 
     def on_upgrade(self, source: Address, message: Upgrade) -> None:
@@ -231,7 +233,7 @@ class Versions(Part):
         else:
             self.port.report("configured", **self._shown())
 
-    # Watching
+    # Introspection
 
     def _shown(self) -> dict[str, int]:
         """The active configuration."""

@@ -1,13 +1,16 @@
-"""Replicas that have forgotten what was committed, since their data was restored from an old copy.
+"""Amnesia: replicas that have lost committed entries, because their data directory was restored from a stale copy.
 
     a replica that sees a view, or a leader, whose log lacks committed entries     ---Remember(position, hash)---> all
 
-A replica that loses its state takes a new incarnation and recovers. A replica whose data is replaced by an older copy does not notice the
-loss: it votes and leads with less than it has promised. If a majority does so, a view starts without committed entries. A replica that
-still has those entries tells the others. A replica in a later view whose log lacks them believes it, and stops.
+A replica that loses its state takes a new incarnation and recovers. A replica whose data is
+replaced by an older copy does not notice the loss: it votes and leads with less than it has
+promised. If a majority does so, a view starts without committed entries. A replica that still has
+those entries notifies the others. A replica in a later view whose log lacks them believes it, and
+stops.
 
-An old copy from before a change of members may be a majority of the former members, and commit entries of its own. The present members
-name their history by a hash, so the copy is the one that stops.
+A stale copy from before a change of members may be a majority of the previous members, and commit
+entries of its own. The present members name their history by a hash, so the copy is the one that
+stops.
 """
 
 from __future__ import annotations
@@ -20,9 +23,10 @@ from stretto.replication.part import Part, Shared
 
 
 class AmnesiaCheck(Part):
-    """The part of a replica that tells peers of committed entries that they lack, and stops if a peer tells it the same.
+    """The part of a replica that reports committed entries to peers that lack them, and stops if it receives such a report.
 
-    `leader_has_all`: whether the log of a view's leader has everything that is committed in the view; set by `LeaderLog`.
+    `leader_has_all`: whether the log of a view's leader has everything that is committed in the
+    view; set by `LeaderLog`.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -45,7 +49,7 @@ class AmnesiaCheck(Part):
         return True
 
     def tell(self) -> None:
-        """Tell all peers our last position that was committed in a view that we entered; at most once per retransmission interval."""
+        """Send all peers our last position that was committed in a view that we entered; at most once per retransmission interval."""
         group, state, now = self.group, self.state, self.port.now_ns
         if self.lacks_beginning:
             return self.stop_as_old_copy()

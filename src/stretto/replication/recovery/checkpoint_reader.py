@@ -1,6 +1,7 @@
 """Reading whole checkpoints: for their digests, by which replicas compare their states, and for the disk.
 
-A checkpoint of a large state takes seconds to read. So the replica reads it piece by piece, and serves requests in between.
+A checkpoint of a large state takes seconds to read. So the replica reads it chunk by chunk, and
+serves requests in between.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from stretto.replication.part import Part, Shared
 from stretto.replication.rsm.checkpoint import Checkpoint, as_record
 
 PIECE_BYTES = 65_536
-"""The largest piece, in bytes. A checkpoint's digest depends on where its pieces end, so all replicas of a cluster need the same."""
+"""The largest chunk, in bytes. A checkpoint's digest depends on where its chunks end, so all replicas of a cluster need the same."""
 
 _SHARE = 5
-"""The pause after a piece, as a multiple of the time that the piece took. It is at least _PAUSE_NS."""
+"""The pause after a chunk, as a multiple of the time that the chunk took. It is at least _PAUSE_NS."""
 
 _PAUSE_NS = 100_000
 
@@ -26,11 +27,13 @@ _PAUSE_NS = 100_000
 class CheckpointReader(Part):
     """The part of a replica that reads whole checkpoints.
 
-    - `checkpoint`: the one that is being read, if any; `place`: where its next piece begins; `digest`: the checksum of its pieces so far.
-    - `last_read`: the position of the last checkpoint that was read, and so went to the disk if there is one.
+    - `checkpoint`: the one that is being read, if any; `place`: where its next chunk begins;
+      `digest`: the checksum of its chunks so far.
+    - `last_read`: the position of the last checkpoint that was read, and so went to the disk if
+      there is one.
 
-    Parameters: `on_read(checkpoint, digest)` is called when a checkpoint has been read; with a disk, so is `compact(pieces)`, whose pieces
-    can replace all earlier records.
+    Parameters: `on_read(checkpoint, digest)` is called when a checkpoint has been read; with a
+    disk, so is `compact(chunks)`, whose chunks can replace all earlier records.
     """
 
     def __init__(
@@ -87,11 +90,11 @@ class CheckpointReader(Part):
             self.begin()
 
     def _go_on(self) -> None:
-        """Read the next piece. A state that fits one is read at once."""
+        """Read the next chunk. A state that fits one is read at once."""
         state, checkpoint, began_ns = self.state, self.checkpoint, self.port.now_ns
         assert checkpoint is not None
         if state.arrival is not None or state.checkpoints.at(checkpoint.position, checkpoint.hash) is not checkpoint:
-            self._end()  # another state is taking the place of this one, or a configuration has changed it
+            self._end()  # another state is replacing this one, or a configuration has changed it
             return self.begin()
         piece = state.checkpoints.read(self, checkpoint, self.place, self._room)
         if piece is not None:
@@ -120,7 +123,7 @@ class CheckpointReader(Part):
         self.place = b""
         self._pieces = []
 
-    # Watching
+    # Introspection
 
     @property
     def held_bytes(self) -> int:

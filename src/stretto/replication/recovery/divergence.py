@@ -1,14 +1,16 @@
-"""Outcomes: whether replicas with equal logs have equal states.
+"""Divergence detection: checks that replicas with equal logs have equal states.
 
-Equal hashes mean equal logs. They do not mean equal states: a service may use what replicas do not share, its code may differ, and memory
-may be damaged. So each replica has an *outcome digest* beside the hash: at every position, a checksum of all results up to there.
+Equal hashes mean equal logs. They do not mean equal states: a service may use what replicas do not
+share, its code may differ, and memory may be damaged. So each replica has an *outcome digest*
+beside the hash: at every position, a checksum of all results up to there.
 
-    a follower that acknowledges a position tells the leader its outcome there; a leader tells the outcome on which f+1 agree
+    a follower that acknowledges a position sends the leader its outcome there; a leader sends the outcome on which f+1 agree
     on another outcome at an equal position and hash:     r ---CompareOutcomes---> all ---Outcomes---> all
 
-The log commits by hashes alone: unequal outcomes begin no view and no repair. But no single answer completes a client's call unless f+1
-replicas, the one that answers among them, agree about its outcome. Replicas that differ look for the first position at which they do. A
-replica stops if f+1 others contradict it. Without such a majority none stops, since any of them may be right.
+The log commits by hashes alone: unequal outcomes begin no view and no repair. But no single reply
+completes a client's call unless f+1 replicas, the one that answers among them, agree about its
+outcome. Replicas that differ look for the first position at which they do. A replica stops if f+1
+others contradict it. Without such a majority none stops, since any of them may be right.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ _STEPS = 16
 """The number of positions that are compared at a time, to find the first one that differs."""
 
 _ATTEMPTS = 5
-"""The number of times that a question is repeated. Then the replicas decide by the answers that have come."""
+"""The number of times that a request is repeated. Then the replicas decide by the replies that have come."""
 
 _MAX_PATIENCE = 512
 """The longest back-off after a comparison without a majority, as a multiple of `retransmit_ms`."""
@@ -91,7 +93,7 @@ class OutcomeComparison(Part):
     def leave_view(self) -> None:
         self.heard = {}
 
-    # What members say with their acknowledgements
+    # Outcomes in acknowledgements
 
     def note(self, member: Address, incarnation: int, position: int, outcome: int) -> None:
         """A member, whose log is ours up to `position`, has this outcome there."""
@@ -155,14 +157,14 @@ class OutcomeComparison(Part):
         return Outcomes(self.group.incarnations, positions, question.hash, values, self.transfer.copied_from, shown)
 
     def on_compare_outcomes(self, source: Address, message: CompareOutcomes) -> None:
-        """Tell all members our outcomes at these positions, if our log is the one that is asked about."""
+        """Send all members our outcomes at these positions, if our log is the one that is asked about."""
         positions = message.positions
         if not positions or len(positions) > _STEPS + 1 or list(positions) != sorted(set(positions)):
             return self.group.ignore("a comparison of no positions")
         if not self.state.log.matches(positions[-1], message.hash):
             return self.group.ignore("a comparison with another log")
         if self.question is None or _span(message) < _span(self.question):
-            self._begin(message)  # the asker repeats the question if need be
+            self._begin(message)  # the asker repeats the request if need be
         return self.group.send_to_peers(self._own(message))
 
     def on_outcomes(self, source: Address, message: Outcomes) -> None:
@@ -174,11 +176,11 @@ class OutcomeComparison(Part):
             return self.group.ignore("outcomes that are not compared now")
         self.answers[source] = message
         if len(self.answers) == self.group.n:
-            self._judge(asks=self.group.index == 0)  # one question is enough
+            self._judge(asks=self.group.index == 0)  # one request is enough
         return None
 
     def on_timer(self) -> None:
-        """Repeat the question to the members that have not answered. After some attempts, decide without them."""
+        """Repeat the request to the members that have not replied. After some attempts, decide without them."""
         question = self.question
         if question is None:
             return self._suspect_leader_that_differs()
@@ -193,7 +195,7 @@ class OutcomeComparison(Part):
         return None
 
     def _judge(self, asks: bool) -> None:
-        """Narrow the interval down to the first difference; then decide. `asks`: whether this replica asks the next question, if any."""
+        """Narrow the interval down to the first difference; then decide. `asks`: whether this replica sends the next request, if any."""
         question = self.question
         assert question is not None
         positions = question.positions
@@ -267,7 +269,7 @@ class OutcomeComparison(Part):
     # Checkpoints
 
     def announce_checkpoint(self, checkpoint: Checkpoint, digest: int) -> None:
-        """A checkpoint has been read: tell the others its digest, and compare it with theirs."""
+        """A checkpoint has been read: send the others its digest, and compare it with theirs."""
         message = StateDigest(self.group.incarnations, checkpoint.position, checkpoint.hash, digest, self.transfer.copied_from)
         self.group.send_to_peers(message)
         self._keep(self.group.index, message)
@@ -303,7 +305,7 @@ class OutcomeComparison(Part):
                 distrust=True,
             )
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`. `differing`: the replicas whose state is known to differ from that of f+1 others."""
@@ -311,7 +313,7 @@ class OutcomeComparison(Part):
         return {"agreed": self.state.agreed, "differing": sorted(self.differing), "undecided": undecided, "unequal": self._unequal()}
 
     def _unequal(self) -> list[int]:
-        """The members that, in their present incarnation, have told another digest of our last checkpoint."""
+        """The members that, in their present incarnation, have reported another digest of our last checkpoint."""
         index = self.group.index
         told = next((digests for _, digests in sorted(self.told.items(), reverse=True) if index in digests), {})
         unequal = {peer: theirs for peer, theirs in told.items() if theirs.hash == told[index].hash and theirs.digest != told[index].digest}

@@ -13,18 +13,18 @@ from stretto.core.node import Address
 from stretto.replication.messages import CheckpointChunk, FetchCheckpoint
 
 _MAX_BYTES = 8_388_608
-"""The most bytes that are kept: several times what a giver sends ahead. Repeated chunks look like early ones, and fill them in time."""
+"""The most bytes that are kept: several times what a sender sends ahead. Repeated chunks look like early ones, and fill them in time."""
 
 
 class EarlyChunks:
-    """The chunks that have come before their turn."""
+    """A buffer for chunks that arrive out of order."""
 
     def __init__(self) -> None:
         self._chunks: dict[tuple[Address, int, bytes, bytes], CheckpointChunk] = {}
         self._size = 0
 
     def in_order(self, source: Address, chunk: CheckpointChunk, wanted: Callable[[], FetchCheckpoint | None]) -> Iterator[CheckpointChunk]:
-        """Yield this chunk, and then the early ones of its source whose turn has come.
+        """Yield this chunk, and then the early ones of its source that are now in sequence.
 
         `wanted()`: what the receiver asks for next; None if it fetches no checkpoint.
         """

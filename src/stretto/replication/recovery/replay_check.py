@@ -1,7 +1,8 @@
 """The replay check: a replica that starts must get the results that it got before.
 
-A start executes the log after the checkpoint again. Changed code may give other results, or lack a method, and so lose answered calls. If
-all replicas have that code, they agree with each other. Only the outcome digests on their disks show the difference.
+A start executes the log after the checkpoint again. Changed code may give other results, or lack a
+method, and so lose acknowledged calls. If all replicas have that code, they agree with each other.
+Only the outcome digests on their disks show the difference.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Which log to keep when only a minority of the replicas is left.
+"""The choice of a log to rescue when only a minority of the replicas is left.
 
 The choice follows a view change (`stretto.replication.views.merge`), but without a quorum it cannot
-be certain. Lengths alone do not decide: a follower that was cut off misses answered requests, and
-then appends those that clients send in vain.
+be certain. Lengths alone do not decide: a follower that was cut off misses acknowledged requests,
+and then appends those that clients send in vain.
 """
 
 from __future__ import annotations

@@ -1,17 +1,20 @@
-"""Resumption: a replica that restarts with its data first asks its peers whether that data is an old copy.
+"""Resumption: a replica that restarts with its data first asks its peers whether that data is a stale copy.
 
-    r ---GetWritten---> all others ---WrittenReply(number)---> r      with f answers, none above its own: r resumes
+    r ---GetWritten---> all others ---WrittenReply(number)---> r      with f replies, none above its own: r resumes
     each replica ---Written(number)---> all others                    from time to time
 
-Each directory holds a write counter, which only rises, and each replica reports its counter to the others. A directory that was restored
-from an older copy has a lower counter than the peers have heard, so it is refused before its replica takes part. The peers keep the
-counters only in memory, and lose them if all are down at once; see `stretto.replication.recovery.amnesia` for what is noticed then.
+Each directory holds a write counter, which only rises, and each replica reports its counter to the
+others. A directory that was restored from an older copy has a lower counter than the peers have
+received, so it is refused before its replica takes part. The peers keep the counters only in
+memory, and lose them if all are down at once; see `stretto.replication.recovery.amnesia` for what
+is noticed then.
 
-A directory from a clone of the cluster, which went on by itself, may have a higher counter. So a replica also reports its committed
-position and hash, and its data must match them.
+A directory from a clone of the cluster, which went on by itself, may have a higher counter. So a
+replica also reports its committed position and hash, and its data must match them.
 
-Answers from another life of the cluster do not count, and those of empty replicas only after a wait. Checkpoints do not name their life,
-so a replica that served with data from before a restore would give it to the others.
+Replies from another cluster do not count, and those of empty replicas only after a wait.
+Checkpoints do not name their cluster ID, so a replica that served with data from before a restore
+would give it to the others.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ INTERVAL_NS = 1_000_000_000
 """The time between two reports of the write counter, in nanoseconds."""
 
 OTHER_CLUSTER = "it is of another life of the cluster than theirs"
-"""The reason for stopping a replica whose data belongs to another life of the cluster."""
+"""The reason for stopping a replica whose data belongs to another cluster."""
 
 _LATER_START = "knows a later start of this replica with new state"
 _MORE_WRITTEN = "has heard that more was written into it than it holds"
@@ -39,17 +42,18 @@ MERELY_OLD = (_LATER_START, _MORE_WRITTEN)
 _NONCE_BITS = 32
 _TICKS_PER_REPORT = 100
 _PATIENT_TICKS = 50
-"""The number of questions after which the answers of empty replicas count, if no other life has answered: this may be the last copy."""
+"""The number of requests after which the replies of empty replicas count, if no other cluster has replied: this may be the last copy."""
 
 
 class Resumption(Part):
     """The part of a replica that reports its write counter, and checks it with the peers before the replica resumes.
 
-    - `told`: the highest counter that each peer has reported, and the incarnation in which it did. `committed`: the position and hash that
-      came with it.
-    - `found`: while this replica asks, its directory's counter before this start. `answered`: the members that answered.
-    - `unknown_senders`: those that answered from another life of the cluster, with our incarnation there, which tells lives apart. They
-      do not count.
+    - `told`: the highest counter that each peer has reported, and the incarnation in which it did.
+      `committed`: the position and hash that came with it.
+    - `found`: while this replica asks, its directory's counter before this start. `answered`: the
+      members that answered.
+    - `unknown_senders`: those that replied from another cluster, with our incarnation there, which
+      distinguishes clusters. They do not count.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -94,14 +98,14 @@ class Resumption(Part):
             self.told[source], self.committed[source] = told, (message.committed, message.hash)
 
     def on_get_written(self, source: Address, message: GetWritten) -> None:
-        """Tell a replica the highest counter that it has reported in its incarnation, and the incarnation in which we know it."""
+        """Send a replica the highest counter that it has reported in its incarnation, and the incarnation in which we know it."""
         incarnation, number = self.told.get(source, (0, 0))
         is_its_own = number and have_one_number(incarnation, message.incarnation)
         number, (position, its_hash) = (number, self.committed[source]) if is_its_own else (0, (0, b""))
         self.port.send(source, WrittenReply(message.nonce, self.group.incarnations[source], number, position, its_hash))
 
     def on_timer(self) -> None:
-        """Ask the peers that have not answered."""
+        """Ask the peers that have not replied."""
         group = self.group
         for peer in group.peers:
             if peer not in self.answered:
@@ -112,7 +116,7 @@ class Resumption(Part):
             self.port.report("waits to resume", status=group.status.value, answered=sorted(self.answered))
 
     def on_written_reply(self, source: Address, message: WrittenReply) -> None:
-        """Resume after f answers, unless one of them shows that there was more in the directory than there is now."""
+        """Resume after f replies, unless one of them shows that there was more in the directory than there is now."""
         group = self.group
         if message.nonce != self._nonce:
             return group.ignore("answer to an earlier question")
@@ -124,7 +128,7 @@ class Resumption(Part):
             heard = f"replica {source} knows the hash that it committed at position {message.committed}"
             return self._refuse(f"{heard}, and this data has another history")
         if not group.epoch and group.last_normal_view < 0:
-            return self._count(source)  # a first start that was interrupted compares the incarnations itself
+            return self._count(source)  # a bootstrap that was interrupted compares the incarnations itself
         if not message.incarnation and (self.unknown_senders or self._ticks < _PATIENT_TICKS):
             return group.ignore("answer of a replica that knows no life")
         if not group.is_of_this_cluster([message.incarnation if member == group.index else 0 for member in range(group.n)]):

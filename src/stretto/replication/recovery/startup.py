@@ -1,23 +1,28 @@
-"""Startup and recovery: how a replica comes into service at the first start of all replicas, or after it lost its state.
+"""Startup and recovery: how a replica comes into service when the cluster bootstraps, or after it lost its state.
 
-    first start   r ---Bootstrap(incarnation)---> all others ---BootstrapReply---> r        in service once all n name the same n firsts
+    bootstrap     r ---Bootstrap(incarnation)---> all others ---BootstrapReply---> r        in service once all n name the same n firsts
 
     lost state    r ---GetIncarnations----------> all others ---IncarnationsReply-> r       f+1 of them name an incarnation never used
                   r ---Recover(incarnation)-----> all others                                until a view admits it
 
-A replica that lost its state must not answer as if it had never promised anything. Its incarnation tells its present start apart from
-earlier ones. An incarnation has a number, which grows with each start, and random bits, in case two starts take the same number. The
-replica comes back into service with the log of a view whose voters all knew of the new incarnation, and so of the loss.
+A replica that lost its state must not answer as if it had never promised anything. Its incarnation
+tells its present start apart from earlier ones. An incarnation has a number, which grows with each
+start, and random bits, in case two starts take the same number. The replica comes back into service
+with the log of a view whose voters all knew of the new incarnation, and so of the loss.
 
-A replica without state recovers. It begins a first start only if an operator (`stretto.core.bootstrap`) or its command line says so.
+A replica without state recovers. It bootstraps only if an operator (`stretto.core.bootstrap`) or
+its command line says so.
 
-A first start happens once. Each replica collects the first incarnations of all n, reports them to the others, and never reports different
-ones. The first start is complete when all n have reported the same. These incarnations name this *life* of the cluster, and are in the hash
-at position 0. So a replica that has run before is never taken for new: every replica that has been in service knows its first incarnation.
-A first incarnation is learnt only from an answer to the replica's own question, so packets of an earlier life teach nothing.
+A bootstrap happens once. Each replica collects the first incarnations of all n, reports them to the
+others, and never reports different ones. The bootstrap is complete when all n have reported the
+same. These incarnations determine the *cluster ID*, and are in the hash at position 0. So a replica
+that has run before is never taken for new: every replica that has been in service knows its first
+incarnation. A first incarnation is learnt only from a reply to the replica's own request, so
+packets of an earlier cluster teach nothing.
 
-(It is not enough to copy a log that a majority has: Michael, Ports, Sharma, Szekeres, "Recovering Shared Objects Without Stable Storage",
-DISC 2017, show how published recovery protocols lose operations.)
+(It is not enough to copy a log that a majority has: Michael, Ports, Sharma, Szekeres, "Recovering
+Shared Objects Without Stable Storage", DISC 2017, show how published recovery protocols lose
+operations.)
 """
 
 from __future__ import annotations
@@ -41,7 +46,10 @@ from stretto.replication.records import Known
 _NONCE_BITS = 32
 _SERVER_NONCE_BITS = 62
 _UNATTENDED = 1 << RANDOM_BITS
-"""The bit of a first incarnation that says that only a command line began it, empty. A first incarnation has no bits of a life there."""
+"""The bit of a first incarnation that marks an empty bootstrap by the command line alone.
+
+A first incarnation has no bits of a cluster ID there.
+"""
 _TICKS_PER_REPORT = 100
 _PATIENT_TICKS = 10
 
@@ -49,12 +57,14 @@ _PATIENT_TICKS = 10
 class Startup(Part):
     """The part of a replica that brings it into service.
 
-    - `bootstrapping`: whether this replica's incarnation, on disk too, is that of its first start. It took none after a loss of state.
-    - `answered`: the members that have answered the question of the present status.
-    - `told`: in status LOST_STATE, the answers.
+    - `bootstrapping`: whether this replica's incarnation, on disk too, is that of its bootstrap. It
+      took none after a loss of state.
+    - `answered`: the members that have answered the request of the present status.
+    - `told`: in status LOST_STATE, the replies.
     - `installing`: the view whose log is about to be installed; -1 if there is none.
-    - `backup`: the backup with which the first start begins; None if there is none.
-    - `server_nonce`: the number with which an operator can make this process begin; 0 until one has asked.
+    - `backup`: the backup with which the bootstrap begins; None if there is none.
+    - `server_nonce`: the number with which an operator can make this process begin; 0 until one has
+      asked.
 
     Parameters: `on_first_start` is called when all members have said the same first incarnations.
     """
@@ -62,7 +72,7 @@ class Startup(Part):
     def __init__(self, shared: Shared, on_first_start: Callable[[], None]) -> None:
         super().__init__(shared)
         self.bootstrapping = False
-        self._may_begin = False  # whether this process was told to begin a first start
+        self._may_begin = False  # whether this process was told to bootstrap
         self._is_unattended = False  # whether only its command line has said so
         self._knows_of_state = False  # whether it has been in service, or has heard of a member that is
         self._observer = ""  # see `BeginReply`
@@ -76,7 +86,7 @@ class Startup(Part):
         self._recorded_mark = 0  # the `_backup_mark` on disk; 0 if there is none, or an earlier release wrote it
         self._to_restore: Backup | Callable[[], Backup] | None = None
         self._nonce = 0
-        self._restarted: dict[Address, int] = {}  # by member, the nonce of its last question while we had no state
+        self._restarted: dict[Address, int] = {}  # by member, the nonce of its last request while we had no state
         self._ticks = 0
         self._retransmit_ns = shared.config.timeouts.ns("retransmit")
         self.handlers = {
@@ -89,9 +99,10 @@ class Startup(Part):
         self.timers = {"startup": self.on_timer}
 
     def begin(self, start: Start) -> None:
-        """Begin to come into service: by a first start, which may have been interrupted before, or by recovery after a loss of state.
+        """Begin to come into service: by a bootstrap, which may have been interrupted before, or by recovery after a loss of state.
 
-        If an earlier start of this replica has been in service, this is no first start, whatever its command line says.
+        If an earlier start of this replica has been in service, this is no bootstrap, whatever its
+        command line says.
         """
         self._to_restore = start.backup
         if start.first is not None:
@@ -117,7 +128,7 @@ class Startup(Part):
             self._recover()
 
     def _bootstrap(self) -> None:
-        """Begin the first start, or continue it. When all members know of it, no other first start of this replica can succeed."""
+        """Begin the bootstrap, or continue it. When all members know of it, no other bootstrap of this replica can succeed."""
         try:
             self.backup = self._read_backup()
         except ConfigurationError as error:
@@ -142,7 +153,7 @@ class Startup(Part):
         self._ask()
 
     def _forget(self) -> None:
-        """Forget a first start that was not completed, or a life of the cluster of which no state is left here."""
+        """Forget an incomplete bootstrap, or a cluster of which no state is left here."""
         self.bootstrapping = False
         self.answered = set()
         self.group.forget_members()
@@ -210,7 +221,7 @@ class Startup(Part):
         self.port.set_timer("startup", self._retransmit_ns)
 
     def on_timer(self) -> None:
-        """Ask the members again that have not answered."""
+        """Ask the members again that have not replied."""
         group = self.group
         self._ticks += 1
         if group.status is Status.BOOTSTRAPPING and self._ticks >= _PATIENT_TICKS:
@@ -233,7 +244,7 @@ class Startup(Part):
         reason = advice(group.n, without, survivors) if len(without) > group.quorums.f else "has no state: recovers from the others"
         return {"answered": sorted(self.told), "with_state": having, "needed": group.quorums.majority, "reason": reason}
 
-    # The first start
+    # Bootstrap
 
     @property
     def _is_blank(self) -> bool:
@@ -246,7 +257,7 @@ class Startup(Part):
         self._observer = address
 
     def on_begin(self, source: Address, message: Begin) -> None:
-        """Tell an operator whether a cluster could begin here, and begin if the message has our ticket."""
+        """Tell an operator whether a cluster could begin here, and begin if the message has our server nonce."""
         group = self.group
         if self._is_blank and self.server_nonce and message.server_nonce == self.server_nonce:
             self._may_begin, self._is_unattended, self._knows_of_state, self._observer = True, False, False, ""
@@ -275,11 +286,11 @@ class Startup(Part):
 
     @property
     def _backup_mark(self) -> int:
-        """A positive number that stands for the backup, or for none. Members in service do not tell with which they began."""
+        """A positive number that stands for the backup, or for none. Members in service do not report which backup they started from."""
         return 1 + crc32(self._backup_name)
 
     def restore_backup(self) -> bool:
-        """The first start is complete: begin with the state of the backup, if there is one. False if this replica has to stop."""
+        """The bootstrap is complete: begin with the state of the backup, if there is one. False if this replica has to stop."""
         try:
             if self.backup is not None and not self.state.log.last:  # else it has copied that state from the others before a restart
                 self.state.begin_with(self.backup.life, self.backup.records)
@@ -292,7 +303,7 @@ class Startup(Part):
         return False
 
     def on_bootstrap(self, source: Address, message: Bootstrap) -> None:
-        """Reply with our incarnations. Nothing is learnt from the question: it may come from an earlier life of the cluster."""
+        """Reply with our incarnations. Nothing is learnt from the request: it may come from an earlier cluster."""
         group = self.group
         backup = self._backup_name if group.status is Status.BOOTSTRAPPING else None
         self.port.send(source, BootstrapReply(message.nonce, group.first, group.incarnations, backup))
@@ -353,11 +364,14 @@ class Startup(Part):
     def on_get_incarnations(self, source: Address, message: GetIncarnations) -> None:
         """Reply with the incarnations that are known here.
 
-        During our first start, the question shows that the sender has restarted, so its earlier answers no longer count. We forget its
-        first incarnation, or it could neither bootstrap again nor recover; but not once we know all, since we have reported them. A
-        retransmission, which has the same nonce, changes nothing: otherwise a slow machine's own question would never be answered in time.
+        During our bootstrap, the request shows that the sender has restarted, so its earlier
+        replies no longer count. We forget its first incarnation, or it could neither bootstrap
+        again nor recover; but not once we know all, since we have reported them. A retransmission,
+        which has the same nonce, changes nothing: otherwise a slow machine's own request would
+        never be answered in time.
 
-        A first start counts as state, so that the sender joins it. If only a command line began it, it counts once all have joined.
+        A bootstrap counts as state, so that the sender joins it. If only a command line began it,
+        it counts once all have joined.
         """
         group = self.group
         if group.status is Status.BOOTSTRAPPING and self._restarted.get(source) != message.nonce:
@@ -370,7 +384,7 @@ class Startup(Part):
         self.port.send(source, IncarnationsReply(message.nonce, group.first, group.incarnations, has_state, group.in_service))
 
     def on_incarnations_reply(self, source: Address, message: IncarnationsReply) -> None:
-        """Keep the answer, and see whether it is enough."""
+        """Keep the reply, and see whether it is enough."""
         group, n = self.group, self.group.n
         if message.nonce != self._nonce or len(message.first) != n or len(message.incarnations) != n:
             return group.ignore("answer to an earlier question")
@@ -382,15 +396,17 @@ class Startup(Part):
         if are_enough and any(all(told.first) for told in witnesses.values()):
             self._take_next_incarnation(witnesses)
         elif is_unknown and (are_enough or self._may_begin) and self._is_blank and not self._knows_of_state:
-            self._bootstrap()  # the first start is not complete, and no peer knows an earlier start of this replica
+            self._bootstrap()  # the bootstrap is not complete, and no peer knows an earlier start of this replica
         return None
 
     def _take_next_incarnation(self, witnesses: dict[Address, IncarnationsReply]) -> None:
-        """After f+1 answers, take a higher incarnation than any that has been in service: at least one of the f+1 members knew that.
+        """After f+1 replies, take a higher incarnation than any that has been in service: at least one of the f+1 members knew that.
 
-        Once a first start is complete, all replicas that have not lost their state know all first incarnations, and at least one of f+1 has
-        not. So an answer that lacks some, or names others, is of a replica that was started with --bootstrap by mistake. First incarnations
-        that fewer than f+1 name may still be forgotten: those replicas may restart before any other has learnt all of them.
+        Once a bootstrap is complete, all replicas that have not lost their state know all first
+        incarnations, and at least one of f+1 has not. So a reply that lacks some, or names others,
+        is of a replica that was started with --bootstrap by mistake. First incarnations that fewer
+        than f+1 name may still be forgotten: those replicas may restart before any other has learnt
+        all of them.
         """
         group, majority = self.group, self.group.quorums.majority
         named = [told.first for told in witnesses.values()]
@@ -414,16 +430,17 @@ class Startup(Part):
         return self._ask()
 
     def _last_number(self, witnesses: dict[Address, IncarnationsReply]) -> int | None:
-        """The number of this replica's last start, if f+1 witnesses agree on it that have not lost their state since, by any answer.
+        """The number of this replica's last start, if f+1 witnesses agree on it that have not lost their state since, by any reply.
 
-        Such a number is never forgotten. After any other, starts that end early could climb above a later one, and stop it in service.
+        Such a number is never forgotten. After any other, starts that end early could climb above a
+        later one, and stop it in service.
         """
         known = {peer: list(map(start_number, told.incarnations)) for peer, told in witnesses.items()}
         current = [numbers for peer, numbers in known.items() if all(numbers[peer] >= other[peer] for other in known.values())]
         named = [max(numbers[self.group.index], FIRST) for numbers in current]
         return next((number for number in named if named.count(number) >= self.group.quorums.majority), None)
 
-    # What is persisted
+    # Persistence
 
     def replay(self, record: Message) -> None:
         group = self.group
@@ -439,13 +456,15 @@ class Startup(Part):
     def records(self) -> list[Message]:
         return [Known(self.group.incarnations, self.group.first)]
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         """See `Part`.
 
-        - `began_empty_s`: the seconds since this process began an empty cluster by its command line; None if it has not.
-        - `is_unattended`: whether command lines began this life empty, and no operator has changed its members. That outlasts restarts.
+        - `began_empty_s`: the seconds since this process began an empty cluster by its command
+          line; None if it has not.
+        - `is_unattended`: whether command lines began this cluster empty, and no operator has
+          changed its members. That outlasts restarts.
         """
         return {
             "began_empty_s": None if self._began_empty_ns is None else (self.port.now_ns - self._began_empty_ns) / 1e9,

@@ -2,17 +2,20 @@
 
     r ---Fetch(first, last)---> peer ---Entries---> r     ... until `last` is there
 
-If the peer has compacted the first of these entries, it answers with a checkpoint, also in chunks, and the entries after it follow. The
-receiver asks after each chunk for the next, so a slow receiver slows no other replica. If a chunk does not come, the receiver asks the next
-peer, each time after twice as long: over a slow link, the chunk may still be on its way, and asking again only delays it. A chunk that
-comes shows how long the next one may take. If the leader begins with a checkpoint of several chunks, another peer is asked too, before it
-is asked for more.
+If the peer has compacted the first of these entries, it replies with a checkpoint, also in chunks,
+and the entries after it follow. The receiver asks after each chunk for the next, so a slow receiver
+slows no other replica. If a chunk does not come, the receiver asks the next peer, each time after
+twice as long: over a slow link, the chunk may still be on its way, and asking again only delays it.
+A chunk that comes shows how long the next one may take. If the leader begins with a checkpoint of
+several chunks, another peer is asked too, before it is asked for more.
 
-Neither side copies the state. The giver reads a checkpoint as it sends it, and executes operations between two chunks. It sends a few
-chunks ahead of the questions, so that both sides always have work, however long each waits for a processor. As in TCP's slow start, it is
-never ahead by more bytes than have arrived, so it does not flood a slow link. The receiver fills another state machine, which takes the
-place of its own in the end. Checkpoints of the same position are equal at all replicas, so the transfer continues from another replica that
-still has it. If none has, it begins again with whatever another replica has: a newer checkpoint, an older one, or entries.
+Neither side copies the state. The sender reads a checkpoint as it sends it, and executes operations
+between two chunks. It sends a few chunks ahead of the requests, so that both sides always have
+work, however long each waits for a processor. As in TCP's slow start, it is never ahead by more
+bytes than have arrived, so it does not flood a slow link. The receiver fills another state machine,
+which replaces its own in the end. Checkpoints of the same position are equal at all replicas, so
+the transfer continues from another replica that still has it. If none has, it begins again with
+whatever another replica has: a newer checkpoint, an older one, or entries.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from stretto.replication.recovery.reorder_buffer import EarlyChunks
 from stretto.replication.rsm.log import Log, chain
 
 _MAX_ENTRIES = 1_024
-"""The most entries of the log in one answer. A megabyte of small ones would keep calls waiting for tens of milliseconds."""
+"""The most entries of the log in one reply. A megabyte of small ones would keep calls waiting for tens of milliseconds."""
 _FIRST_CHUNK_BYTES = 65_536
 """The most bytes in the first chunk of a checkpoint."""
 
@@ -72,7 +75,8 @@ _MAX_PATIENCE_UNSEEN = 8
 class Download:
     """A checkpoint that is being fetched.
 
-    `place`: that of the next chunk; `size`: how many bytes came; `source`: the last chunk's sender; `origin`: the sender of all.
+    `place`: the cursor of the next chunk; `size`: how many bytes came; `source`: the last chunk's
+    sender; `origin`: the sender of all.
     """
 
     def __init__(self, chunk: CheckpointChunk, source: Address) -> None:
@@ -88,7 +92,7 @@ class Download:
 
     @property
     def question(self) -> FetchCheckpoint:
-        """What to ask for next."""
+        """The next request to send."""
         return FetchCheckpoint(self.position, self.hash, self.place, max(self.size, _FIRST_CHUNK_BYTES))
 
 
@@ -107,7 +111,7 @@ class Transfer:
 
     @property
     def question(self) -> Fetch | FetchCheckpoint:
-        """What to ask for next."""
+        """The next request to send."""
         entries = Fetch(self.first + len(self.entries), self.target)
         if self.download is None:
             return entries
@@ -179,9 +183,10 @@ class Transfer:
 class Giving:
     """A checkpoint that is being sent to another replica.
 
-    `question`: the last one that came; `place`: that of the next chunk, None after the last one; `ahead`: the chunks that were sent since
-    the place that the question names, each as the place after it and its size; `arrived`: the bytes of those before; `sent_ns`: when the
-    last one was sent. A question that is asked again begins anew.
+    `question`: the last request received; `place`: the cursor of the next chunk, None after the
+    last one; `ahead`: the chunks that were sent since the cursor that the request names, each as
+    the cursor after it and its size; `arrived`: the bytes of those before; `sent_ns`: when the last
+    one was sent. A retransmitted request restarts the sending at its cursor.
     """
 
     def __init__(self, question: FetchCheckpoint) -> None:
@@ -198,7 +203,7 @@ class Giving:
         return not self.ahead or sum(size for _, size in self.ahead) < min(self.arrived, _AHEAD_BYTES)
 
     def follow(self, question: FetchCheckpoint) -> bool:
-        """Take a question that acknowledges a chunk that was sent. False for any other question, such as a retransmission."""
+        """Take a request that acknowledges a chunk that was sent. False for any other request, such as a retransmission."""
         is_of_this = (question.position, question.hash) == (self.question.position, self.question.hash)
         count = next((count for count, (place, _) in enumerate(self.ahead, 1) if place == question.place), 0)
         if not is_of_this or not count:
@@ -223,16 +228,19 @@ class Giving:
 
 
 class StateTransfer(Part):
-    """The part of a replica that fetches, and gives, committed entries and checkpoints.
+    """The part of a replica that fetches and serves committed entries and checkpoints.
 
-    - `current`: the transfer in progress, if any: for a repair within the view, or before a view can be entered or its logs merged. The
-      entries are committed and our log differs from them or is shorter, so no operation that they displace can have completed.
-    - `copied_from`: the replica whose checkpoint was installed here last, or `SEVERAL`; this one, if it has executed the log itself. A copy
-      says no more about the state than its source does.
-    - `given`: the checkpoints that are being sent, by receiver, in the order of their turns.
-    - `repairs`, `checkpoints_installed`: how often each happened; `asked_again`: how often a chunk was asked for again.
+    - `current`: the transfer in progress, if any: for a repair within the view, or before a view
+      can be entered or its logs merged. The entries are committed and our log differs from them or
+      is shorter, so no operation that they displace can have completed.
+    - `copied_from`: the replica whose checkpoint was installed here last, or `SEVERAL`; this one,
+      if it has executed the log itself. A copy says no more about the state than its source does.
+    - `given`: the checkpoints that are being sent, by receiver, in round-robin order.
+    - `repairs`, `checkpoints_installed`: how often each happened; `asked_again`: how often a chunk
+      was asked for again.
 
-    Parameters: `on_complete(source)` is called when all entries are in the log; `source` sent the last of them.
+    Parameters: `on_complete(source)` is called when all entries are in the log; `source` sent the
+    last of them.
     """
 
     def __init__(self, shared: Shared, amnesia_check: AmnesiaCheck, on_complete: Callable[[Address], None]) -> None:
@@ -401,7 +409,7 @@ class StateTransfer(Part):
             if self.port.durable:
                 self.port.persist(CopiedFrom(replica))
 
-    # What is persisted
+    # Persistence
 
     def replay(self, record: Message) -> None:
         if isinstance(record, CopiedFrom):
@@ -421,7 +429,7 @@ class StateTransfer(Part):
         self.end()
         self._on_complete(source)
 
-    # The giver's part
+    # The sender's part
 
     def _on_question(self, source: Address, message: Fetch | FetchCheckpoint) -> None:
         """A replica that is not in service answers only a rescue: one that counts as lost may have the last copy of the state."""
@@ -525,7 +533,7 @@ class StateTransfer(Part):
                 self.given.pop(replica, None)
                 self.state.checkpoints.release(replica)
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         return {

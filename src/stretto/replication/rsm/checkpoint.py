@@ -1,12 +1,14 @@
-"""A checkpoint: the state at a position of the log, which is read in pieces while the log goes on.
+"""A checkpoint: the state at a position of the log, which is read in chunks while the log goes on.
 
-A checkpoint copies nothing. The undo data of each later entry shows what that entry has changed, so the checkpoint is the present state
-without those changes. (Only a state machine that is not a `LargeMachine` is copied whole.)
+A checkpoint copies nothing. The undo data of each later entry shows what that entry has changed, so
+the checkpoint is the present state without those changes. (Only a state machine that is not a
+`LargeMachine` is copied whole.)
 
     data that undoes the entries after it ---> note ---+
-    the present sessions and state machine ------------+---> read ---> pieces ---> Arrival ---> another replica's state
+    the present sessions and state machine ------------+---> read ---> chunks ---> Arrival ---> another replica's state
 
-Replicas with equal logs read equal pieces, so one replica can continue a transfer that another has begun.
+Replicas with equal logs read equal chunks, so one replica can continue a transfer that another has
+begun.
 """
 
 from __future__ import annotations
@@ -28,14 +30,14 @@ _SESSION_BYTES = 64
 """The bytes of an encoded session without its results, roughly."""
 
 _FAILED = FAILURE + encode((UNCOMPARED_FAILURE, "the operation has raised an exception, whose text is not known any more"))
-"""What a checkpoint has in place of a failure whose text may differ between replicas."""
+"""The placeholder in a checkpoint for a failure whose text may differ between replicas."""
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The header in the first piece: the time of the last entry, the log's operations and bytes so far, and the configuration.
+    """The header in the first segment: the time of the last entry, the log's operations and bytes so far, and the configuration.
 
-    `attempted`: the highest version that a configuration has asked for; it is not the active one if the upgrade failed. `membership`: the
-    members after the last change; None if there was none.
+    `attempted`: the highest version that a configuration has asked for; it is not the active one if
+    the upgrade failed. `membership`: the members after the last change; None if there was none.
     """
 
     time_ns: int
@@ -47,7 +49,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A part of the state: some sessions, and then a piece of the state machine's state."""
+    """A segment of a checkpoint: some sessions, then part of the state machine's state. It travels in one or more chunks."""
 
     head: Head | None
     sessions: list[tuple[int, SessionRecord]]
@@ -60,9 +62,10 @@ _decode_place = msgspec.msgpack.Decoder(tuple[Annotated[int, msgspec.Meta(ge=0, 
 
 
 class Cut(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A place in a checkpoint: a piece, and a byte offset into it, since one value may be larger than a message.
+    """A cursor into a checkpoint: a segment, and a byte offset into it, since one value may be larger than a message.
 
-    `room`: the size limit with which the piece was first read; another limit would give another piece.
+    `room`: the size limit with which the segment was first read; another limit would give another
+    segment.
     """
 
     piece: bytes
@@ -74,7 +77,7 @@ _decode_cut = msgspec.msgpack.Decoder(Cut).decode
 
 
 def as_record(chunk: StoredChunk) -> StoredChunk:
-    """The chunk for a disk or a backup, whose formats have no life."""
+    """The chunk for a disk or a backup, whose formats have no cluster ID."""
     return StoredChunk(chunk.position, chunk.hash, chunk.outcome, chunk.place, chunk.following, chunk.checksum, chunk.data)
 
 
@@ -100,7 +103,7 @@ class Checkpoint:
         self._sessions = sessions
         self._former_sessions: dict[int, SessionRecord] = {}
         self._groups: list[list[tuple[int, SessionRecord]]] = []
-        self._last: tuple[Cut, bytes, bytes | None] | None = None  # a piece that has been returned only in part
+        self._last: tuple[Cut, bytes, bytes | None] | None = None  # a segment that has been returned only in part
 
     def note(self, session: int, undo: SessionUndo, machine_undos: Sequence[Undo]) -> None:
         """Note the undo data of the next entry, which belongs to `session`."""
@@ -119,7 +122,7 @@ class Checkpoint:
             self._machine.forget(machine_undo)
 
     def read(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
-        """Return about `room` bytes, at most twice that, and the next place; see `stretto.core.state_machine.Past`.
+        """Return about `room` bytes, at most twice that, and the next cursor; see `stretto.core.state_machine.Past`.
 
         All entries after the checkpoint must be noted.
         """
@@ -182,13 +185,13 @@ class Checkpoint:
 
 
 class Assembly:
-    """Joins the chunks into which a large piece was cut."""
+    """Joins the chunks into which a large segment was cut."""
 
     def __init__(self) -> None:
         self._begun = bytearray()
 
     def add(self, data: bytes, following: bytes | None) -> Piece | None:
-        """Take the next bytes; `following`: the place after them. Returns the piece if it is whole. Raises msgspec.DecodeError."""
+        """Take the next bytes; `following`: the cursor after them. Returns the segment if it is whole. Raises msgspec.DecodeError."""
         self._begun += data
         if following is not None and _decode_cut(following).offset:
             return None
@@ -197,7 +200,7 @@ class Assembly:
 
 
 class Arrival:
-    """A state that is being received, in the pieces of a checkpoint. `size`: the bytes received so far."""
+    """A state that is being received, in the chunks of a checkpoint. `size`: the bytes received so far."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.head: Head | None = None
@@ -207,7 +210,7 @@ class Arrival:
         self._assembly = Assembly()
 
     def add(self, data: bytes, following: bytes | None) -> None:
-        """Take the next bytes; `following`: the place after them. Raises msgspec.DecodeError if they do not fit this service."""
+        """Take the next bytes; `following`: the cursor after them. Raises msgspec.DecodeError if they do not fit this service."""
         self.size += len(data)
         piece = self._assembly.add(data, following)
         if piece is None:

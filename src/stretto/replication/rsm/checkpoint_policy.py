@@ -38,7 +38,7 @@ _BYTES_AT_ONCE = 1_024
 """The bytes of newly replaced data for which a step drops one more operation, so that memory is freed as fast as it is taken."""
 
 _PIECE_BYTES = 1 << 20
-"""The bytes of a piece of a checkpoint that is read at once."""
+"""The bytes of a chunk of a checkpoint that is read at once."""
 
 
 def doubled(least: int, most: int) -> int:
@@ -207,9 +207,10 @@ class Checkpoints:
         return next((one for one in checkpoints if one is not None and (one.position, one.hash) == (position, summary)), None)
 
     def read(self, who: Any, checkpoint: Checkpoint, place: bytes, room: int) -> CheckpointChunk | None:
-        """Return the piece of a checkpoint at `place`; None if the checkpoint needs more preparation, which the next call continues.
+        """Return the chunk of a checkpoint at `place`; None if the checkpoint needs more preparation, which the next call continues.
 
-        `who`: the reader, of one checkpoint at a time; it must call `release`. Raises msgspec.DecodeError if there is no such place.
+        `who`: the reader, of one checkpoint at a time; it must call `release`. Raises
+        msgspec.DecodeError if the cursor is invalid.
         """
         began_ns = self.clock()
         if self.readers.get(who) is not checkpoint:
@@ -223,7 +224,7 @@ class Checkpoints:
         return CheckpointChunk(checkpoint.position, checkpoint.hash, checkpoint.outcome, place, following, crc32(data), data)
 
     def pieces(self) -> Iterator[StoredChunk]:
-        """Yield all pieces of the newest checkpoint, if there is one."""
+        """Yield all chunks of the newest checkpoint, if there is one."""
         checkpoint = self.newest
         place: bytes | None = b""
         while checkpoint is not None and place is not None:
@@ -266,7 +267,7 @@ class Checkpoints:
             self.effects.tell(checkpoint, position)
         return checkpoint.noted == last
 
-    # What is kept
+    # Retention
 
     def allow_dropping(self, position: int) -> None:
         """Let the entries up to `position` go, which the newest checkpoint covers, without waiting for a further checkpoint."""

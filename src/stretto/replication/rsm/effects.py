@@ -1,7 +1,7 @@
 """The effects of executed log entries: their results, their times and their undo data.
 
 `ReplicatedState` executes an entry and appends its effects. `Effects` looks them up by position.
-`CommitBatch` is a commit batch: it collects the committed changes for the replica's parts.
+`CommitBatch` collects the committed changes for the replica's parts.
 """
 
 from __future__ import annotations
@@ -39,8 +39,10 @@ class Effects:
     """The effects of the entries of `log`, in lists with one item for each.
 
     - `results`: None for an entry that had no session, or was not executed.
-    - `machine_undos`, `session_undos`: each entry's undo data. The machine's is dropped once it is no longer needed.
-    - `times`: by position, the time at the log's start, and that of each entry that was executed later than its stamp.
+    - `machine_undos`, `session_undos`: each entry's undo data. The machine's is dropped once it is
+      no longer needed.
+    - `times`: by position, the time at the log's start, and that of each entry that was executed
+      later than its timestamp.
     - `outcomes`: pairs of a position and its outcome digest, beginning at the log's start.
     """
 
@@ -74,7 +76,7 @@ class Effects:
         return outcome
 
     def tell(self, checkpoint: Checkpoint, position: int) -> None:
-        """Tell a checkpoint what the entry at this position has changed."""
+        """Pass the changes of the entry at this position to a checkpoint."""
         index = position - self.log.start - 1
         checkpoint.note(self.log.entry_at(position).session, self.session_undos[index], self.machine_undos[index])
 
@@ -107,9 +109,10 @@ class Effects:
     ) -> dict[tuple[int, int], int]:
         """The last request number of each slot that `requests` use, by the session table at `position` (committed or later).
 
-        If the table does not have a session, its number is the last one that the log has after position `since`. So a request that was
-        refused there, or that opened a session which was dropped again, is not appended once more. `sessions`: the table after the last
-        entry; `life`: that of the cluster.
+        If the table does not have a session, its number is the last one that the log has after
+        position `since`. So a request that was refused there, or that opened a session which was
+        dropped again, is not appended once more. `sessions`: the table after the last entry;
+        `life`: the cluster ID.
         """
         log = self.log
         numbers = {}
@@ -144,12 +147,16 @@ class Effects:
 
 @dataclass(slots=True)
 class CommitBatch:
-    """The changes since the news was last taken. They cannot be undone, so the parts may learn of them later.
+    """The committed changes since the last batch was taken. They cannot be undone, so the parts may learn of them later.
 
-    - `installed`: a checkpoint of another replica has taken the place of the log up to this position; 0 if none has.
-    - `events`: what committed entries have published, by position; after `installed`, if that is set.
-    - `newer_version`: the version of a configuration that was not executed, since the machine's code is too old; else 0.
-    - `configured`: the results of the configurations that were executed. `skipped`: the requests that they have skipped.
+    - `installed`: a checkpoint of another replica has replaced the log up to this position; 0 if
+      none has.
+    - `events`: what committed entries have published, by position; after `installed`, if that is
+      set.
+    - `newer_version`: the version of a configuration that was not executed, since the machine's
+      code is too old; else 0.
+    - `configured`: the results of the configurations that were executed. `skipped`: the requests
+      that they have skipped.
     - `checkpoint`: whether a checkpoint that was taken here has been committed.
     """
 

@@ -15,7 +15,7 @@ import msgspec
 from stretto.replication.messages import HASH_BYTES, Request
 
 EMPTY_HASH = bytes(HASH_BYTES)
-"""The hash at position 0 as long as the life of the cluster is not known; then it is the name of that life (`Group.life`)."""
+"""The hash at position 0 until the cluster ID (`Group.life`) is known, which then replaces it."""
 
 encode_entry = msgspec.msgpack.Encoder().encode
 new_hash = blake2b(digest_size=HASH_BYTES).copy
@@ -30,7 +30,7 @@ def chain(previous: bytes, request: Request) -> bytes:
 
 
 def restored_hash(life: bytes, summary: bytes) -> bytes:
-    """The hash at position 1 of a life that is restored from a former life; `summary`: the last hash of the former log."""
+    """The hash at position 1 of a cluster that is restored from a previous cluster; `summary`: the last hash of the previous log."""
     return blake2b(life + summary, digest_size=HASH_BYTES).digest()
 
 

@@ -1,14 +1,17 @@
 """Sessions: they make an operation take effect at most once, however often its request arrives.
 
-The session table is part of the replicated state: it changes only by executing the log, and rolls back with it. An entry of the log opens a
-session, and the hash at that entry's position gives the session its name, which is final once the position is; a client cannot choose it.
-So no other session ever has this name, not even in a cluster that is started anew and whose positions begin at 1 again. If there are more
-sessions than configured, opening one drops the least recently used. A request whose session the table does not have, or has for another
-client, is refused at its position in the log and opens no session. So a late copy of a dropped session's request cannot run again.
+The session table is part of the replicated state: it changes only by executing the log, and rolls
+back with it. An entry of the log opens a session, and the hash at that entry's position gives the
+session its name, which is final once the position is; a client cannot choose it. So no other
+session ever has this name, not even in a cluster that is re-created and whose positions begin at 1
+again. If there are more sessions than configured, opening one drops the least recently used. A
+request whose session the table does not have, or has for another client, is refused at its position
+in the log and opens no session. So a late copy of a dropped session's request cannot run again.
 
-An earlier copy of a refused request may have been executed. But sessions are dropped in the order of their last use: had the request been
-executed, every session that is left would have been used after it. So if a remaining session was last used before the client first sent the
-request, the request was not executed, and the client may send its operations in another session.
+An earlier copy of a refused request may have been executed. But sessions are dropped in the order
+of their last use: had the request been executed, every session that is left would have been used
+after it. So if a remaining session was last used before the client first sent the request, the
+request was not executed, and the client may send its operations in another session.
 """
 
 from __future__ import annotations
@@ -43,22 +46,22 @@ _HASH_BITS = 48
 
 
 def session_name(life: bytes, summary: bytes) -> int:
-    """The name of the session that is opened at the position with this hash, in this life of the cluster. It has 63 bits."""
+    """The name of the session that is opened at the position with this hash, in this cluster. It has 63 bits."""
     return cluster_tag_of(life) << _HASH_BITS | int.from_bytes(summary[: _HASH_BITS // 8])
 
 
 def cluster_tag_in(session: int) -> int:
-    """The part of a session's name that shows the life of the cluster. It is never 0."""
+    """The cluster tag in a session's name: a short form of the cluster ID. It is never 0."""
     return session >> _HASH_BITS
 
 
 def is_of_cluster(session: int, life: bytes) -> bool:
-    """Whether a session, by its name, was opened in this life of the cluster. Names of other lives are mostly recognised, not always."""
+    """Whether a session, by its name, was opened in this cluster. Names of other clusters are mostly recognised, not always."""
     return cluster_tag_in(session) == cluster_tag_of(life)
 
 
 def share_cluster_tag(session: int, other: int) -> bool:
-    """Whether the names of two sessions show the same life of the cluster."""
+    """Whether the names of two sessions have the same cluster tag."""
     return cluster_tag_in(session) == cluster_tag_in(other)
 
 

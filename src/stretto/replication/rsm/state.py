@@ -57,29 +57,38 @@ def _of(part: str, name: str) -> Any:
 class ReplicatedState:
     """The state after executing the whole log. Entries after `committed` can be undone.
 
-    - `persist`: called with a record of every change, if it is set. `on_checkpoint`: called when a checkpoint that was taken here has been
-      committed.
-    - `time_ns`: the time that the last entry was executed at. It never goes back along the log, whatever clocks the clients have: an entry
-      with an earlier time is executed at the time of the one before, and an entry advances the time whatever its operation results in.
-    - `committed_in_view`: up to this position, this replica knows that the entries were committed in views that it has entered. (Fetched
-      entries may have been committed in later views.) So the log of every later view has them.
-    - `operations`: how many operations the log has had up to its last entry; an entry without any counts as one.
-    - `configuration`: the present one; it begins with version 1 and the given `max_sessions` and `max_result_bytes`. `is_sealed`: whether
-      the last entry is a configuration that is not committed yet.
-    - `rolled_back_from`: the highest position from which the log was rolled back. The entries may come back in the same call.
+    - `persist`: called with a record of every change, if it is set. `on_checkpoint`: called when a
+      checkpoint that was taken here has been committed.
+    - `time_ns`: the time that the last entry was executed at. It never goes back along the log,
+      whatever clocks the clients have: an entry with an earlier time is executed at the time of the
+      one before, and an entry advances the time whatever its operation results in.
+    - `committed_in_view`: up to this position, this replica knows that the entries were committed
+      in views that it has entered. (Fetched entries may have been committed in later views.) So the
+      log of every later view has them.
+    - `operations`: how many operations the log has had up to its last entry; an entry without any
+      counts as one.
+    - `configuration`: the present one; it begins with version 1 and the given `max_sessions` and
+      `max_result_bytes`. `is_sealed`: whether the last entry is a configuration that is not
+      committed yet.
+    - `rolled_back_from`: the highest position from which the log was rolled back. The entries may
+      come back in the same call.
     - `membership`: the members after the last change that is committed; None if there was none.
-    - `events`: the events of uncommitted entries, by position. `keeps_events`: whether they become news when they are committed. A program
-      that takes no news leaves it False; committed events are then dropped.
-    - `has_batch`: whether the caller should `take_news`. It is set whenever there is news, and by the next commit after `watch`.
-    - `on_large_result(reference, result)`: called with each large result; the log has only references (`stretto.core.results`).
-    - `effects`: the entries' results and undo data. `checkpoints`: those taken here. `arrival`: the state that is being received.
+    - `events`: the events of uncommitted entries, by position. `keeps_events`: whether they enter
+      the commit batch when they are committed. A program that takes no batches leaves it False;
+      committed events are then dropped.
+    - `has_batch`: whether the caller should `take_news`. It is set whenever the commit batch has
+      changes, and by the next commit after `watch`.
+    - `on_large_result(reference, result)`: called with each large result; the log has only
+      references (`stretto.core.results`).
+    - `effects`: the entries' results and undo data. `checkpoints`: those taken here. `arrival`: the
+      state that is being received.
 
-    Parameter `repeats`: whether the log may have a request twice, or after a later one of its session; it then has no result at that
-    position, and changes nothing.
+    Parameter `repeats`: whether the log may have a request twice, or after a later one of its
+    session; it then has no result at that position, and changes nothing.
 
-    Invariants: sessions and machine are the result of executing the entries 1 to `executed` in order;
-    `checkpoint` stands for the entries up to its position, which is committed; the log has all entries after the checkpoint before it, if
-    both are of one version.
+    Invariants: sessions and machine are the result of executing the entries 1 to `executed` in
+    order; `checkpoint` stands for the entries up to its position, which is committed; the log has
+    all entries after the checkpoint before it, if both are of one version.
     """
 
     # CPython's fast attribute access covers at most thirty attributes of an object; slots have no limit.
@@ -164,7 +173,7 @@ class ReplicatedState:
         return cls(machine, decisive.max_sessions, limits.checkpoint_operations, repeats, decisive.max_result_bytes)
 
     def begin_life(self, life: bytes) -> None:
-        """Set the cluster's life as the hash at position 0 of this empty log, so that logs of two lives have no hash in common."""
+        """Set the cluster ID as the hash at position 0 of this empty log, so that logs of two clusters have no hash in common."""
         assert self.log.last == 0
         self.life = life
         self.log = Log(0, life)
@@ -278,8 +287,9 @@ class ReplicatedState:
     def _configure(self, former: int) -> None:
         """Execute the configuration that is the last entry. It is committed, so this is not undone.
 
-        After an upgrade, even one that has failed, the checkpoint here replaces the earlier log, for all replicas and on disk: other code
-        may not execute it alike. `former`: the previous committed position; clients may still wait for the answers to later entries.
+        After an upgrade, even one that has failed, the checkpoint here replaces the earlier log,
+        for all replicas and on disk: other code may not execute it alike. `former`: the previous
+        committed position; clients may still wait for the replies to later entries.
         """
         request = self.log.entry_at(self.log.last)
         self.is_sealed = False
@@ -429,7 +439,7 @@ class ReplicatedState:
             self._relieve(former, replaced)
 
     def _settle(self, former: int) -> None:
-        """Turn newly committed events, a configuration and checkpoints into news. The commit after `watch` also comes here."""
+        """Add newly committed events, a configuration and checkpoints to the commit batch. The commit after `watch` also comes here."""
         self.has_batch = True
         self._commit_events()
         if self.is_sealed and self.committed == self.log.last:
@@ -452,7 +462,7 @@ class ReplicatedState:
         self._due = 0
 
     def take_news(self) -> CommitBatch:
-        """Return and clear the news since the last call."""
+        """Return the commit batch, and start an empty one."""
         news, self._news, self.has_batch = self._news, CommitBatch(), False
         return news
 
@@ -517,7 +527,7 @@ class ReplicatedState:
             self.effects.compact_to(end)
 
     def receive(self, piece: StoredChunk, source: int | None = None) -> None:
-        """Take the next piece of another replica's checkpoint; a first piece starts anew. Raises msgspec.DecodeError if it is malformed.
+        """Take the next chunk of another replica's checkpoint; a first chunk starts over. Raises msgspec.DecodeError if it is malformed.
 
         `source` has no effect. Users' protocols may pass it.
         """
@@ -528,9 +538,10 @@ class ReplicatedState:
             self.persist(as_record(piece))
 
     def install(self, last: StoredChunk) -> list[Request]:
-        """The last piece of a checkpoint after the committed position has been received: replace the state by it.
+        """The last chunk of a checkpoint after the committed position has been received: replace the state by it.
 
-        Returns the requests that were rolled back. Raises msgspec.DecodeError if the state machine does not accept the state.
+        Returns the requests that were rolled back. Raises msgspec.DecodeError if the state machine
+        does not accept the state.
         """
         arrival = self.arrival
         assert last.position > self.committed
@@ -564,9 +575,10 @@ class ReplicatedState:
         self.has_batch = True
 
     def begin_with(self, life: bytes, records: Iterable[Message]) -> None:
-        """Begin this life with the state in a former life's records. Position 1 stands for that state, which has no sessions.
+        """Bootstrap this cluster with the state in a previous cluster's records. Position 1 stands for that state, which has no sessions.
 
-        Raises msgspec.DecodeError if the state machine does not accept the state, or if its code is older.
+        Raises msgspec.DecodeError if the state machine does not accept the state, or if its code is
+        older.
         """
         assert self.log.last == 0
         sessions, operations, _, result_bytes = self._parameters

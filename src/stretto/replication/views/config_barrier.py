@@ -1,7 +1,7 @@
-"""The configuration at the end of a view's log, and the quorum that ends an epoch with it.
+"""The configuration barrier: a configuration at the end of a view's log, and the quorum that ends an epoch with it.
 
-A configuration that names other members ends the epoch as soon as it is committed. Enough of the members that stay must have the log by
-then; see `stretto.replication.reconfig.members`.
+A configuration that names other members ends the epoch as soon as it is committed. Enough of the
+members that stay must have the log by then; see `stretto.replication.reconfig.members`.
 """
 
 from __future__ import annotations
@@ -71,7 +71,8 @@ class ConfigBarrier:
     def _next_configuration(self, votes: Mapping[int, DoViewChange]) -> Configuration | None:
         """The configuration with which the view that we start is to end its log; None if it needs none.
 
-        It is dropped if others have served in a later view since we wanted it: what we checked, and an upgrade's stamp, may be outdated.
+        It is dropped if others have served in a later view since we wanted it: what we checked, and
+        an upgrade's timestamp, may be outdated.
         """
         if self._group.successor is not None:
             return None
@@ -119,7 +120,7 @@ class ConfigBarrier:
         if end is None or not 0 <= state.committed - end.commit_base < len(end.entries):
             return
         known = state.committed - end.commit_base
-        if state.log.hash_at(state.committed) == hash_after(end.commit_base_hash, end.entries[:known]):  # else this is an old copy
+        if state.log.hash_at(state.committed) == hash_after(end.commit_base_hash, end.entries[:known]):  # else this is a stale copy
             state.adopt(state.committed, end.entries[known:])
 
     def note_start(self, leader_incarnation: int) -> None:

@@ -1,18 +1,22 @@
-"""The failure detector: which members have been heard lately, and whether the view's leader is suspected.
+"""The failure detector: it tracks which members are responsive, and whether the view's leader is suspected.
 
-    a follower that misses the leader's sign of life     ---Suspect---> all
-    a leader that hears no majority                      ---Suspect---> all, and it sends no sign of life any more
+    a follower that misses the leader's heartbeat        ---Suspect---> all
+    a leader that hears from no majority                 ---Suspect---> all, and it sends no heartbeat any more
 
-A suspicion alone changes no view. A majority must suspect, so a replica that only fails to receive does not force a view change.
+A suspicion alone changes no view. A majority must suspect, so a replica that only fails to receive
+does not force a view change.
 
-Suspicion asks whether a process is gone or cut off, not whether it is slow. While a node is busy with one long operation, or waits for its
-disk, its host says so to the others (`Busy`), up to `max_operation_ms`. A replica that was paused itself does not count that time as its
-peers' silence: their messages are still unread.
+Suspicion asks whether a process is gone or cut off, not whether it is slow. While a node is busy
+with one long operation, or waits for its disk, its host says so to the others (`Busy`), up to
+`max_operation_ms`. A replica that was paused itself does not count that time as its peers' silence:
+their messages are still unread.
 
-A notice that a process has ended (`Ended`) takes the place of the timeout. A follower suspects that leader at once, and a leader stops
-waiting for that follower. The notice holds until the member is heard again.
+An exit notification (`Ended`) replaces the timeout. A follower suspects that leader at once, and a
+leader stops waiting for that follower. The notification holds until a message from the member
+arrives again.
 
-A leader whose disk is full suspects itself if a majority has room. To show that it has no room, a follower says that it is busy.
+A leader whose disk is full suspects itself if a majority has free space. To show that it has no
+free space, a follower says that it is busy.
 """
 
 from __future__ import annotations
@@ -29,12 +33,13 @@ from stretto.replication.part import Part, Shared
 class FailureDetector(Part):
     """The part of a replica that watches the others.
 
-    - `suspects`: the members that suspect the leader of this view, each with the incarnation in which it said so; see
-      `Group.current_voters`.
-    - `unresponsive`: followers that the leader no longer waits for, because they are silent or have ended. Empty at a follower.
+    - `suspects`: the members that suspect the leader of this view, each with the incarnation in
+      which it said so; see `Group.current_voters`.
+    - `unresponsive`: followers that the leader no longer waits for, because they are silent or have
+      exited. Empty at a follower.
 
-    Parameters: `on_busy` is called when a member's host has said that its node is busy; `on_look` whenever this replica checks its peers,
-    several times within the timeout.
+    Parameters: `on_busy` is called when a member's host has said that its node is busy; `on_look`
+    whenever this replica checks its peers, several times within the timeout.
     """
 
     def __init__(self, shared: Shared, on_busy: Callable[[Address], None], on_look: Callable[[], None]) -> None:
@@ -55,7 +60,7 @@ class FailureDetector(Part):
         self.timers = {"leader": self.on_leader_timer}
 
     def begin_view(self) -> None:
-        """In a new view, every member counts as just heard, unless it has ended."""
+        """In a new view, every member counts as just heard from, unless it has exited."""
         now = self.port.now_ns
         self._heard_ns = dict.fromkeys(range(self.group.n), now)
         self._busy_ns = {}
@@ -73,7 +78,7 @@ class FailureDetector(Part):
         self.suspects = {}
         self.port.cancel_timer("leader")
 
-    # Members that were heard
+    # Liveness of members
 
     def hear(self, peer: Address) -> None:
         """A message of our view has come from a peer."""
@@ -82,9 +87,9 @@ class FailureDetector(Part):
             self.unresponsive.discard(peer)
 
     def on_heartbeat(self, committed: int = 0) -> None:
-        """The leader's sign of life has come, perhaps with the position that it has `committed`.
+        """The leader's heartbeat has come, perhaps with the position that it has `committed`.
 
-        Its other messages are no signs of life: a leader that suspects itself still sends them.
+        Its other messages are not heartbeats: a leader that suspects itself still sends them.
         """
         self._leader_heard_ns = self.port.now_ns
         if committed > self.state.committed and self._behind_at != self.state.committed:
@@ -107,7 +112,7 @@ class FailureDetector(Part):
         return self._on_busy(source)
 
     def on_notice(self, source: Address, message: Ended) -> None:
-        """A member's process has ended, or is leaving: tell all parts."""
+        """A member's process has exited, or is leaving: notify all parts."""
         group = self.group
         if source == group.index:
             return group.ignore("a notice of our own end")
@@ -138,11 +143,11 @@ class FailureDetector(Part):
         self._heard_ns = {peer: min(now_ns, heard_ns + rested_ns) for peer, heard_ns in self._heard_ns.items()}
 
     def heard_since(self, peer: Address, time_ns: int) -> bool:
-        """Whether a member has been heard since that time."""
+        """Whether a message from this member has arrived since that time."""
         return self._heard_ns.get(peer, 0) >= time_ns
 
     def hears_majority(self) -> bool:
-        """Whether a majority, this replica included, has been heard within the timeout."""
+        """Whether a majority, this replica included, has responded within the timeout."""
         since = self.port.now_ns - self._timeout_ns
         return 1 + sum(self.heard_since(peer, since) for peer in self.group.peers) >= self.group.quorums.majority
 
@@ -159,11 +164,11 @@ class FailureDetector(Part):
         return sum(self.heard_since(peer, since) for peer in roomier) >= self.group.quorums.majority
 
     def give_up_waiting_for(self, followers: Iterable[int]) -> None:
-        """As the leader, no longer wait for these followers and those that have ended, until they are heard again. Wait for all others."""
+        """As the leader, no longer wait for these followers and those that have exited, until they respond again. Wait for all others."""
         self.unresponsive = {*followers, *(peer for peer in self.group.peers if peer in self.group.ended)}
 
     def give_up_waiting_for_silent(self, since_ns: int) -> None:
-        """As the leader, no longer wait for the followers that have not been heard since that time."""
+        """As the leader, no longer wait for the followers that have been silent since that time."""
         self.give_up_waiting_for(peer for peer in self.group.peers if self._heard_ns[peer] < since_ns)
 
     @property
@@ -174,7 +179,7 @@ class FailureDetector(Part):
     # Suspicion
 
     def heartbeat_or_step_down(self, send: Callable[[], None]) -> None:
-        """As the leader, call `send`, which sends the sign of life. If we hear no majority, suspect ourselves instead, to be replaced."""
+        """As the leader, call `send`, which sends the heartbeat. If we hear from no majority, suspect ourselves instead, to be replaced."""
         self._on_look()
         self._excuse()
         if self.hears_majority() and not self._lacks_space():
@@ -184,12 +189,12 @@ class FailureDetector(Part):
             self.suspect()
 
     def on_leader_timer(self) -> None:
-        """A follower checks when the leader's last sign of life came."""
+        """A follower checks when the leader's last heartbeat came."""
         self.port.set_timer("leader", self._timeout_ns // 4)
         self._on_look()
         self._excuse()
         if (room_bytes := self.port.room_bytes) is not None:
-            self.port.send(self.group.leader, Busy(0, room_bytes > 0))  # it names no view, so a former leader would take it for support
+            self.port.send(self.group.leader, Busy(0, room_bytes > 0))  # it names no view, so a previous leader would take it for support
         if self.group.leader in self.group.ended or self.port.now_ns - self._leader_heard_ns >= self._timeout_ns:
             self.suspect()
 
@@ -209,10 +214,10 @@ class FailureDetector(Part):
         if self.group.index in self.suspects and self.group.has_majority(self.suspects):
             self.shared.want_view("leader suspected", leader=(self.group.leader + 1) % self.group.n)
 
-    # Watching
+    # Introspection
 
     def cut_off_ns(self) -> int:
-        """For how long a follower has not heard its leader, or a leader no majority."""
+        """The time for which a follower has had no contact with its leader, or a leader with a majority."""
         group, heard_ns = self.group, self._leader_heard_ns
         if group.quiescent or not group.in_service or not group.peers:
             heard_ns = self.port.now_ns

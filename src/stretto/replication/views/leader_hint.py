@@ -1,9 +1,9 @@
 """A new leader announces itself to the most recent clients, so that they need not wait for their retransmission timeout.
 
-That matters where clients send a request to one node only: the leader, or its sequencer. A client that gets the announcement sends its
-outstanding requests again (`SessionClient.on_other_answer`).
+That matters where clients send a request to one node only: the leader, or its sequencer. A client
+that gets the announcement sends its outstanding requests again (`SessionClient.on_other_answer`).
 
-The announcement is the protocol's usual answer, for the session `ANNOUNCEMENT`, which no client has.
+The announcement is the protocol's usual reply, for the session `ANNOUNCEMENT`, which no client has.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from stretto.core.node import Message
 from stretto.replication.part import Part, Shared
 
 _MAX_SESSIONS = 256
-"""The number of sessions, the most recently used, whose clients are told. Each client costs the new leader one datagram."""
+"""The number of sessions, the most recently used, whose clients are notified. Each client costs the new leader one datagram."""
 
 
 def announce(shared: Shared, announcement: Message) -> None:
@@ -43,7 +43,7 @@ class Announcing(Part):
         return self.port.now_ns < self._recent_until_ns
 
     def begin_view(self) -> None:
-        """See `Part`. The announcement follows the view's first answers, so clients retransmit only the requests that are still open."""
+        """See `Part`. The announcement follows the view's first replies, so clients retransmit only the requests that are still open."""
         self._has_led &= self.group.is_leader
         if self.group.is_leader and not self._has_led:
             self.port.set_timer("announce", 0)

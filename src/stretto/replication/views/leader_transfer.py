@@ -10,7 +10,7 @@ from stretto.replication.views.view_change import ViewChange
 
 
 class LeadershipTransfer(Part):
-    """The part of a leader that hands the lead to another replica at an operator's request."""
+    """The part of a leader that transfers leadership to another replica at an operator's request."""
 
     def __init__(self, shared: Shared, view_change: ViewChange) -> None:
         super().__init__(shared)

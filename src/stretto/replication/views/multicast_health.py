@@ -1,12 +1,13 @@
-"""Whether a replica hears multicasts: it compares itself with the others.
+"""Multicast health: a replica detects that it receives no multicasts by comparing its count with its peers' counts.
 
     each replica ---Heard(multicasts)---> all others         from time to time
 
-A replica that receives no multicast while a peer receives many has fallen out of the multicast group: its interface was recreated, or a
-switch has forgotten it. It joins the group again and, if it leads, lets that peer lead.
+A replica that receives no multicast while a peer receives many has fallen out of the multicast
+group: its interface was recreated, or a switch has forgotten it. It joins the group again and, if
+it leads, lets that peer lead.
 
-A process that was paused, or whose machine slept, finds old messages, or has missed multicasts meanwhile. So a replica decides only after
-two further intervals.
+A process that was paused, or whose machine slept, finds old messages, or has missed multicasts
+meanwhile. So a replica decides only after two further intervals.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from stretto.replication.messages import Heard
 from stretto.replication.part import Part, Shared
 
 INTERVAL_NS = 1_000_000_000
-"""The nanoseconds after which a replica tells the others again how many multicasts have come to it."""
+"""The interval between two reports of the multicast count, in nanoseconds."""
 
 MANY = 10
 """The number of multicasts that a peer must receive, while this replica receives none, to rule out chance loss."""
@@ -39,12 +40,13 @@ class Told(NamedTuple):
 
 
 class Hearing(Part):
-    """The part of a replica that notices that it hears no multicast.
+    """The part of a replica that detects that it receives no multicasts.
 
     - `told`: by member, the report with which our count is compared;
-    - `deaf_at`: our count when we noticed that no multicast comes. Once the count changes, we hear again.
+    - `deaf_at`: our count when we noticed that no multicast comes. Once the count changes,
+      multicast works again.
 
-    If its host has no multicast group, a replica reports nothing and never counts as deaf.
+    If its host has no multicast group, a replica reports nothing and never detects a failure.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -59,7 +61,7 @@ class Hearing(Part):
             self.port.set_timer("hearing", INTERVAL_NS)
 
     def on_timer(self) -> None:
-        """Tell the peers how many multicasts we have received. If we are deaf, join the group again."""
+        """Report our multicast count to the peers. If we receive none, rejoin the group."""
         multicasts = self.port.multicasts
         assert multicasts is not None
         self.port.set_timer("hearing", INTERVAL_NS)
@@ -69,7 +71,7 @@ class Hearing(Part):
             self.group.send_to_peers(Heard(self.group.incarnations, multicasts))
 
     def on_heard(self, source: Address, message: Heard) -> None:
-        """Compare a member's count of multicasts with ours. If only we are deaf, let that member lead."""
+        """Compare a member's count of multicasts with ours. If only we receive none, let that member lead."""
         own, theirs = self.port.multicasts, message.multicasts
         if own is None:
             return self.group.ignore("multicasts, which we do not count")

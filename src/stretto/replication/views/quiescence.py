@@ -1,13 +1,14 @@
-"""Rest: a cluster without requests replaces its frequent signs of life by two exchanges a second.
+"""Quiescence: an idle cluster replaces its frequent heartbeats by two exchanges a second.
 
-    leader ---Rest(position)---> followers        an offer, after a quiet time; a follower whose log is committed up to there rests
-    leader <--Rest(position)---- followers        the leader rests once all have answered that it still hears, and repeats the offer
-    any    ---Wake-------------> the others       after a request, a suspicion, a notice, or an offer or answer that did not come
+    leader ---Quiesce(position)---> followers    an offer, after a quiet time; a follower that has committed up to there quiesces
+    leader <--Quiesce(position)---- followers    the leader quiesces once all responsive followers have replied, and repeats the offer
+    any    ---Wake----------------> the others   after a request, a suspicion, an exit notification, or a missing offer or reply
 
-A resting replica handles every message as always. It only postpones its periodic timers. Silence during a rest never leads to a suspicion:
-it wakes the replica, which then gives the others the usual timeout. So a lost message costs a wake-up, and no change of the view.
+A quiescent replica handles every message as always. It only postpones its periodic timers. Silence
+during quiescence never leads to a suspicion: it wakes the replica, which then gives the others the
+usual timeout. So a lost message costs a wake-up, and no change of the view.
 
-Followers rest before their leader does, so none misses its signs of life.
+Followers quiesce before their leader does, so none misses its heartbeats.
 """
 
 from __future__ import annotations
@@ -21,30 +22,31 @@ from stretto.replication.reads.queries import Queries
 from stretto.replication.views.failure_detector import FailureDetector
 
 QUIET_NS = 900_000_000
-"""The time without a request until the leader offers a rest, in nanoseconds."""
+"""The time without a request until the leader offers to quiesce, in nanoseconds."""
 OFFER_NS = 500_000_000
 """The time between two offers, in nanoseconds."""
 QUIESCENT_TIMEOUT_NS = 800_000_000
 """The time without an offer after which a follower wakes, in nanoseconds."""
 _CHORES_NS = 1_900_000_000
-"""The least time between two rounds of `CHORES` during a rest, in nanoseconds."""
+"""The minimum time between two rounds of `CHORES` during quiescence, in nanoseconds."""
 _WAKES = 4
-"""The number of times that a follower tells its leader to wake. It would suspect a leader that goes on resting."""
+"""The number of times that a follower tells its leader to wake. It would suspect a leader that stays quiescent."""
 
 WATCHES = ("heartbeat", "sync", "leader", "path", "resolve", "watch")
-"""The periodic timers of a view, in all protocols. They wait until the rest is over."""
+"""The periodic timers of a view, in all protocols. They wait until quiescence is over."""
 CHORES = ("clock", "versions", "hearing", "written", "reclaim")
-"""The timers of the replicas' once-a-second reports and checks. During a rest they fire with an offer, and share its datagrams."""
+"""The timers of the replicas' once-a-second reports and checks. During quiescence they fire with an offer, and share its datagrams."""
 WAKING: tuple[type[Message], ...] = (Request, DatedRequest, Query, Prepare, GetLog, Suspect, Busy, Ended, GetIncarnations, GetWritten)
-"""The messages that end a rest. Anything else that changes the log ends it with the next offer."""
+"""The messages that end quiescence. Anything else that changes the log ends it with the next offer."""
 
 
 class Quiescence(Part):
-    """The part of a replica that rests and wakes. `Group.quiescent` says whether it rests.
+    """The part of a replica that quiesces and wakes. `Group.quiescent` says whether it is quiescent.
 
-    - `waking`: the types of messages that end a rest; a protocol may add its own.
-    - `postponed`: the timers that were due during the rest.
-    - `answered`: at the leader, the followers that have answered its last offer; `awaited`: those that must, for the rest to go on.
+    - `waking`: the types of messages that end quiescence; a protocol may add its own.
+    - `postponed`: the timers that were due during quiescence.
+    - `answered`: at the leader, the followers that have answered its last offer; `awaited`: those
+      that must, for quiescence to continue.
     """
 
     def __init__(self, shared: Shared, detector: FailureDetector, queries: Queries) -> None:
@@ -106,7 +108,7 @@ class Quiescence(Part):
         return self._rest() if group.quiescent else self._rest_if_all_do()
 
     def on_quiesce(self, source: Address, message: Quiesce) -> None:
-        """Count a follower's answer; or, as a follower, take the leader's offer."""
+        """Count a follower's reply; or, as a follower, take the leader's offer."""
         group = self.group
         if message.position != self.state.log.last or not self._is_idle or group.leader in group.ended:
             self.wake()
@@ -124,10 +126,10 @@ class Quiescence(Part):
         if not self.group.quiescent and self.awaited <= self.answered and len(self.answered) + 1 >= self.group.quorums.majority:
             self._rest()
 
-    # Resting
+    # Quiescing
 
     def _rest(self) -> None:
-        """Begin or prolong the rest."""
+        """Begin or prolong quiescence."""
         now_ns = self.port.now_ns
         if not self.group.quiescent:
             self.group.quiescent, self._began_ns = True, now_ns
@@ -140,7 +142,7 @@ class Quiescence(Part):
                 self.port.set_timer(name, 0)
 
     def postpones(self, name: str) -> bool:
-        """Whether a timer that fires during the rest has to wait. A postponed chore runs when it fires again."""
+        """Whether a timer that fires during quiescence has to wait. A postponed chore runs when it fires again."""
         if name in CHORES and name in self.postponed:
             del self.postponed[name]
         elif name in CHORES or name in WATCHES:
@@ -150,7 +152,7 @@ class Quiescence(Part):
     # Waking
 
     def on_message(self, message: Message) -> None:
-        """A message has come during the rest, and is about to be handled."""
+        """A message has come during quiescence, and is about to be handled."""
         if type(message) in self.waking:
             self.wake()
 
@@ -162,7 +164,7 @@ class Quiescence(Part):
             self._end()
 
     def wake(self) -> None:
-        """End the rest, or the offers. A follower tells its leader, and a leader the followers that rest."""
+        """End quiescence, or the offers. A follower notifies its leader, and a leader its quiescent followers."""
         group = self.group
         for follower in sorted(self.answered | self.awaited if group.quiescent else self.answered):
             self.port.send(follower, Wake(group.incarnations, group.view))
@@ -189,7 +191,7 @@ class Quiescence(Part):
                 self.port.set_timer(name, 0)
             self.postponed = {}
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         return {"rests": self.group.quiescent}

@@ -4,12 +4,13 @@
       each, after a majority's ---DoViewChange(log)---> leader of the view           merges f+1 logs
       leader ---StartView(log)---> all ---ViewEntered---> leader                     with a majority, all of it is committed
 
-Source: Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.2; Ports et al., NSDI 2015, section 4.3, have the same
-messages. Each protocol merges logs in its own way; see `stretto.replication.views.merge`.
+Source: Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.2; Ports et al.,
+NSDI 2015, section 4.3, have the same messages. Each protocol merges logs in its own way; see
+`stretto.replication.views.merge`.
 
 A configuration entry is proposed only at the end of a StartView's log
-(`stretto.replication.reconfig.upgrade`). Such a view is *sealed*: nothing is appended until a
-majority has entered it and the configuration is committed.
+(`stretto.replication.reconfig.upgrade`). This is the *configuration barrier* (status SEALED):
+nothing is appended until a majority has entered it and the configuration is committed.
 
       leader ---StartView(log, configuration)---> all ---ViewEntered---> leader ---ViewBegins---> all
 """
@@ -55,11 +56,14 @@ _MAX_DOUBLINGS = 3
 class ViewHooks:
     """The callbacks from a view change to the protocol.
 
-    - `merge(votes)`: returns the entries after the commit base with which our view starts, from exactly f+1 votes.
-    - `matched()`: returns the position up to which our log is known to be that of the last view's leader.
+    - `merge(votes)`: returns the entries after the commit base with which our view starts, from
+      exactly f+1 votes.
+    - `matched()`: returns the position up to which our log is known to be that of the last view's
+      leader.
     - `placed(first, last)`: the view starts with these entries at these positions.
     - `committed(first, last)`: we lead, and a majority has these entries.
-    - `awaits_configuration()`: whether the cluster lacks its first configuration. Then a view stays sealed, and the next one brings it.
+    - `awaits_configuration()`: whether the cluster lacks its first configuration. Then a view stays
+      SEALED, and the next one brings it.
     """
 
     merge: Callable[[Mapping[int, DoViewChange]], Sequence[Request]]
@@ -111,7 +115,7 @@ class ViewChange(Part):
         self.merging: dict[int, DoViewChange] | None = None
         self.installing: StartView | None = None
         self.attempts = self.committed_before = 0
-        self._is_leaderless = False  # whether the leader of our view has ended while we waited for the view to begin
+        self._is_leaderless = False  # whether the leader of our view has exited while we waited for the view to begin
         self.reconciliations = self.view_changes = 0
         self.has_ended_last_epoch = False
         self._retransmit_ns = config.timeouts.ns("retransmit")
@@ -167,7 +171,7 @@ class ViewChange(Part):
             self.start_led_by(wish.leader, wish.reason)
 
     def start_next(self, reason: str) -> None:
-        """Start the next view of the same leader, unless that leader has lost its state or ended."""
+        """Start the next view of the same leader, unless that leader has lost its state or exited."""
         self.start(self.group.view + self.group.n, reason)
 
     def configure(self, configuration: Configuration) -> None:
@@ -184,7 +188,7 @@ class ViewChange(Part):
         self.start(self.group.view + ((leader - self.group.leader) % self.group.n or self.group.n), reason)
 
     def start(self, view: int, reason: str) -> None:
-        """Leave the present view and try to start `view`, or the first after it whose leader has neither lost its state nor ended."""
+        """Leave the present view and try to start `view`, or the first after it whose leader has neither lost its state nor exited."""
         while self._lost_state(view % self.group.n) or view % self.group.n in self.group.ended:
             view += 1
         assert view > self.group.view
@@ -266,7 +270,7 @@ class ViewChange(Part):
         return DoViewChange(group.incarnations, group.view, group.last_normal_view, committed, summary, self.hooks.matched(), entries)
 
     def on_view_change_timer(self) -> None:
-        """Send our StartViewChange and our vote again; in a sealed view, our StartView or our ViewEntered."""
+        """Send our StartViewChange and our vote again; at a configuration barrier, our StartView or our ViewEntered."""
         group = self.group
         self._repeat_later()
         if group.status is Status.SEALED:
@@ -394,14 +398,14 @@ class ViewChange(Part):
             self.hooks.committed(first, self.start_last)
 
     def on_view_begins(self, source: Address, message: ViewBegins) -> None:
-        """A majority has entered the sealed view that we are in."""
+        """A majority has entered our view, which waits at its configuration barrier."""
         if self.state.is_sealed:
             self._unseal()
         else:
             self.group.ignore("a view that waits for no configuration")
 
     def _unseal(self) -> None:
-        """The log with which the sealed view started is committed: execute the configuration, and begin the view, or end the epoch."""
+        """The log up to the configuration barrier is committed: execute the configuration, and begin the view, or end the epoch."""
         first = self.state.committed + 1
         self.state.commit_up_to(self.start_last)
         if self.group.successor is not None:
@@ -410,7 +414,7 @@ class ViewChange(Part):
         return self._work(first)
 
     def _rest(self) -> None:
-        """Cancel the view change's timers: the epoch is over, and we only answer questions from now on."""
+        """Cancel the view change's timers: the epoch is over, and we only answer requests from now on."""
         for name in ("view_change", "escalate"):
             self.port.cancel_timer(name)
 
@@ -474,7 +478,10 @@ class ViewChange(Part):
             self.note_entered(group.index, group.incarnation)
 
     def _begin(self) -> None:
-        """We are in the view, and our log is the one with which it starts. Begin its normal operation, unless it is sealed."""
+        """We are in the view, and our log is the one with which it starts.
+
+        Begin its normal operation, unless it has a configuration barrier.
+        """
         group, log, start_view = self.group, self.state.log, self.start_view
         sealed = self.state.is_sealed or group.successor is not None or self.hooks.awaits_configuration()
         self.startup.end()
@@ -497,7 +504,10 @@ class ViewChange(Part):
             self._work(max(start_view.commit_base, self.state.committed) + 1)
 
     def _say_entered(self) -> None:
-        """A follower tells the leader that it has entered the view. The leader of a sealed view reminds the others of it."""
+        """A follower tells the leader that it has entered the view.
+
+        At a configuration barrier, the leader reminds the others of the view.
+        """
         group, state = self.group, self.state
         if group.is_leader:
             group.send_to_peers(self.start_view)
@@ -581,7 +591,7 @@ class ViewChange(Part):
         else:
             self.group.ignore("installs this view already")
 
-    # Watching
+    # Introspection
 
     def metrics(self) -> dict[str, Any]:
         return {"reconciliations": self.reconciliations, "view_changes": self.view_changes}
