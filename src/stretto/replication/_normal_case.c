@@ -8,7 +8,7 @@
 
 #include <stddef.h>
 
-#define MAX_REST 8 /* fields of an answer after its results */
+#define MAX_REST 8 /* fields of a reply after its results */
 
 enum Column { ENTRIES, HASHES, SIZES, RESULTS, MACHINE_UNDOS, SESSION_UNDOS, COLUMNS };
 
@@ -119,12 +119,13 @@ set_preconditions(NormalCase *self, PyObject *tuple, void *Py_UNUSED(closure))
         PyErr_SetString(PyExc_TypeError, "preconditions are a Preconditions, whose columns are a tuple");
         return -1;
     }
-    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOL", &preconditions.until, &preconditions.until_bytes, &preconditions.limit_ns,
-                          &preconditions.clients_from, &preconditions.state, &preconditions.log, &PyDict_Type, &preconditions.records, &PyDict_Type, &preconditions.times,
-                          &PyList_Type, column, &PyList_Type, column + 1, &PyList_Type, column + 2, &PyList_Type, column + 3,
-                          &PyList_Type, column + 4, &PyList_Type, column + 5, &PyList_Type, &preconditions.made_events, &preconditions.execute,
-                          &preconditions.send, &preconditions.reply, &preconditions.view, &PyTuple_Type, &preconditions.rest, &preconditions.read_clock, &preconditions.admission,
-                          &preconditions.due_ns))
+    if (!PyArg_ParseTuple(tuple, "LLLLOOO!O!(O!O!O!O!O!O!)O!OOOOO!OOL", &preconditions.until, &preconditions.until_bytes,
+                          &preconditions.limit_ns, &preconditions.clients_from, &preconditions.state, &preconditions.log,
+                          &PyDict_Type, &preconditions.records, &PyDict_Type, &preconditions.times, &PyList_Type, column,
+                          &PyList_Type, column + 1, &PyList_Type, column + 2, &PyList_Type, column + 3, &PyList_Type, column + 4,
+                          &PyList_Type, column + 5, &PyList_Type, &preconditions.made_events, &preconditions.execute,
+                          &preconditions.send, &preconditions.reply, &preconditions.view, &PyTuple_Type, &preconditions.rest,
+                          &preconditions.read_clock, &preconditions.admission, &preconditions.due_ns))
         return -1;
     if (PyTuple_GET_SIZE(preconditions.rest) > MAX_REST) {
         PyErr_Format(PyExc_ValueError, "an answer has at most %d fields after its results", MAX_REST);
@@ -164,7 +165,9 @@ take_general_way(NormalCase *self, PyObject *replica, PyObject *source, PyObject
         self->was_used = 0;
     if (status < 0 || !opens)
         return status;
-    status = (preconditions = PyObject_CallMethodNoArgs(replica, names.preconditions)) == NULL ? -1 : set_preconditions(self, preconditions, NULL);
+    status = (preconditions = PyObject_CallMethodNoArgs(replica, names.preconditions)) == NULL
+                 ? -1
+                 : set_preconditions(self, preconditions, NULL);
     Py_XDECREF(preconditions);
     return status;
 }
@@ -183,9 +186,10 @@ static int
 fits(const Preconditions *preconditions, PyObject *source, Entry *entry)
 {
     PyObject *request = entry->request, *record = PyDict_GetItemWithError(preconditions->records, FIELD(request, session));
-    long long sender, client, owner, number, last_number, time_ns, former_ns;
+    long long sender, client, owner, number, last_number, time_ns, previous_ns;
 
-    if (record == NULL || !Py_IS_TYPE(record, (PyTypeObject *)record_type) || !Py_IS_TYPE(FIELD(record, opening), (PyTypeObject *)opening_type))
+    if (record == NULL || !Py_IS_TYPE(record, (PyTypeObject *)record_type) ||
+        !Py_IS_TYPE(FIELD(record, opening), (PyTypeObject *)opening_type))
         return 0;
     entry->record = Py_NewRef(record);
     if (!(read_number(FIELD(request, number), &number) && read_number(FIELD(record, last_number), &last_number) && number > last_number &&
@@ -194,13 +198,15 @@ fits(const Preconditions *preconditions, PyObject *source, Entry *entry)
           read_number(FIELD(FIELD(record, opening), owner), &owner) && owner == sender &&
           read_number(FIELD(request, time_ns), &time_ns) && time_ns <= preconditions->limit_ns &&
           read_attribute(preconditions->log, names.last, &entry->position) && ++entry->position < preconditions->until &&
-          read_attribute(preconditions->state, names.time_ns, &former_ns) && read_attribute(preconditions->state, names.operations, &entry->operations) &&
-          read_number(last_of(preconditions->columns[SIZES]), &entry->size) && (entry->encoded = PyObject_CallOneArg(encode_entry, request)) != NULL &&
+          read_attribute(preconditions->state, names.time_ns, &previous_ns) &&
+          read_attribute(preconditions->state, names.operations, &entry->operations) &&
+          read_number(last_of(preconditions->columns[SIZES]), &entry->size) &&
+          (entry->encoded = PyObject_CallOneArg(encode_entry, request)) != NULL &&
           (entry->size += PyBytes_GET_SIZE(entry->encoded)) < preconditions->until_bytes &&
           read_clock(preconditions, &entry->began_ns)))
         return 0;
-    entry->is_late = time_ns < former_ns;
-    entry->executed_at = entry->is_late ? PyLong_FromLongLong(former_ns) : Py_NewRef(FIELD(request, time_ns));
+    entry->is_late = time_ns < previous_ns;
+    entry->executed_at = entry->is_late ? PyLong_FromLongLong(previous_ns) : Py_NewRef(FIELD(request, time_ns));
     return entry->executed_at != NULL;
 }
 
@@ -268,11 +274,13 @@ append_and_answer(const Preconditions *preconditions, PyObject *source, const En
         works = PyList_Append(preconditions->columns[column], items[column]) == 0;
     for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(preconditions->rest); i++)
         fields[count++] = PyTuple_GET_ITEM(preconditions->rest, i);
-    works = works && PyObject_SetAttr(preconditions->log, names.last_hash, summary) == 0 && PyObject_SetAttr(preconditions->log, names.size, size) == 0 &&
+    works = works && PyObject_SetAttr(preconditions->log, names.last_hash, summary) == 0 &&
+            PyObject_SetAttr(preconditions->log, names.size, size) == 0 &&
             PyObject_SetAttr(preconditions->log, names.last, position) == 0 &&
             (!entry->is_late || PyDict_SetItem(preconditions->times, position, entry->executed_at) == 0) &&
             PyObject_SetAttr(preconditions->state, names.time_ns, entry->executed_at) == 0 &&
-            set_number(preconditions->state, names.operations, entry->operations + 1) == 0 && PyDict_SetItem(preconditions->records, session, record) == 0 &&
+            set_number(preconditions->state, names.operations, entry->operations + 1) == 0 &&
+            PyDict_SetItem(preconditions->records, session, record) == 0 &&
             (reply = PyObject_Vectorcall(preconditions->reply, fields, count, NULL)) != NULL &&
             forget(PyObject_Vectorcall(preconditions->send, (PyObject *[]){source, reply}, 2, NULL)) == 0;
     Py_XDECREF(reply);
@@ -356,8 +364,8 @@ NormalCase_on_message(NormalCase *self, PyObject *const *args, Py_ssize_t nargs)
 static PyObject *
 NormalCase_reduce(NormalCase *self, PyObject *Py_UNUSED(ignored))
 {
-    return Py_BuildValue("O()(O{sOsNsOsO})", Py_TYPE(self), Py_None, "replica", self->replica == NULL ? Py_None : self->replica, "preconditions",
-                         get_preconditions(self, NULL), "follows_request", self->follows_request ? Py_True : Py_False, "was_used",
+    return Py_BuildValue("O()(O{sOsNsOsO})", Py_TYPE(self), Py_None, "replica", self->replica == NULL ? Py_None : self->replica,
+                         "preconditions", get_preconditions(self, NULL), "follows_request", self->follows_request ? Py_True : Py_False, "was_used",
                          self->was_used ? Py_True : Py_False);
 }
 
@@ -455,8 +463,10 @@ PyInit__normal_case(void)
 
     if (!(NAMES(INTERN) import("stretto.replication.messages", "Request", &request_type) &&
           import("stretto.replication.rsm.sessions", "SessionRecord", &record_type) &&
-          import("stretto.replication.rsm.sessions", "Opening", &opening_type) && import("stretto.replication.rsm.log", "new_hash", &new_hash) &&
-          import("stretto.replication.rsm.log", "encode_entry", &encode_entry) && import("stretto.core.state_machine", "Interrupted", &interrupted) &&
+          import("stretto.replication.rsm.sessions", "Opening", &opening_type) &&
+          import("stretto.replication.rsm.log", "new_hash", &new_hash) &&
+          import("stretto.replication.rsm.log", "encode_entry", &encode_entry) &&
+          import("stretto.core.state_machine", "Interrupted", &interrupted) &&
           import_number("stretto.core.results", "LARGE", &large) && import_number("stretto.core.roles", "FIRST_READER", &first_reader) &&
           OF_REQUEST(client) OF_REQUEST(session) OF_REQUEST(number) OF_REQUEST(time_ns) OF_REQUEST(entropy) OF_REQUEST(operations)
           find_field(record_type, "number", &at.last_number) && find_field(record_type, "opening", &at.opening) &&
