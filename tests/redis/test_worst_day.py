@@ -36,7 +36,7 @@ needs_node = pytest.mark.skipif(
     reason="the programs of Node are not installed: npm install --prefix tests/redis/node",
 )
 IN_FLIGHT = 8
-"""The most commands of these programs that are on their way at one moment."""
+"""The maximum number of commands of these programs that are on their way at one moment."""
 LAST = COUNT
 """The number of a job that is added after the outage. When it is done, the queue has handed out all others."""
 

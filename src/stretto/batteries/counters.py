@@ -21,7 +21,7 @@ from stretto.services.containers import Cell, Map
 from stretto.services.service import Service, operation, query
 
 MAX_AT_ONCE = 1_000_000
-"""The most ids or timestamps that one call may take: the timestamps of a millisecond, so that they stay near the time."""
+"""The maximum number of IDs or timestamps per call. That many timestamps span one millisecond, so they stay close to real time."""
 _END = 1 << 63
 
 

@@ -95,7 +95,7 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """A holder of a lock. `token`: higher than those of all former holders; `value`: the value that it has attached."""
+    """A holder of a lock. `token`: higher than those of all previous holders; `value`: the value that it has attached."""
 
     token: int
     value: str
@@ -193,7 +193,7 @@ def _now() -> float:
 
 
 class HeldLock:
-    """A lock that is held. `token`: higher than those of all former holders."""
+    """A lock that is held. `token`: higher than those of all previous holders."""
 
     def __init__(self, name: str, token: int, until: float) -> None:
         self.name = name

@@ -47,7 +47,10 @@ _LONGEST_WAIT_MS = 60_000
 _MOVED = 10
 """The number of due jobs that one `take_job` makes ready, at most."""
 _MAX_OVERDUE = 10_000
-"""The most calls of a worker after its timeout. Without a limit, jobs that keep coming due in other queues would make it wait for ever."""
+"""The maximum number of calls that a worker makes after its timeout.
+
+Without a limit, jobs that keep coming due in other queues would make it wait for ever.
+"""
 _LONGEST_PAUSE_S = 1.0
 """The longest pause between the calls of the first waiter, in seconds. No event tells it of a job that is put or returned with a delay."""
 _LEAST, _MOST = -(1 << 62), 1 << 62

@@ -61,7 +61,7 @@ LARGEST_REPLY_BYTES = 2 * LONGEST_STRING
 
 MAX_MARKED = 10_000
 MARKED_MS = 600_000
-"""The least time that a mark lasts, in milliseconds, unless there are too many."""
+"""The minimum time that a mark lasts, in milliseconds, unless there are too many."""
 
 MAX_MESSAGE_BYTES = 32 << 20
 MESSAGE_MS = 10_000

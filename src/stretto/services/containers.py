@@ -1,7 +1,7 @@
 """Containers that undo their changes: Map, SortedMap, SortedSet, List, Cell.
 
 A container belongs to one service. For each change it writes into the service's journal how to undo it: a function, the container, and what
-the function needs besides; of a mapping or a set that is the key and, if the key was there, its former value.
+the function needs besides; of a mapping or a set that is the key and, if the key was there, its previous value.
 
 A replica that rolled back and a replica that did not have equal contents but different histories, so nothing that a service can observe
 may depend on history. A plain dict iterates in the order of insertion, which undo does not restore. So a `Map` refuses iteration, since
@@ -232,7 +232,7 @@ class SortedMap(Map[K, V], Generic[K, V]):
         return [(key, self._items[key]) for key in self._order.span()]
 
     def first(self) -> tuple[K, V] | None:
-        """Return the pair with the least key; None if the map is empty."""
+        """Return the pair with the smallest key; None if the map is empty."""
         return next(iter(self.range(limit=1)), None)
 
     def last(self) -> tuple[K, V] | None:

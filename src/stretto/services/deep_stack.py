@@ -17,11 +17,12 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 DEPTH = 10_000
-"""The most nested calls, counted from the beginning of the stack. (From Python 3.12 on, calls from C have a lower limit of their own,
-which is fixed for each thread.)"""
+"""The maximum number of nested calls, counted from the beginning of the stack. (From Python 3.12
+on, calls from C have a lower limit of their own, which is fixed for each thread.)
+"""
 
 STACK_BYTES = 256 << 20
-"""The size of the stack, in bytes: room for DEPTH calls through C, about 26 KB each. Only the part that is used takes memory."""
+"""The size of the stack, in bytes: enough for DEPTH calls through C, about 26 KB each. Only the part that is used takes memory."""
 
 RESERVE = 32
 """The stack depth kept in reserve for encoding what an operation stores, in calls: a snapshot nests every value a little deeper."""

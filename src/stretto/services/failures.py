@@ -21,7 +21,7 @@ from stretto.core.state_machine import FAILURE, UNCOMPARED_FAILURE, encode
 from stretto.services.interruption import RUN, is_interrupt
 
 _SHALLOW = 100
-"""The most nested calls from which an error certainly comes with room left on the stack."""
+"""The maximum call depth at which an error is certainly not a stack overflow."""
 
 _MAX_TEXT_BYTES = LARGE - 64
 """The size limit of a mistake's text, in bytes. The text may differ between replicas, so it must never be large enough to be replaced by a

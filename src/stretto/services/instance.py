@@ -99,7 +99,7 @@ class ServiceInstance:
         return ServiceRefill(containers, check, finished)
 
     def reset(self) -> None:
-        """Return to the initial state. The former contents stay intact, since another instance may have taken them."""
+        """Return to the initial state. The previous contents stay intact, since another instance may have taken them."""
         self._take(self.new_containers())
 
     def reset_unused(self, version: int) -> None:

@@ -40,7 +40,7 @@ __all__ = ["Service", "ServiceCodec", "ServiceMachine", "newest", "operation", "
 keep_whole(__name__)
 
 _WEIGHED = 8
-"""The most changes of an undo record whose size `weight` measures."""
+"""The maximum number of changes of an undo record whose size `weight` measures."""
 
 
 def _run_without_growth(run: Runner, service: Service, call: Any) -> bytes:

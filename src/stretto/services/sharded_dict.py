@@ -1,6 +1,6 @@
-"""A dict in parts, for many items.
+"""A sharded dict, for large containers.
 
-When a dict has no room left, it moves all of its items at once. That takes 20 ms for 200,000 items, and a second for ten million. Here, it
+When a dict is full, it rehashes all of its items at once. That takes 20 ms for 200,000 items, and a second for ten million. Here, it
 takes about a millisecond for any number of items. A lookup is slower, so small containers use a plain dict.
 """
 
@@ -12,10 +12,10 @@ from itertools import chain
 from typing import Any
 
 LARGE = 16_384
-"""The most items of a container for which one dict is used."""
+"""The maximum number of items of a container for which one dict is used."""
 
 PART = 4_096
-"""The most items of one part."""
+"""The maximum number of items of one part."""
 
 _WAYS = 8
 """The number of parts into which a full part is divided: the more, the less often an item moves while a dict grows."""

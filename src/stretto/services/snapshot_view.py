@@ -22,7 +22,7 @@ class _Missing:
 
 
 class _Unchanged:
-    """Stands for the former value of a key that has not changed since."""
+    """Stands for the previous value of a key that has not changed since."""
 
 
 _MISSING: Any = _Missing

@@ -18,7 +18,7 @@ keep_whole(__name__)
 
 _MOST = 512
 _STEP = 8
-"""The most keys that `in_order` takes from one list at a time."""
+"""The maximum number of keys that `in_order` takes from one list at a time."""
 
 
 class OrderedKeys:

@@ -13,7 +13,7 @@ from weakref import WeakSet
 _Queue = SimpleQueue[Callable[[], object] | None]
 
 _FINISHING = 8
-"""The most transactions that are finished at the same time."""
+"""The maximum number of transactions that are finished at the same time."""
 
 
 class Background:

@@ -30,7 +30,7 @@ _ASKED_AFTER = 2
 _GIVEN_UP_AFTER = 10
 """The number of pauses for one blocking transaction, at least half a second in all, before it is aborted if still undecided."""
 _MAX_PAUSES = 150
-"""The most pauses that a transaction makes before it ends with an error."""
+"""The maximum number of pauses that a transaction makes before it ends with an error."""
 _HELPED_AFTER = 4
 """The number of pauses for a moving range before this client finishes the move itself."""
 _MENDED_AFTER_S = 0.1

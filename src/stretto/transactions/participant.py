@@ -36,7 +36,7 @@ _MAX_MOVED = 200
 _MAX_DROPPED = 2_000
 """The most keys that one call drops when the store is mended."""
 _SWEPT = 10
-"""The most old records that each decision checks."""
+"""The maximum number of old records that each decision checks."""
 _HERE = "here"
 
 

@@ -32,7 +32,7 @@ _UNITS: Final = {b"M": 1.0, b"KM": 1_000.0, b"FT": 0.3048, b"MI": 1_609.34}
 _ADDITIONS: Final = (b"WITHDIST", b"WITHHASH", b"WITHCOORD")
 """What a search may tell of a member, in the order of the answer."""
 _MAX_IN_SQUARE: Final = 32
-"""The most members of a square that a search for the nearest ones reads. A square with more is divided."""
+"""The maximum number of members of a square that a search for the nearest ones reads. A square with more is divided."""
 
 
 def _place(longitude: bytes, latitude: bytes) -> Coordinates:
@@ -242,7 +242,7 @@ class _Search:
         squares = [queued(number, *square.scores) for number, square in enumerate(area.squares())]
         heapify(squares)
         read: dict[tuple[int, int], list[_Found]] = {}
-        best: list[float] = []  # a heap of the least estimates, negated
+        best: list[float] = []  # a heap of the lowest estimates, negated
         while squares and (len(best) < count or squares[0][0] <= -best[0] + 3 * ESTIMATE_M):
             _, number, first, behind = heappop(squares)
             quarter = (behind - first) // 4

@@ -22,7 +22,7 @@ class Entry:
     """A command.
 
     - `name`: in capital letters; `usage`: its arguments, as manuals write them; `group`: the name of the manual's chapter;
-    - `run(database, *arguments)`: executes it; `least`, `most`: how many arguments that takes;
+    - `run(database, *arguments)`: executes it; `least`, `most`: the bounds on its number of arguments;
     - `flags`: those that clients know from COMMAND;
     - `keys`: which arguments are keys, counted from 1: the first, the last (from the end, if negative) and the step; or None;
     - `since`: the first version of the store that has it.
@@ -122,7 +122,7 @@ def call(database: Database, command: Sequence[bytes]) -> Reply:
 
 
 Subcommands: TypeAlias = dict[bytes, tuple[Callable[..., Reply], int, int]]
-"""What runs a subcommand, and how many arguments it takes at least and at most."""
+"""Each subcommand's handler, with its minimum and maximum number of arguments."""
 
 
 def call_subcommand(table: Subcommands, name: bytes, caller: Any, subcommand: bytes, arguments: tuple[bytes, ...]) -> Reply:

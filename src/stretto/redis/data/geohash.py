@@ -120,7 +120,7 @@ def _distance_north(a: Coordinates, b: Coordinates) -> float:
 
 
 ESTIMATE_M: Final = 1.0
-"""The most that an estimate differs from the distance, in metres. It does so between opposite ends of the earth."""
+"""The maximum error of an estimated distance, in metres. It occurs between antipodes."""
 
 
 def estimates_from(centre: Coordinates) -> Callable[[Coordinates], float]:
@@ -206,7 +206,7 @@ class Area(NamedTuple):
         return max(1, min(bits - (north > 66) - (north > 80), FINEST))
 
     def _bounds(self) -> tuple[float, float, float, float]:
-        """The least longitude and latitude, and the greatest ones."""
+        """The bounding box: the minimum and maximum longitude and latitude."""
         longitude, latitude = self.centre
         up = self.height / _RADIUS_M / _RADIAN
         widest = latitude - up if latitude < 0 else latitude + up

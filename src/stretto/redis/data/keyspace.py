@@ -29,12 +29,12 @@ T = TypeVar("T", Hash, List, Set, SortedSet, Stream)
 
 DATABASES: Final = 16
 MAX_EXPIRED = 200
-"""The most expired keys that one operation removes, besides those that it comes across."""
+"""The maximum number of expired keys that one operation removes, besides those that it comes across."""
 LONGEST_STRING = 16 << 20
 """The longest string, in bytes. A replica sends a value as a whole, which takes its time."""
 
 _MAX_QUERIED = 1_000
-"""The most elements that a command goes through in a query."""
+"""The maximum number of elements that a command goes through in a query."""
 
 _NEVER = 1 << 63
 _NO_NUMBER = -1

@@ -150,7 +150,7 @@ class Table(Generic[V]):
     def page(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """At least `count` names from a cursor on, and the next cursor; 0 is the first, and comes after the last.
 
-        Who follows the cursors gets each name that is there all the time, and none twice.
+        A full scan returns every name that exists throughout, and none twice.
         """
         if not cursor and len(self.items) <= count:
             return 0, self.names()

@@ -18,7 +18,7 @@ UNREAD_BYTES = 1 << 20
 UNREAD_SECONDS = 60.0
 """The time, in seconds, between two looks at a client with unread answers. It is closed if it has read nothing since the last one."""
 UNREAD_MESSAGE_BYTES = 32 << 20
-"""The most bytes of messages that wait for a subscriber before it is closed."""
+"""The maximum number of bytes of messages that wait for a subscriber before it is closed."""
 
 
 class Outlet(asyncio.Protocol):

@@ -21,7 +21,7 @@ CHANNEL = b"__redis__:invalidate"
 """Where clients of RESP2 hear of it."""
 
 REPEAT_SECONDS = (0.01, 0.2, 4.0)
-"""The least times from a read to the repetitions of its notice, in seconds."""
+"""The minimum delays from a read to each repetition of its invalidation, in seconds."""
 
 
 class Tracking(NamedTuple):

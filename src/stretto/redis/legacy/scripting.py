@@ -20,7 +20,7 @@ from stretto.redis.legacy.numbers import number_text
 from stretto.redis.resp.replies import NO_LIST, CommandError, Failure, Reply, Scored, Status
 
 MAX_INSTRUCTIONS: Final = 100_000_000
-"""The most instructions of a script."""
+"""The maximum number of instructions of a script."""
 INSTRUCTIONS_OF_CALL: Final = 1_000
 """The instructions that a command counts as."""
 MAX_BYTES: Final = 256 << 20

@@ -19,4 +19,4 @@ KEEP: Final = 0
 """Makes `use_locale` change nothing."""
 
 use_locale: Callable[[int], int] = _library.uselocale
-"""Give the calling thread this locale, and return its former one."""
+"""Give the calling thread this locale, and return its previous one."""

@@ -11,7 +11,7 @@ import threading
 from typing import Final
 
 MIN_BYTES: Final = 4 << 20
-"""The size of a stack that has room for these, in bytes."""
+"""The minimum stack size for these calls, in bytes."""
 
 _library = ctypes.PyDLL(None)
 _library.pthread_self.restype = ctypes.c_void_p

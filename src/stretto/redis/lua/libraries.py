@@ -18,7 +18,7 @@ from lupa import lua51
 from stretto.redis.versions import Rules
 
 _DEEPEST: Final = 100
-"""The most levels of tables within each other."""
+"""The maximum nesting depth of tables."""
 _DEEPEST_PACKED: Final = 16
 """The same of `cmsgpack`, which puts nil in place of what lies deeper."""
 _SPARSE, _SAFE = 2, 10

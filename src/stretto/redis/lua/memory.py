@@ -27,7 +27,7 @@ _USUAL_PAUSE, _ENDLESS_PAUSE = 200, 100_000_000
 _CALL_BYTES = calcsize("4P2i")
 """The memory that Lua reserves for each level of calls, in bytes."""
 _LEVELS, _LEVELS_AFTER_OVERFLOW = 16_384, 20_000
-"""The most levels of calls in a new state, and in one whose stack has overflowed."""
+"""The maximum call depth in a new state, and in one whose stack has overflowed."""
 
 
 class Memory:

@@ -28,11 +28,11 @@ from stretto.redis.resp.replies import CommandError, Reply
 from stretto.redis.versions import Rules
 
 MAX_INSTRUCTIONS: Final = 100_000_000
-"""The most instructions of a script."""
+"""The maximum number of instructions of a script."""
 INSTRUCTIONS_OF_CALL: Final = 1_000
 """The instructions that a command counts as."""
 _MAX_COMPILED = 1_000
-"""The most scripts that stay compiled."""
+"""The maximum number of scripts that stay compiled."""
 _STEP = 10_000
 _SCRIPT, _LIBRARY_OF_FUNCTIONS = 0, 1
 

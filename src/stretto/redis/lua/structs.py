@@ -13,7 +13,7 @@ from stretto.redis.lua.libraries import LibraryError
 _OPTION: Final = re.compile(rb"([iIc!])(\d{1,9})|(.)", re.DOTALL).finditer
 _SIZES: Final = dict(zip("bBhHiIlLTfdxcs", (1, 1, 2, 2, 4, 4, 8, 8, 8, 4, 8, 1, 1, 0), strict=True))
 _WIDEST = 32
-"""The most bytes of an integer."""
+"""The maximum number of bytes of an integer."""
 _MAX_ALIGNED = 8
 """The alignment that `!` sets without a number, in bytes."""
 _BITS: Final = (1 << 64) - 1

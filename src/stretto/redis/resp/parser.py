@@ -25,12 +25,12 @@ Command: TypeAlias = Sequence[bytes]
 LONGEST_LINE = 65_536
 """An inline command, or the line before a bulk string, is not longer."""
 MAX_ARGUMENTS = 16 << 20
-"""More than a request has room for."""
+"""The maximum number of arguments, which is more than fit in a request."""
 LARGEST_BULK = 512 << 20
 
 _FAST_BYTES = 16_384
 _LONG_ARRAY = re.compile(rb"\*\d{4}").search
-"""The header of a long array, for which hiredis makes room at once."""
+"""The header of a long array, for which hiredis allocates memory at once."""
 _OTHER_TYPE = re.compile(rb"\n[+=(~]").search
 """What hiredis takes for an array or a bulk string though it is none. Two searches take half the time of one for both."""
 _BULK = re.compile(rb"\$(0|[1-9]\d{0,7})\r\n").match

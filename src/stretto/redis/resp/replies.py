@@ -24,9 +24,9 @@ from math import isfinite
 from typing import Any, Final, NamedTuple, TypeAlias
 
 _MANY: Final = 16
-"""The least number of texts that are written together."""
+"""The minimum number of texts that are written together."""
 _MAX_TOGETHER: Final = 1_024
-"""The most texts that are written together: they stay in the processor's cache."""
+"""The maximum number of texts that are written together: they stay in the processor's cache."""
 _MAX_WHOLE: Final = (1 << 63) // 2
 """The greatest number that is written as an integer."""
 
