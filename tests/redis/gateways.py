@@ -25,7 +25,10 @@ class Server(NamedTuple):
     cluster: Processes
 
     def client(self, **options: Any) -> redis.Redis:
-        """A client that is not connected yet. It is patient, since one that gives up repeats its commands, also those that count."""
+        """A client that is not connected yet.
+
+        It has a long timeout, since one that gives up repeats its commands, also those that count.
+        """
         return redis.Redis("127.0.0.1", self.port, **{"socket_timeout": 60, "socket_connect_timeout": 60, **options})
 
     def kill_leader(self) -> None:

@@ -30,7 +30,7 @@ class BadCount(ApplicationError):
 
 
 class Counters(Service):
-    """Counters by name, which begin with 0; unique numbers by name; and timestamps."""
+    """Named counters that start at 0, named sequences of unique IDs, and timestamps."""
 
     errors = (BadCount,)
 

@@ -40,7 +40,7 @@ _returning: set[asyncio.Future[None]] = set()
 
 
 def milliseconds(seconds: float) -> float:
-    """The milliseconds that a call would carry, for a check of their bounds. What is not finite stays so."""
+    """Convert seconds to the milliseconds that a call would carry, for a bounds check. Non-finite values pass through."""
     exact = seconds * 1_000
     return round(exact) if abs(exact) < inf else exact
 
@@ -168,7 +168,7 @@ async def renewing_async(renew: Callable[[], Awaitable[bool]], lease: float, use
 
 
 class Block(_GeneratorContextManager[T]):
-    """What `contextmanager` returns. As a decorator it refuses coroutines and generators, whose bodies would run after the block."""
+    """A generator-based context manager. As a decorator it refuses coroutines and generators, whose bodies would run after the block."""
 
     def __call__(self, function: F) -> F:
         """Decorate a function, so that each call runs in such a block."""

@@ -102,7 +102,7 @@ class Holder(msgspec.Struct, frozen=True):
 
 
 class Locks(Service):
-    """Locks by name, held by one at a time or by as many as all of its holders agree to."""
+    """Named locks and semaphores. The number of holders is limited by the lowest number of permits that any of them requested."""
 
     errors = (BadLease,)
 
@@ -203,7 +203,7 @@ class HeldLock:
 
     @property
     def left_s(self) -> float:
-        """The seconds for which the lease lasts still, by this machine's clock and with the margin of `stretto.core.leases`."""
+        """The remaining lease time in seconds, by this machine's clock, less the margin of `stretto.core.leases`."""
         return max(0.0, self._until - _now()) if self._process == os.getpid() else 0.0
 
     @property

@@ -86,7 +86,7 @@ class Later(msgspec.Struct, frozen=True, gc=False):
 
 
 class Queues(Service):
-    """Queues by name. Of equal priority, jobs are taken in the order in which they were put.
+    """Named job queues. Jobs of equal priority are taken first in, first out.
 
     `late_finish_since`: from this version of the service on, a worker may finish or renew a job whose lease has ended, until another worker
     takes it. Before, it may do so only until the next `take_job` of any queue. A subclass names the version, because the numbers of

@@ -26,7 +26,7 @@ _FALLBACK_S = 30.0
 """The interval of attempts by a caller that is not first, in seconds. The first may be stuck although its client sends heartbeats."""
 
 _LOOK_S = 1.0
-"""The longest wait between two looks at the clocks, in seconds."""
+"""The maximum interval between clock checks, in seconds."""
 
 
 class Expiry:
@@ -49,7 +49,7 @@ class Expiry:
         return max(clock_gettime(BOOT_CLOCK) - self._boot, time() - self._wall)
 
     def wait_s(self) -> float:
-        """The seconds until the next look at the clocks; 0 if the time has come."""
+        """The seconds until the next clock check; 0 once expired."""
         return max(0, min(self.seconds - self.passed_s(), _LOOK_S))
 
     def event(self, events: Subscription) -> Event | None:

@@ -1,4 +1,4 @@
-"""Watching what a service knows: its present state, and then each change.
+"""Watches: the current value of a query, followed by each change.
 
     for leaders in watch(cluster, Locks.lock_holders, "leader"):
         ...

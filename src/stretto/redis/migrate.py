@@ -31,7 +31,7 @@ _SEARCHED_KEYS = 2_000
 _PAGE = 500
 """The number of elements of a value that are read at once."""
 _TOO_LARGE = "ask for less at once"
-"""How the error ends with which a gateway refuses too large a page."""
+"""The suffix of a gateway's error for an oversized page."""
 _PIECE_BYTES = 1 << 20
 """The bytes of elements that one command writes; the one that reaches them is its last."""
 _READ_BYTES = 1 << 18

@@ -67,7 +67,7 @@ MAX_MESSAGE_BYTES = 32 << 20
 MESSAGE_MS = 10_000
 """The time that a message is kept for the gateways, in milliseconds, unless there are too many."""
 _MESSAGE_BYTES = 100
-"""What a message takes besides its text."""
+"""The overhead of a stored message, in bytes."""
 
 DatabaseNumber = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
 Protocol = Annotated[int, msgspec.Meta(ge=2, le=3)]
@@ -111,9 +111,9 @@ class News(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class RedisStore(Service):
     """The state of a Redis. `stretto.redis.versions` lists how its versions differ.
 
-    What others may want to know of is an *event*, and gets a number, which only rises: that a marked key has changed, or that a message was
-    published. Keys are marked by those who watch them, for whom the number of the last change is the version of a key; and by those who
-    wait for an element.
+    An *event* is a change of a marked key or a published message. Events have increasing numbers.
+    Keys are marked by WATCH, for which the number of the last change is the version of a key; and
+    by blocking commands.
     """
 
     version = LATEST_VERSION
@@ -358,10 +358,10 @@ def _may_grow(command: list[bytes]) -> bool:
 _DISCARDED: Final = Failure(f"EXECABORT Transaction discarded because of: {OOM}".encode())
 
 NEWS: Final = "news"
-"""The topic of the events whose values are the numbers of what has happened."""
+"""The topic on which the store publishes its event numbers."""
 
 QUERIES: Final = frozenset(("read", "news", "latest", "sizes"))
 """Methods that change nothing."""
 
 _AWAITED: Final[dict[type, str]] = {List: "list", SortedSet: "sorted-set", Stream: "stream"}
-"""What blocking commands wait for."""
+"""The value types that blocking commands wait for."""

@@ -1,6 +1,6 @@
-"""Warnings of service classes that are valid, but hardly do what their authors expect.
+"""Warnings about service classes that are valid, but probably do not do what their authors expect.
 
-None is corrected or refused: a cluster may have run such a class, and its log must replay alike.
+Such a class is neither corrected nor refused: a cluster may have run it, and its log must replay identically.
 """
 
 from __future__ import annotations

@@ -167,7 +167,7 @@ def methods_of(service_class: type) -> dict[str, Method]:
 
 @dataclass(frozen=True)
 class Mark:
-    """What the decorator of a method says: `is_query`, and the versions that have the method."""
+    """The options of a method's decorator: `is_query`, and the versions that have the method."""
 
     is_query: bool
     since: int

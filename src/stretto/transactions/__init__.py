@@ -23,7 +23,7 @@ from stretto.transactions.transaction import BadTransaction
 from stretto.transactions.transactional import transactional
 
 TransactionalStore = combine(Directory, Participant)
-"""What each group replicates: `stretto cluster init --service stretto.transactions:TransactionalStore`."""
+"""The service that each group replicates: `stretto cluster init --service stretto.transactions:TransactionalStore`."""
 
 __all__ = [
     "AsyncStore",

@@ -47,7 +47,7 @@ class AsyncTransaction(Draft):
 
 
 class AsyncStore:
-    """The same as `Store`, for asyncio: thousands of transactions may be on their way at once."""
+    """The same as `Store`, for asyncio: thousands of transactions may be in flight at once."""
 
     def __init__(self, groups: Mapping[str, AsyncCluster], splits: Sequence[str] | None = None) -> None:
         self._groups = Groups(groups)
@@ -92,7 +92,7 @@ class AsyncStore:
         await self._run(self._coordinator.move(start, stop, group))
 
     async def places(self) -> Places:
-        """Which group has which keys."""
+        """Return the map of key ranges to groups."""
         return await self._run(self._coordinator.read_places())
 
     async def repair(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:

@@ -1,4 +1,4 @@
-"""What a client does to read and to commit over several groups, as steps; see `stretto.transactions.steps`.
+"""The client's side of reads and two-phase commit over several groups, as steps; see `stretto.transactions.steps`.
 
     keys are read, without locks ---> prepare: all groups but one, at once ---> commit: the last one, which decides ---> finish: all others
 
@@ -38,7 +38,7 @@ _MENDED_AFTER_S = 0.1
 
 
 Part: TypeAlias = tuple[dict[str, int], dict[str, bytes | None]]
-"""What a transaction has read of a group, with the versions, and what it writes there."""
+"""A transaction's read versions and writes in one group."""
 
 
 class Waiting:
@@ -437,7 +437,7 @@ class Coordinator:
             if happened is not None or gives_up:
                 yield from call(group, Participant.finish_transaction, obstacle.transaction, happened is True)
             if gives_up:
-                waiting.pauses = 0  # that was progress; many dead clients must not use up the patience
+                waiting.pauses = 0  # that was progress; many dead clients must not exhaust the retries
 
     # Groups that have begun again, and do not know it
 
@@ -550,7 +550,7 @@ class Coordinator:
 
 
 def _holdings(group: str) -> Steps[Holdings | None]:
-    """What a group has; None while version 1 of the service is active, which cannot say."""
+    """A group's holdings; None while version 1 of the service is active, which cannot report them."""
     try:
         holdings: Holdings = yield from call(group, Participant.read_holdings)
     except NotActive:
@@ -572,5 +572,5 @@ def _check_owns(group: str, holdings: Holdings, places: Places) -> None:
 
 
 def _place(places: Places, key: str) -> int:
-    """Which range has a key."""
+    """The index of the range that contains a key."""
     return bisect_right(places.ranges, key, key=itemgetter(0)) - 1

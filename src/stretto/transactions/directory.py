@@ -1,4 +1,4 @@
-"""Which group has which keys. The first group replicates this map, and with it the one move of a range that is under way.
+"""The map of key ranges to groups. The first group replicates this map, and with it the one move of a range that is under way.
 
 A move has numbered steps that any client may take, more than once: `begin_move` here, `give_range` at the source, `take_range` at the
 target, `end_move` here. So a move survives the client that began it.
@@ -25,7 +25,7 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Places(msgspec.Struct, frozen=True):
-    """Where keys are: each boundary with the group that has the keys from there on.
+    """The range map: each boundary with the group that has the keys from there on.
 
     `by_hash`: whether keys stand in the order of their hashes; `move`: the move that is under way.
     """
@@ -106,7 +106,7 @@ class Directory(Service):
 
     @operation(since=2)
     def mend_place(self, generation: int, start: str, stop: str | None, group: str, by_hash: bool) -> None:
-        """Note the group that has a range now."""
+        """Assign a range to a group during a repair."""
         self.allow_growth()
         self.__check_mending(generation)
         self.places_by_hash.value = by_hash

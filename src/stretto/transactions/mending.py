@@ -76,7 +76,7 @@ class Mended(msgspec.Struct, frozen=True):
 
 
 class _Claim(NamedTuple):
-    """Why a group should have a key. The greatest claim wins."""
+    """A group's claim to a key. The greatest claim wins."""
 
     is_current: bool
     moment: int
@@ -188,7 +188,7 @@ def _inspect_between_moves(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdi
 
 
 def _next_generation(holdings: Collection[Holdings], random: Random) -> int:
-    """A generation that has not been used. If all groups have begun again, later ones may be forgotten, so it is a random one."""
+    """A generation that has not been used. If all groups were re-created, later ones may be forgotten, so it is a random one."""
     least = max(max(held.generation, generation_of(held.last_move)) for held in holdings) + 1
     is_remembered = any(held.last_move and not held.is_restored for held in holdings)
     return least if is_remembered or least >= _SKIPPED_BELOW else least + random.choice(_SKIPPED)

@@ -71,7 +71,7 @@ class Holder(msgspec.Struct, frozen=True):
 
 
 class Prepared(msgspec.Struct, frozen=True):
-    """What a prepared transaction has read here, and will write."""
+    """The read set and the writes of a prepared transaction in this group."""
 
     decides: str
     until_ns: int
@@ -159,7 +159,7 @@ class Participant(Service):
         self.items_frozen = Cell[bool](False, since=2)
 
     def restored(self) -> None:
-        """What the group has may be out of date. Version 1 has no cell for that, so a negative number says it."""
+        """Mark the group's state as possibly stale. Version 1 has no cell for that, so a negative number says it."""
         if self.version >= 2:
             self.items_restored.value, self.items_frozen.value = True, False
         elif self.piece_taken.value >= 0:
@@ -303,7 +303,7 @@ class Participant(Service):
 
     @query(since=2)
     def read_holdings(self) -> Holdings:
-        """What the group has, even if that is out of date."""
+        """The group's holdings, even if they are stale."""
         return self.__holdings()
 
     @operation(since=2)

@@ -1,4 +1,4 @@
-"""Steps: what a client of a store does, as a generator that waits for nothing itself.
+"""Steps: the logic of a store's client, as a generator that does no I/O.
 
 It yields calls to make, a time to pause, or other steps that may go on in the background; what the calls returned is sent back. So plain
 code, asyncio and tests drive the same steps, and a test can end a client between any two of them.

@@ -124,7 +124,7 @@ class Store:
         self._run(self._coordinator.move(start, stop, group))
 
     def places(self) -> Places:
-        """Which group has which keys."""
+        """Return the map of key ranges to groups."""
         return self._run(self._coordinator.read_places())
 
     def repair(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:

@@ -1,4 +1,4 @@
-"""What one transaction has read and will write. Nothing is locked or written before its end."""
+"""The read set and the buffered writes of one transaction. Nothing is locked or written before the commit."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class BadTransaction(StrettoError):
 
 
 class Draft:
-    """A transaction on its way, for plain code and for asyncio. Values are plain data: None, numbers, text, bytes, lists and dicts."""
+    """An open transaction, for plain code and for asyncio. Values are plain data: None, numbers, text, bytes, lists and dicts."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator

@@ -1,4 +1,4 @@
-"""Functions that are transactions."""
+"""The `@transactional` decorator."""
 
 from __future__ import annotations
 

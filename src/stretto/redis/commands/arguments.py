@@ -125,7 +125,10 @@ def matcher(pattern: bytes, quirks: bool = True) -> re.Pattern[bytes]:
 
 
 def _character_class(pattern: bytes, at: int, sign: int) -> tuple[bytes, int]:
-    """What stands in brackets, from behind the opening one on, and where the pattern goes on. `sign`: the bit of negative bytes."""
+    """Parse a character class, starting after its opening bracket.
+
+    Also returns where the pattern continues. `sign`: the bit of negative bytes.
+    """
     negated = pattern[at : at + 1] == b"^"
     at += negated
     members: set[int] = set()

@@ -1,4 +1,4 @@
-"""What COMMAND says about the commands, made from their entries in the table."""
+"""The replies to COMMAND, generated from the command table."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ def keys_of(entry: Entry, command: Sequence[bytes]) -> list[bytes]:
 
 
 def named_keys(entry: Entry, command: Sequence[bytes]) -> list[bytes]:
-    """The keys of a command that nobody has checked; none if their number has more digits than Python reads."""
+    """The keys of an unvalidated command; none if the key count has more digits than Python parses."""
     try:
         return keys_of(entry, command)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Values as one text, and how much memory they take."""
+"""Serialization and memory usage of values: DUMP, RESTORE and MEMORY."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When keys expire. All times are the cluster's, in milliseconds since 1970."""
+"""Key expiry. All times are the cluster's, in milliseconds since 1970."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ EXPIRY_UNITS: Final = {b"EX": (1_000, True), b"PX": (1, True), b"EXAT": (1_000, 
 
 
 def expiry_time(database: Database, option: bytes, amount: bytes, name: str) -> int:
-    """The time that an option says, which is in the future of 1970. Raises CommandError for the command `name`."""
+    """The Unix time in milliseconds that an expiry option specifies; it must be positive. Raises CommandError for the command `name`."""
     number = integer(amount)
     if number <= 0:
         _refuse(name)

@@ -1,6 +1,6 @@
 """Consumer groups: consumers share the entries of a stream, and acknowledge each when they are done with it.
 
-What a group has read changes no key for those who watch it or wait for it, as in Redis.
+As in Redis, a group's read does not count as a change of the key for WATCH or for blocked clients.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from stretto.redis.resp.replies import NO_LIST, OK, Reply, Status, Streams, show
 
 _GROUP = "stream"
 _TRIED = 10
-"""At how many entries XAUTOCLAIM looks for each that it may claim."""
+"""The number of entries that XAUTOCLAIM scans for each one that it may claim."""
 _MAX_CLAIMED = MOST // 16
 
 
@@ -30,7 +30,7 @@ def _group(database: Database, key: bytes, name: bytes, where: str = "") -> tupl
 
 
 def _consumer(database: Database, key: bytes, group: Group, name: bytes) -> Consumer:
-    """The consumer of this name, which asks now. A new one is announced."""
+    """Get or create a consumer, and mark it as seen. Creating one emits a notification."""
     if name not in group.consumers.items:
         database.announce(key, "xgroup-createconsumer")
     return group.consumer(name, database.space.now_ms)
@@ -56,7 +56,7 @@ def group_of(stream: Stream, key: bytes, name: bytes) -> Group:
 
 
 def _options(words: Sequence[bytes], subcommand: str) -> tuple[int | None, bool]:
-    """What ENTRIESREAD says, and whether there is MKSTREAM."""
+    """The value of ENTRIESREAD, and whether MKSTREAM is given."""
     read, makes_stream = None, False
     remaining = list(reversed(words))
     while remaining:

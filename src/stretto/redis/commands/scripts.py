@@ -1,4 +1,4 @@
-"""Scripts, and the replicated memory of those that were run."""
+"""Script commands, and the replicated script cache."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def number_of_keys(number: int, arguments: Sequence[bytes]) -> int:
 
 @contextmanager
 def hosting(database: Database, may_write: bool, flags: Collection[bytes] | None = None) -> Iterator[runtime.Host]:
-    """What a script gets that runs in this database. The database that it selects is no longer selected afterwards.
+    """The host interface for a script in this database. A SELECT within the script lasts only until the script returns.
 
     As in Redis, a memory alarm never stops a script halfway. One that declares `flags` is refused at its start, unless it only reads or has
     `allow-oom`. Any other can be refused only until its first write.

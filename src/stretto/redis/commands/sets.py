@@ -177,7 +177,7 @@ def sintercard(database: Database, count: bytes, *arguments: bytes) -> Reply:
 
 
 def limit_option(options: Sequence[bytes]) -> int:
-    """What LIMIT says; 0 if there is none."""
+    """The value of LIMIT; 0 if it is absent."""
     limit = 0
     remaining = list(reversed(options))
     while remaining:

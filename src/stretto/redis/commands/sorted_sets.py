@@ -462,7 +462,7 @@ def _scores(database: Database, key: bytes) -> Mapping[bytes, float]:
 
 
 def _number(value: float) -> float:
-    """What is no number, such as the sum of both infinities, counts as 0; and there is only one zero."""
+    """Normalize a score: NaN, such as the sum of both infinities, and negative zero become 0."""
     return 0.0 if isnan(value) else value + 0.0
 
 

@@ -38,7 +38,7 @@ def sort_ro(database: Database, key: bytes, *options: bytes) -> Reply:
 
 
 class _Sorting:
-    """The options of SORT, and what they select. `target`: the key that gets it."""
+    """The options of SORT. `target`: the destination key of STORE."""
 
     def __init__(self, options: tuple[bytes, ...], may_store: bool) -> None:
         self.target: bytes | None = None

@@ -17,7 +17,7 @@ _SHOWN = 10
 
 
 def _facts(**facts: Reply) -> Reply:
-    """What XINFO says, by names with dashes."""
+    """The fields of an XINFO reply, with dashes in their names."""
     return {name.replace("_", "-").encode(): value for name, value in facts.items()}
 
 

@@ -45,7 +45,7 @@ class Entry:
 
     @property
     def summary(self) -> str:
-        """What it does, in a sentence."""
+        """The one-sentence description for COMMAND DOCS."""
         return inspect.getdoc(self.run) or ""
 
 

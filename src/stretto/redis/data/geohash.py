@@ -25,7 +25,7 @@ _ALPHABET = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
 
 class Coordinates(NamedTuple):
-    """In degrees."""
+    """A longitude and a latitude, in degrees."""
 
     longitude: float
     latitude: float

@@ -1,6 +1,6 @@
 """The keys of all databases, with their values and the times at which they expire.
 
-Time is the cluster's. A key whose time has come is gone for every command, and its memory is given back a few keys at a time: at each
+Time is the cluster's. An expired key is invisible to every command, and memory is reclaimed a few keys at a time: at each
 operation, and by the ticks of gateways.
 """
 
@@ -38,7 +38,7 @@ _MAX_QUERIED = 1_000
 
 _NEVER = 1 << 63
 _NO_NUMBER = -1
-"""Of a database that nobody can select."""
+"""The number of a database that no client can select."""
 _IN_PLACE = 1_024
 """Strings from this length on are changed in place, so that a change costs as much as it changes, and undoing it too."""
 
@@ -268,7 +268,7 @@ class Database:
             self.space.notifications.expire(self.number, key)
 
     def has_expired(self, key: bytes) -> bool:
-        """Whether this key is still kept though its time has come."""
+        """Whether this key has expired but is still stored."""
         time_ms = self._expiries.get(key)
         return time_ms is not None and time_ms <= self.space.now_ms
 
@@ -372,7 +372,7 @@ class Keyspace(Container):
         self.databases: list[Database] = []
 
     def set_version(self, version: int) -> None:
-        """This version of the store is active."""
+        """Switch to the rules of this version of the store."""
         self.rules = rules_of(version)
         self.version = version
         self.number_text = first.number_text if self.rules.legacy_numbers else number_text
@@ -407,7 +407,7 @@ class Keyspace(Container):
         self.is_watched |= self.notifications is not None
 
     def moment(self) -> Callable[[], None]:
-        """What undoes all that the running operation changes from now on, its draws from the randomness as well."""
+        """A savepoint: a function that undoes the running operation's later changes and random draws."""
         steps, selected, draw, is_out_of_memory = len(self._journal), self.selected, self.draw, self.is_out_of_memory
         drawn: list[tuple[Random, Any]] = []
 

@@ -26,7 +26,7 @@ _unpack: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 class PackedList:
-    """Begins with `values`. `_left` has the first ones, the very first at its end; `_right` the last ones."""
+    """A packed deque. `_left` holds the first values, in reverse order, and `_right` the last ones."""
 
     __slots__ = ("_left", "_pieces", "_right")
 
@@ -34,7 +34,7 @@ class PackedList:
         self.load(values)
 
     def load(self, values: list[bytes]) -> None:
-        """Have these values instead."""
+        """Replace the contents."""
         end = len(values) // _PIECE * _PIECE
         self._left: list[bytes] = []
         self._pieces = deque(_pack(values[start : start + _PIECE]) for start in range(0, end, _PIECE))

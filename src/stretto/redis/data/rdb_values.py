@@ -26,7 +26,7 @@ _STRING, _LIST, _SET, _HASH, _SORTED_SET = 0, 1, 2, 4, 5
 
 
 class Unreadable(Exception):
-    """This is no value, or one of a type that we do not know."""
+    """The payload is malformed, or has an unknown type."""
 
 
 def _text(text: bytes) -> bytes:
@@ -196,7 +196,7 @@ _PACKED: Final[dict[int, tuple[Callable[[Sequence[Any], Record], Value], Callabl
     12: (_sorted_set, _of_ziplist),
     13: (_hash, _of_ziplist),
 }
-"""What is made of the other types whose elements are one text, and what reads that."""
+"""The constructor and the parser of each other type whose elements are packed into one string."""
 
 
 def weight(key: bytes, value: Value) -> int:

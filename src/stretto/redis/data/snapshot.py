@@ -55,7 +55,7 @@ def thaw(frozen: Frozen, record: Record) -> Value:
 
 
 def _hold(value: Value) -> Value:
-    """What is frozen now, or a copy that can be frozen later if that is much cheaper."""
+    """Freeze a value now, or copy it to be frozen later if that is much cheaper."""
     return value.copy(_ignore) if type(value) is Hash and value.is_large else freeze(value)
 
 
@@ -79,7 +79,7 @@ class KeyspacePast(ContainerPast):
         self._sorting = _sorted(self._databases, self._parts)
 
     def note(self, step: Any) -> None:
-        """See ContainerPast. What was copied does not change."""
+        """Ignore the change, which does not affect the copy."""
 
     def copy(self) -> KeyspacePast:
         """See ContainerPast. The present keys are those of a later moment."""

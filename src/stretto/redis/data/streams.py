@@ -96,7 +96,7 @@ class Log(Generic[V]):
 
 
 class _Undoing:
-    """Has attributes that are changed by `set` alone."""
+    """A base for objects whose attributes change only through `set`, which records the undo step."""
 
     __slots__ = ("_record",)
 
@@ -111,7 +111,7 @@ class _Undoing:
 
 
 class Consumer(_Undoing):
-    """One who reads for a group.
+    """A member of a consumer group.
 
     - `seen_ms`: when it has last asked, in milliseconds since 1970; `active_ms`: when it has last got an entry, or None;
     - `pending`: the entries that it has got and not acknowledged.
@@ -143,7 +143,7 @@ class Group(_Undoing):
         self.pending = Log[Delivery](record)
 
     def consumer(self, name: bytes, now_ms: int) -> Consumer:
-        """The consumer of this name, which is new if there was none, and asks now."""
+        """Get or create the consumer of this name, and mark it as seen."""
         consumer = self.consumers.items.get(name)
         if consumer is None:
             consumer = Consumer(self._record, now_ms)
@@ -153,13 +153,13 @@ class Group(_Undoing):
         return consumer
 
     def deliver(self, entry_id: EntryId, delivery: Delivery) -> None:
-        """A consumer has an entry from now on, and no other one has it."""
+        """Assign a pending entry to a consumer, taking it from its previous owner."""
         self.release(entry_id)
         self.pending.put(entry_id, delivery)
         self.consumers.items[delivery[0]].pending.put(entry_id, None)
 
     def release(self, entry_id: EntryId) -> bool:
-        """Nobody has this entry any more. Returns whether someone had it."""
+        """Remove an entry from the pending list. Returns whether it was pending."""
         delivery = self.pending.items.get(entry_id)
         if delivery is None:
             return False

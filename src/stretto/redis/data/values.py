@@ -41,7 +41,7 @@ _name: Final = itemgetter(0)
 _pack: Final = msgspec.msgpack.Encoder().encode
 _NO_ITEMS, _NO_VALUES = _pack({}), _pack([])
 _MAX_PACKED_BYTES = 512
-"""What is larger is not packed: a change would cost too much."""
+"""The maximum size of a packed value, in bytes. Repacking a larger one would cost too much."""
 _LAST_CURSOR = (1 << 32) - 1
 _PLACE_BYTES = 100
 """The memory that a dict and an index take for a name, in bytes."""
@@ -259,7 +259,7 @@ class PackedTable(Table[V]):
         return True
 
     def _change(self, items: MutableMapping[bytes, V], name: bytes, former: V) -> None:
-        """Keep what packed items have become. What undoes that holds all of them only if they are not packed any more."""
+        """Store the changed items of a packed table. The undo step holds all old items only if the table is no longer packed."""
         packed = self._kept
         if former is _MISSING:
             self.items = items
@@ -494,12 +494,12 @@ class List:
         items.insert(index, value)
 
     def replace(self, values: Iterable[bytes]) -> None:
-        """Have these values from now on."""
+        """Replace all values."""
         self._record((setattr, self, "_kept", self._kept))
         self.load(values)
 
     def drop(self, places: Sequence[int]) -> None:
-        """Remove the values at these indices, which rise. What undoes that has only them."""
+        """Remove the values at these ascending indices. The undo step holds only the removed values."""
         items = list(self.items)
         self._record((List._put_back, self, [(place, items[place]) for place in places]))
         bounds = pairwise([-1, *places, len(items)])
@@ -513,7 +513,7 @@ class List:
         self._refill([*items, *kept])
 
     def _refill(self, values: list[bytes]) -> None:
-        """Have these values, without undo. What keeps a long list stays the same object, since earlier changes are undone on it."""
+        """Replace all values, without undo. A long list keeps its storage object, since earlier undo steps refer to it."""
         items = self._kept
         if isinstance(items, deque):
             items.clear()

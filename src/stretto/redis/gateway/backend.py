@@ -27,7 +27,7 @@ from stretto.runtime.host.client_host import ClientHost
 from stretto.services.service import ServiceCodec
 
 _CALL_BYTES = 64
-"""What a call has besides its commands."""
+"""The overhead of a call beyond its commands, in bytes."""
 _MIN_EARLY_TURNS = 24
 """The fewest turns that are worth a request of their own before the loop iteration ends."""
 _SILENT_SECONDS = 5
@@ -36,7 +36,7 @@ _SILENT_SECONDS = 5
 logger = logging.getLogger("stretto.redis")
 
 _FAILURE = b"\xc1"
-"""How a result begins that is none."""
+"""First byte of an encoded error. MessagePack never uses 0xc1, so no successful result starts with it."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _codec = ServiceCodec(RedisStore)
@@ -112,7 +112,7 @@ class Backend:
         self._host.call(operation, partial(self._judge, reads, len(operation), done), reads=reads)
 
     def _judge(self, reads: bool, size: int, done: Done, outcome: bytes | StrettoError) -> None:
-        """Pass an outcome on. What the replicas have refused to execute, as those of another version do, has no result."""
+        """Pass an outcome to its callback. A call that the replicas refused, as those of another version do, yields an error."""
         self._calls -= 1
         self._silent_seconds = 0
         if isinstance(outcome, bytes) and outcome[:1] == _FAILURE:

@@ -33,7 +33,7 @@ from stretto.redis.resp.replies import NO_LIST, CommandError, encode
 from stretto.redis.store import Answer, Turn
 
 RETRY_SECONDS = 10.0
-"""The time after which a client is tried again in any case, in seconds: replicas forget keys that nobody has asked for of late."""
+"""The interval after which a blocked command is always retried, in seconds: replicas unmark keys that are not requested again."""
 
 Place: TypeAlias = tuple[int, bytes, str]
 """A database, a key, and the type of value that is waited for; "" if it is for the end of a stream."""
@@ -42,7 +42,7 @@ Queue: TypeAlias = object
 """Stands for those at one place of whom each may take what the others wait for: the name of a group, or None for elements."""
 
 _ATTEMPT_BYTES: Final = 32
-"""What an attempt has besides its command."""
+"""The overhead of an attempt beyond its command, in bytes."""
 _KINDS: Final = ("list", "sorted-set", "stream")
 _LOOKING: Final = {"list": (b"LLEN",), "sorted-set": (b"ZCARD",), "stream": (b"XINFO", b"GROUPS")}
 _NOTHING: Final = frozenset(encode(reply, protocol) for reply in (None, NO_LIST) for protocol in (2, 3))
@@ -78,7 +78,7 @@ class BlockedClient(Protocol):
 
 
 class Waiting:
-    """The clients of a gateway that wait, by what they wait for."""
+    """The blocked clients of a gateway, indexed by the keys that they wait for."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -87,13 +87,13 @@ class Waiting:
         self._looking = 0  # questions of `look` without an answer
 
     def add(self, waiter: Waiter) -> None:
-        """This one waits from now on."""
+        """Register a waiter."""
         self.count += 1
         for place in waiter.places:
             self._places.setdefault(place, {}).setdefault(waiter.queue, {})[waiter] = None
 
     def remove(self, waiter: Waiter) -> None:
-        """This one does not wait any more."""
+        """Unregister a waiter."""
         self.count -= 1
         for place in waiter.places:
             queues = self._places[place]
@@ -147,7 +147,7 @@ class Waiting:
         outcomes: list[bytes | StrettoError] = []
 
         def end() -> None:
-            """Those for whom there was nothing must wait again before the client's next command is taken."""
+            """Requeue the waiters that got nothing, before the client's next command is taken."""
             if outcomes and not waiters:
                 asyncio.get_running_loop().call_soon(done, outcomes[0])
 
@@ -338,7 +338,7 @@ class Waiter:
             self._waiting.try_first(woken_at, self.queue)
 
     def _begin(self, event: int) -> None:
-        """Wait: there was nothing up to this event."""
+        """Start waiting: the keys had no element as of this event."""
         entry = find(self.command)
         group = consumer_group(entry, self.command)
         if entry.group == "stream":

@@ -72,17 +72,17 @@ class Events:
         self._ask()
 
     def note(self, last: int) -> None:
-        """There are events up to this one."""
+        """Record that events up to this number exist."""
         if self._last is not None and last > self._last:
             self._ask()
 
     def rest(self) -> None:
-        """Subscribe no longer, if nobody wants to know."""
+        """Unsubscribe if no client needs events."""
         if self._last is not None and not self._is_asking and not self._is_wanted():
             self.close()
 
     def close(self) -> None:
-        """Ask no more."""
+        """Stop fetching events."""
         self._last = None
         self._serve(len(self._catching_up))
         self._stop()

@@ -12,7 +12,7 @@ _CHANGING = frozenset(("write", "may_replicate"))
 
 
 class Pause:
-    """Whether commands wait now. `go_on()` is called when they wait no longer."""
+    """The state of CLIENT PAUSE. `go_on()` is called when the pause ends."""
 
     def __init__(self, go_on: Callable[[], None]) -> None:
         self.is_on = False
@@ -32,7 +32,7 @@ class Pause:
         self._timer = loop.call_at(end, self.end)
 
     def end(self) -> None:
-        """Go on."""
+        """End the pause."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

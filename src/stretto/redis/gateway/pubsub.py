@@ -1,4 +1,4 @@
-"""Which clients of a gateway want which messages."""
+"""The Pub/Sub subscriptions of a gateway's clients."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Subscriptions:
         client.confirm(told or [[kind + b"unsubscribe", None, self._count(client, kind)]])
 
     def leave(self, client: Subscriber) -> None:
-        """This client wants nothing any more."""
+        """Remove all subscriptions of this client."""
         for table in self._tables.values():
             for name in [name for name, there in table.items() if client in there]:
                 self._drop(client, table, name)

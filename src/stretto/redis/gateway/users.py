@@ -23,7 +23,7 @@ _CHANGING_OTHERS: Final = (
     [b"CLIENT", b"PAUSE"],
     [b"CLIENT", b"UNPAUSE"],
 )
-"""How commands begin that change something for others, though their flags do not say so."""
+"""Prefixes of commands that affect other clients, although their flags do not say so."""
 
 
 def may_run(user: User, command: Command) -> bool:

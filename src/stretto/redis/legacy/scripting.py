@@ -36,7 +36,7 @@ _DEEPEST = 100
 
 
 class Host(NamedTuple):
-    """What scripts get from outside. `call`: executes a command; `draw()`: the randomness of the operation."""
+    """The store's interface for scripts. `call`: executes a command; `draw()`: the randomness of the operation."""
 
     call: Callable[[Sequence[bytes]], Reply]
     draw: Callable[[], Random]

@@ -26,7 +26,7 @@ _SPARSE, _SAFE = 2, 10
 
 
 class LibraryError(Exception):
-    """What a script has passed cannot be encoded or decoded."""
+    """A script's argument cannot be encoded or decoded."""
 
 
 def _fail(text: str) -> NoReturn:
@@ -240,7 +240,7 @@ def _packed(value: Any, depth: int) -> Iterator[bytes]:
 
 
 def _head(size: int, short: int, limit: int, codes: tuple[int | None, int, int]) -> bytes:
-    """What comes before a text, an array or a map."""
+    """The MessagePack header of a string, an array or a map."""
     one, two, four = codes
     if size < limit:
         return bytes((short | size,))
@@ -450,7 +450,7 @@ LIBRARY: Final[dict[bytes, Callable[[Any, Any, Sequence[Any]], Any]]] = {
     b"ror": _operation(lambda a, n, *_: _rotated(a, -n), 2),
     b"bswap": _operation(lambda a, *_: int.from_bytes(a.to_bytes(4, "little"), "big"), 1),
 }
-"""What each function does with the state of Lua, its null, and the arguments. A tuple stands for several results."""
+"""The library functions. Each takes the Lua state, its null and the arguments, and returns a tuple for several results."""
 
 
 def library_of(rules: Rules) -> dict[bytes, Callable[..., Any]]:

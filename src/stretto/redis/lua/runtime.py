@@ -38,7 +38,7 @@ _SCRIPT, _LIBRARY_OF_FUNCTIONS = 0, 1
 
 
 class Host(NamedTuple):
-    """What scripts get from outside.
+    """The store's interface for scripts.
 
     `call`: executes a command; `draw()`: the randomness of the operation; `take_back()`: undoes what was done through this host.
     """

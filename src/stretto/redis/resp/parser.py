@@ -32,14 +32,14 @@ _FAST_BYTES = 16_384
 _LONG_ARRAY = re.compile(rb"\*\d{4}").search
 """The header of a long array, for which hiredis allocates memory at once."""
 _OTHER_TYPE = re.compile(rb"\n[+=(~]").search
-"""What hiredis takes for an array or a bulk string though it is none. Two searches take half the time of one for both."""
+"""Other types that hiredis parses like an array or a bulk string. Two searches take half the time of one for both."""
 _BULK = re.compile(rb"\$(0|[1-9]\d{0,7})\r\n").match
 """The header of a bulk string, written as usual."""
 _END_MARK, _END = b":0\r\n", 0
 
 
 class ProtocolError(Exception):
-    """What a client sends is not the protocol, and where the next command begins is not known. The text is that of Redis."""
+    """The input is not valid RESP, so the start of the next command is unknown. The text is that of Redis."""
 
 
 class TooLarge(list[bytes]):

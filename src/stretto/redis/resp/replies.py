@@ -86,7 +86,7 @@ class NoList:
 
 
 SHARD: Final = b"\xff\xffshard\xff"
-"""What the channels of SPUBLISH begin with, where those of PUBLISH are, too."""
+"""The prefix that distinguishes the channels of SPUBLISH from those of PUBLISH."""
 OK: Final = Status(b"OK")
 NO_LIST: Final = NoList()
 

@@ -173,7 +173,7 @@ def _options(struct: inspect.StructType) -> msgspec.structs.StructConfig:
 
 
 def _encodable(unknown: inspect.Type) -> str:
-    """What is wrong with a type that has no encoding, and what to write instead."""
+    """The fault and the remedy for a type that has no encoding."""
     kind = unknown.cls if isinstance(unknown, inspect.CustomType) else None
     kind = get_origin(kind) or kind
     if isinstance(kind, type) and issubclass(kind, Container):

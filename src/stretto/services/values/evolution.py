@@ -170,7 +170,7 @@ def is_stored_alike(old: Any, new: Any) -> bool:
 
 
 def _layout(part: Any) -> Any:
-    """What decides the encoding of a type, apart from the types within it."""
+    """The properties that decide the encoding of a type, apart from the types within it."""
     info: Any = expand(part)
     if hasattr(info, "fields"):
         kind = get_origin(info.cls) or info.cls

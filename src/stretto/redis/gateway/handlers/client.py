@@ -91,7 +91,7 @@ _FILTERS: dict[bytes, Callable[[Client], bytes]] = {
     b"TYPE": lambda client: client.kind,
     b"USER": lambda client: b"" if client.user is None else client.user.name,
 }
-"""What CLIENT KILL compares."""
+"""The connection attribute that each filter of CLIENT KILL compares."""
 
 
 def _set_reply(client: Client, mode: bytes) -> Reply:

@@ -1,4 +1,4 @@
-"""What the gateway says about itself: INFO, CONFIG GET, and which Redis it is like."""
+"""The gateway's replies to INFO and CONFIG GET, and the Redis version that it reports."""
 
 from __future__ import annotations
 
