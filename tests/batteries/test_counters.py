@@ -73,7 +73,7 @@ def test_counters_can_be_replicated() -> None:
 
 @pytest.mark.parametrize("kind", [Ids, AsyncIds])
 def test_ids_of_an_earlier_life_are_not_used_in_the_present_one(kind) -> None:
-    """The new life has given the same ones to another client."""
+    """The re-created cluster has given the same ones to another client."""
 
     class Cluster:
         life, resets, counters = 1, 0, local(Counters)
@@ -98,7 +98,7 @@ def test_ids_of_an_earlier_life_are_not_used_in_the_present_one(kind) -> None:
 
 @pytest.mark.parametrize("kind", [Ids, AsyncIds])
 def test_ids_are_of_the_life_in_which_they_were_asked_for(kind) -> None:
-    """Another call of the program meets a new life before the caller has looked at its answer."""
+    """Another call of the program meets a re-created cluster before the caller has looked at its reply."""
 
     class Cluster:
         life, resets = 1, 0

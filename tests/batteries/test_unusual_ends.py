@@ -243,7 +243,7 @@ class AsyncGranting(Granting):
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("take_it", [hold, take, hold_async, take_async])
 def test_a_lease_of_an_earlier_life_ends_none_of_the_present_one(take_it, fails):
-    """Another call of the program has met the new life, in which the same token or job number belongs to another client."""
+    """Another call of the program has met the re-created cluster, in which the same token or job number belongs to another client."""
     cluster = Granting() if take_it in (hold, take) else AsyncGranting()
 
     async def work():
@@ -532,7 +532,7 @@ def test_a_time_that_no_call_can_carry_is_out_of_bounds(plain, asynchronous, nam
 
 
 class Reborn(Granting):
-    """Another call of the program meets a new life before the caller has looked at its answer."""
+    """Another call of the program meets a re-created cluster before the caller has looked at its reply."""
 
     def execute(self, operation):
         self.life = 1

@@ -23,7 +23,7 @@ KEYS = "abmt"
 
 
 class Program:
-    """A client that knows the lives of groups as a `Cluster` does: from its first call there, and until a call meets another life."""
+    """A client that tracks cluster tags as a `Cluster` does: from its first call to a group until a call meets another tag."""
 
     def __init__(self, world):
         self._world = world
@@ -88,7 +88,7 @@ class Task(Client):
 
 
 class Losses(World):
-    """Groups with lives, and what they must have."""
+    """Groups with cluster tags, and the data that they must have."""
 
     def __init__(self):
         super().__init__(is_spread=False)
@@ -626,7 +626,7 @@ def test_a_client_keeps_its_map_while_no_newer_one_can_be_read():
 
 @pytest.mark.parametrize("key", ["m", "n"])
 def test_a_read_of_a_lost_value_fails_although_its_key_has_moved_with_the_same_version(key):
-    """A mending finishes prepared transactions with versions that lost writes have had. The client never meets the group's new life."""
+    """A repair finishes prepared transactions with versions that lost writes have had. The client never meets the re-created group."""
     world = Losses()
     for each in "mn":
         late = Program(world)

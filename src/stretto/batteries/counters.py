@@ -95,7 +95,7 @@ class Ids:
     """Unique numbers: `next(ids)`, from any thread, returns a number that no other caller gets for this name.
 
     `block`: how many are taken with one call of the cluster. They increase in each client, but not from one client to another; those that
-    are left when the program ends, or when a call or subscription finds the cluster started anew, are never used. `next` raises what
+    are left when the program ends, or when a call or subscription finds that the cluster was re-created, are never used. `next` raises what
     `cluster.call` raises, and can be tried again.
     """
 

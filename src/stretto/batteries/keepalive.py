@@ -58,14 +58,14 @@ def _warn_of_short_leases() -> None:
 
 
 class Origin(NamedTuple):
-    """The `life` of the cluster that has granted a lease, and the process that holds it."""
+    """The tag of the cluster that granted a lease (see `Cluster.life`), and the process that holds the lease."""
 
     life: int = 0
     pid: int = 0
 
 
 def origin_of(cluster: Cluster) -> Origin:
-    """What to note before asking for a lease. Afterwards is too late: another call may find a new life before the caller wakes."""
+    """Record the origin before requesting a lease. Afterwards, another call may already have switched to a re-created cluster."""
     if not cluster.life:
         cluster.execute(b"")  # changes nothing
     return Origin(cluster.life, os.getpid())
@@ -79,9 +79,10 @@ async def origin_of_async(cluster: AsyncCluster) -> Origin:
 
 
 def grantor(cluster: C, origin: Origin) -> C:
-    """Return the cluster for calls about a lease of this `origin`. Raises ClusterClosed in a forked child, ClusterReset in a new life.
+    """Return the cluster for calls about a lease of this `origin`. Raises ClusterClosed in a forked
+    child, and ClusterReset if the cluster was re-created.
 
-    A new life gives out the same tokens and job numbers again, so a call about the old lease would end the lease of another client.
+    A re-created cluster issues the same tokens and job numbers again, so a call about the old lease would end the lease of another client.
     """
     if origin.pid != os.getpid():
         raise ClusterClosed("this lease belongs to the parent process, so a forked child cannot renew or end it")

@@ -70,8 +70,8 @@ class Waiting:
 class Coordinator:
     """The steps of one client. `groups`: the names of the groups, the one with the map first; `splits`: see `Store`.
 
-    `life` returns a number that changes when a group has begun again, or 0 before the first call there, as `Cluster.life` does.
-    `now_s` is a clock.
+    `life` returns a group's cluster tag, which changes when the group is re-created, or 0 before
+    the first call there, as `Cluster.life` does. `now_s` is a clock.
     """
 
     def __init__(
@@ -87,7 +87,7 @@ class Coordinator:
         self._random = random
         self._life = life
         self._now_s = now_s
-        self._map: tuple[Places, dict[str, int]] | None = None  # with the lives of the groups before it was read
+        self._map: tuple[Places, dict[str, int]] | None = None  # with the cluster tags from before it was read
         self._store_life: int | None = None  # of the first group, when this client last accepted its map
         self._lateness = dict.fromkeys(self._groups, 0)  # higher for a group whose time seemed far behind that of another
         self._ranges: tuple[tuple[str, str], ...] = ()  # of the last map that was read
@@ -124,7 +124,7 @@ class Coordinator:
         return seen, at_once
 
     def lives(self) -> dict[str, int]:
-        """The life of each group; 0 if this client does not know it."""
+        """The cluster tag of each group; 0 if this client does not know it."""
         return {group: self._life(group) for group in self._groups}
 
     def check(self, reads: Mapping[str, Seen]) -> Steps[None]:
@@ -204,7 +204,7 @@ class Coordinator:
         return places
 
     def _read_map(self) -> Steps[tuple[Places, dict[str, int]]]:
-        """The map, and the lives of the groups for which it counts."""
+        """The map, and the groups' cluster tags for which it is valid."""
         first, lives, former = self._groups[0], self.lives(), self._store_life
         places: Places = yield from call(first, Directory.read_places, life=lives[first])
         lives[first] = lives[first] or self._life(first)
@@ -228,7 +228,7 @@ class Coordinator:
                 yield from self._read_map()
 
     def mend(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Steps[Mended]:
-        """See `stretto.transactions.mending`. It begins anew if a group has lost this client's session, as after a restore.
+        """See `stretto.transactions.mending`. The repair restarts if a group has lost this client's session, as after a restore.
 
         Once all groups are frozen, such a loss has an error of its own: a second attempt could not report what the first has changed.
         """
@@ -260,7 +260,9 @@ class Coordinator:
             yield from self.move(start, stop, group)
 
     def _begin_move(self, life: int, *arguments: Any) -> Steps[Move]:
-        """Begin a move, but only in the `life` of the first group in which its map was checked: an empty one gives away any range."""
+        """Begin a move, but only if the first group still has the `life` under which its map was
+        checked: an empty map gives away any range.
+        """
         if "" in self._groups:  # as the source of a move, that name stands for no group
             raise ConfigurationError("a group has an empty name; give each group a name")
         if self._life(self._groups[0]) != life:
@@ -276,7 +278,7 @@ class Coordinator:
         return (yield from with_cluster_tags(lives, self._hand_over(move)))
 
     def _hand_over(self, move: Move) -> Steps[Piece | None]:
-        """The steps of `_complete`. No group may begin again between them: its former life may have answered writes to the piece."""
+        """The steps of `_complete`. No group may be re-created between them: it may have acknowledged writes to the chunk before."""
         if not (yield from self._is_under_way(move)):
             return None
         piece: Piece | None = Piece(move.number, move.start, move.stop, items=())  # of a new store
@@ -293,9 +295,9 @@ class Coordinator:
         return piece
 
     def _by_group(self, keys: Collection[str]) -> Steps[tuple[dict[str, dict[str, str]], dict[str, int]]]:
-        """The keys by the groups that have them, and by their places there: a key, after its hash if the store is spread by that.
+        """The keys by the groups that have them, and by their stored form: a key, after its hash if the store is spread by that.
 
-        Returns also the lives of the groups for which that holds.
+        Also returns the cluster tags for which that holds.
         """
         asked = set[str]()
         while True:
@@ -313,7 +315,7 @@ class Coordinator:
             if all(lives[group] or group in asked for group in parts):
                 return parts, lives
             asked |= parts.keys()
-            for group in parts:  # the map counts only for lives that had begun when it was read
+            for group in parts:  # the map is valid only for clusters that existed when it was read
                 try:
                     yield from self._learn_life(group)
                 except GroupUnavailable:
@@ -324,7 +326,7 @@ class Coordinator:
         """Try to commit once. Returns None on success; else the group that refused, with the reason: then nothing has happened, or will.
 
         Any group may decide. The group with the most writes does, unless another group's clock is far behind: the deadline that the late
-        group sets would have passed already for a deciding group that is ahead. `lives`: those for which the parts were made.
+        group sets would have passed already for a deciding group that is ahead. `lives`: the cluster tags for which the parts were made.
         """
         transaction = f"{self._random.getrandbits(96):024x}"
         *others, decides = sorted(parts, key=lambda group: (self._lateness[group], len(parts[group][1])))
@@ -347,7 +349,7 @@ class Coordinator:
     ) -> Steps[tuple[str, Any] | None]:
         """Commit a transaction that is prepared at all other groups. Returns as `_try`.
 
-        `before`, `began_s`: the groups' lives and the time before it was prepared.
+        `before`, `began_s`: the groups' cluster tags and the time before it was prepared.
         """
         transaction, until_ns, others = decision.transaction, decision.until_ns, decision.groups
         lives = {group: before[group] or self._life(group) for group in others}
@@ -381,9 +383,10 @@ class Coordinator:
         return None
 
     def _confirm(self, transaction: str, lives: Mapping[str, int]) -> Steps[None]:
-        """Let the groups apply the writes of a committed transaction. `lives`: these groups, each with the life in which it took part.
+        """Let the groups apply the writes of a committed transaction. `lives`: these groups, each
+        with the cluster tag under which it took part.
 
-        The caller's answer waits for this: a backup that has the writes only as prepared loses them once the record has ended.
+        The caller's reply waits for this: a backup that has the writes only as prepared loses them once the record has ended.
         """
         answers = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in lives]
         for (group, life), error in zip(lives.items(), answers, strict=True):
@@ -442,15 +445,15 @@ class Coordinator:
     # Groups that have begun again, and do not know it
 
     def _learn_life(self, group: str) -> Steps[int]:
-        """The life of a group, which any call shows. From then on, a call that meets another life fails."""
+        """Learn a group's cluster tag, which any call reveals. From then on, a call that meets another tag fails."""
         if not self._life(group):
             yield from call(group, Participant.read_items, [])
         return self._life(group)
 
     def _remembering_life(self, group: str) -> Steps[int]:
-        """The life of a group that has taken part in a transaction. Raises GroupReset if it has begun again, and was not mended.
+        """The cluster tag of a group that has taken part in a transaction. Raises GroupReset if it was re-created and not repaired.
 
-        An empty group does not know that it has, and would answer that it has no such decision, or has no part to finish.
+        An empty group does not know of its loss, and would reply that it has no such decision, or has no part to finish.
         """
         life = yield from self._learn_life(group)
         holdings = yield from with_cluster_tags({group: life}, _holdings(group))
@@ -461,7 +464,10 @@ class Coordinator:
         return life
 
     def _read_again(self, reads: Mapping[str, Seen]) -> Steps[None]:
-        """Raise Conflict unless reads that may be of another life hold in this one. A commit compares only versions, which may repeat."""
+        """Raise Conflict unless reads that may predate a group's re-creation still hold.
+
+        A commit compares only versions, which may repeat.
+        """
         now, _ = yield from self.read(reads)
         if any(seen != reads[key] and (seen.value, reads[key].value) != (None, None) for key, seen in now.items()):
             self.attempts += 1

@@ -85,10 +85,10 @@ class _Claim(NamedTuple):
 
 
 def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_splits: bool, lost: bool, dry_run: bool) -> Steps[Mended]:
-    """Mend the store over these groups, the one with the map first. `by_hash`, `has_splits`: what the caller says of its spread.
+    """Repair the store over these groups, the one with the map first. `by_hash`, `has_splits`: what the caller says of its spread.
 
     Without `lost`, refuse if no group owns some keys. With `dry_run`, only return the ranges as they would be. All calls to a group must
-    reach the same life of it.
+    reach the same cluster, by its tag.
     """
     first = groups[0]
     found, places = yield from (_inspect(groups) if lost and not dry_run else _inspect_between_moves(groups))

@@ -36,7 +36,7 @@ def unknown_group(group: str) -> ConfigurationError:
 
 
 class Ask(NamedTuple):
-    """A call of a method of a group's service. `life`: the only life of the group that it may reach; 0 for any."""
+    """A call of a method of a group's service. `life`: the tag that the group's cluster must have; 0 for any."""
 
     group: str
     method: Callable[..., Any]
@@ -70,7 +70,10 @@ def call(group: str, method: Callable[..., Any], *arguments: Any, life: int = 0)
 
 
 def with_cluster_tags(lives: Mapping[str, int], steps: Steps[T]) -> Steps[T]:
-    """The same steps, whose calls reach only these lives of groups. Other users of a cluster may find a new life between two calls."""
+    """Pin the calls of these steps to the given cluster tags.
+
+    Another user of a connection may switch it to a re-created group at any time.
+    """
     answers = None
     while True:
         try:

@@ -1,4 +1,4 @@
-"""A gateway whose cluster has lost everything and was started anew, empty."""
+"""A gateway whose cluster has lost everything and was re-created empty."""
 
 from __future__ import annotations
 

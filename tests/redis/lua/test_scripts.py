@@ -108,7 +108,7 @@ return sum
 
 
 def test_the_length_of_a_table_with_holes_does_not_depend_on_earlier_scripts():
-    """A collection frees the places of removed keys, which decides when a table is laid out anew."""
+    """A collection frees the slots of removed keys, which decides when a table is rehashed."""
     store, answers = Store(), set()
     building = "local t = {} for i = 1, %d do t[i] = {} end"
     for earlier in (*(building % count for count in (0, 1_000, 20_000)), "return '__mode'", "--" + "x" * (memory.KEPT_BYTES - 200_000)):
@@ -261,7 +261,7 @@ def test_keys_that_look_alike_in_python_come_in_one_order(kind):
 @pytest.mark.thorough
 @pytest.mark.parametrize("noting", ["tostring(t)", "if round % 3 == 0 then next(t, 1) end next({1})"])
 def test_what_a_run_notes_about_tables_does_not_move_a_collection(monkeypatch, noting):
-    """A collection frees the place of a removed key. So it decides whether the table is laid out anew, which `#` shows."""
+    """A collection frees the slot of a removed key. So it decides whether the table is rehashed, which `#` shows."""
     monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 100_000_000)
     script = f"""
         local sum, names = 0, {{'a', 'b', 'e', 'f', 'i', 'j', 'm', 'q'}}

@@ -1,4 +1,4 @@
-"""Libraries of functions, which are replicated as their code. Each call loads its library anew, so variables do not outlive a call."""
+"""Libraries of functions, which are replicated as their code. Each call reloads its library, so variables do not outlive a call."""
 
 from __future__ import annotations
 

@@ -1,13 +1,14 @@
 """The values of keys: hashes, sets, sorted sets and lists, which undo their changes. Strings are plain bytes.
 
 Most values are small, and an object for each of their parts would take several times the memory of what is in them. So a small value is
-kept packed, as one piece of bytes. It is unpacked for each look at it, and packed anew by each change.
+kept packed, as one byte string. It is unpacked for each read, and repacked by each change.
 
-Each change first records how to undo it. What commands can see must not depend on history, since a replica that rolled back has another
-one. So members are given out in the order of their bytes, or in the order of a checksum, by which a cursor finds its place without
-anything being remembered for it. Replicas also compare whether a command has recorded anything, so that must not depend on packing.
+Each change first records how to undo it. What commands can see must not depend on history, since a
+replica that rolled back has another one. So members are given out in the order of their bytes, or
+in the order of a checksum, by which a cursor needs no state on the server. Replicas also compare
+whether a command has recorded anything, so that must not depend on packing.
 
-A value tells `sys.getsizeof` about how much memory all of it takes. So what is kept to undo a change is weighed with the values in it.
+`sys.getsizeof` estimates a value's total memory, so the size of an undo record includes the values in it.
 """
 
 from __future__ import annotations
@@ -319,7 +320,7 @@ class Hash(PackedTable[bytes]):
         return former is None
 
     def put_all(self, pairs: Iterable[tuple[bytes, bytes]]) -> int:
-        """Set several values. Returns how many names are new. A packed hash is packed anew only once."""
+        """Set several values. Returns how many names are new. A packed hash is repacked only once."""
         packed = self._kept
         if not isinstance(packed, bytes):
             return sum(self.put(name, value) for name, value in pairs)

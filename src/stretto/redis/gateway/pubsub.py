@@ -86,7 +86,7 @@ class Subscriptions:
                 del table[name]
 
     def forget_events(self) -> None:
-        """The cluster numbers its events anew."""
+        """Discard the event numbers, which restart in a re-created cluster."""
         self._counts.clear()
         self._sealed = 0
 

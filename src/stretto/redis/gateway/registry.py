@@ -51,7 +51,7 @@ class Registry(Generic[C]):
         self.clients.pop(number, None)
 
     def reset_counts(self) -> None:
-        """Count anew."""
+        """Reset the counters."""
         self.commands = self.connections = self.rejected = 0
 
     def show(self, database: int, address: str, commands: Sequence[Command]) -> None:
