@@ -261,7 +261,7 @@ def test_a_lease_of_an_earlier_life_ends_none_of_the_present_one(take_it, fails)
 
 
 class Simulated(Missed):
-    """Stands for a cluster with the real services, in virtual time. `delays`: how long the next answers take, in seconds."""
+    """Stands for a cluster with the real services, in virtual time. `delays`: how long the next replies take, in seconds."""
 
     is_closed = False
 
@@ -594,7 +594,7 @@ def test_a_cancelled_caller_gives_nothing_back_to_a_new_life(take_it):
 
 
 class Slow(Missed):
-    """Stands for a cluster whose answers take longer than the lease. Another worker has got the first job meanwhile."""
+    """Stands for a cluster whose replies take longer than the lease. Another worker has got the first job meanwhile."""
 
     def __init__(self):
         self.taken = 0

@@ -1,4 +1,4 @@
-"""Random commands for a real Redis and for the store here, whose answers must be equal.
+"""Random commands for a real Redis and for the store here, whose replies must be equal.
 
     python tests/redis/oracle.py --seconds 60 --seed 7 [--only "^stream|^generic"]
 
@@ -41,11 +41,11 @@ Reply = Any
 UNORDERED = {b"KEYS", b"SMEMBERS", b"SUNION", b"SINTER", b"SDIFF", b"HKEYS", b"HVALS"}
 UNORDERED_PAIRS = {b"HGETALL"}
 SCANS = {b"SCAN": 1, b"SSCAN": 1, b"HSCAN": 2, b"ZSCAN": 2}
-"""How many items of an answer belong together."""
+"""How many items of a reply belong together."""
 RANDOM = {b"RANDOMKEY", b"SRANDMEMBER", b"HRANDFIELD", b"ZRANDMEMBER"}
-"""Only the form of their answers is compared."""
+"""Only the form of their replies is compared."""
 CLOCKS = {b"TTL": 2, b"PTTL": 2_000, b"EXPIRETIME": 2, b"PEXPIRETIME": 2_000}
-"""How far their answers may differ, as the two clocks are not read at one time."""
+"""How far their replies may differ, as the two clocks are not read at one time."""
 NOT_COMPARED = {b"idle", b"inactive", b"seen-time", b"active-time", b"radix-tree-keys", b"radix-tree-nodes"}
 """What XINFO says of times, and of what is inside of Redis. Redis 7.0 does not say all of it."""
 NEWER_ERRORS = (
@@ -119,7 +119,7 @@ class Server:
 
 
 class Connection:
-    """A connection that sends commands and reads the answers."""
+    """A connection that sends commands and reads the replies."""
 
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), 30)
@@ -142,7 +142,7 @@ class Connection:
 
 
 def read_reply(stream: Any) -> Reply:
-    """An answer with the types that it has in the protocol: a simple value, or a type and items."""
+    """A reply with the types that it has in the protocol: a simple value, or a type and items."""
     line = stream.readline()
     assert line.endswith(b"\r\n"), line
     kind, rest = line[:1].decode(), line[1:-2]
@@ -392,11 +392,11 @@ class Drawing:
 
 
 def normal(command: Command, reply: Reply) -> Reply:
-    """An answer without what may differ."""
+    """A reply without what may differ."""
     name = command[0].upper()
     kind, content = reply
     if content is None and name in (b"BLMOVE", b"BRPOPLPUSH"):
-        return None  # the gateway answers that no element has come
+        return None  # the gateway replies that no element has come
     if kind == "-":
         return kind, re.sub(rb"\0[^']*", b"", content)  # as text ends there in C
     if content is None:
@@ -424,7 +424,7 @@ def normal(command: Command, reply: Reply) -> Reply:
 
 
 def without_facts(reply: Reply, names: set[bytes]) -> Reply:
-    """An answer of XINFO without the facts of these names, and without times."""
+    """A reply of XINFO without the facts of these names, and without times."""
     kind, content = reply
     if kind == ":" and int(content) > 1_000_000_000_000:
         return kind, b"0"
@@ -464,7 +464,7 @@ def new_consumers(command: Command) -> list[Command]:
 
 
 def same(command: Command, ours: Reply, theirs: Reply) -> bool:
-    """Whether two answers say the same."""
+    """Whether two replies say the same."""
     if command[0].upper() in SCANS and command[1 if command[0].upper() == b"SCAN" else 2 :][:1] not in ([], [b"0"]):
         return True  # a cursor that nobody has given
     if ours[0] != theirs[0] and "-" in (ours[0], theirs[0]):
@@ -486,7 +486,7 @@ def draw_script(random: Random) -> bytes:
 
 
 def without_place(reply: Reply) -> Reply:
-    """An answer without where in a script an error was."""
+    """A reply without where in a script an error was."""
     kind, content = reply
     return (kind, re.sub(rb"user_(script|function):\d+: ", b"", content.partition(b" script: ")[0])) if kind == "-" else reply
 
@@ -497,7 +497,7 @@ def has_hidden_order(command: Command, kind: bytes) -> bool:
 
 
 def by_value(reply: Reply) -> Reply:
-    """An answer with large and small numbers as such: Redis 7.0 writes them with all digits, and 7.2 with as many as are needed."""
+    """A reply with large and small numbers as such: Redis 7.0 writes them with all digits, and 7.2 with as many as are needed."""
     if isinstance(reply, tuple | list):
         return [by_value(part) for part in reply]
     if reply == b"-0":  # scripts here know one zero
@@ -510,7 +510,7 @@ def compare(
 ) -> int:
     """Run random commands for so long; `only`, `mistakes`: see `Drawing`.
 
-    Tells of `most` differences, and returns how many commands were run; negative if any differed.
+    Reports up to `most` differences, and returns how many commands were run; negative if any differed.
     """
     random = Random(seed)
     drawing = Drawing(random, only, mistakes)
@@ -538,7 +538,7 @@ def compare(
                 if waits_long(command) or (server.is_older and is_newer(command, script)):
                     continue
                 expected, found = theirs.call(sent), ours.call(sent, protocol)
-                if script:  # where an error was is told by Redis alone, if the function was called last
+                if script:  # where an error was is reported by Redis alone, if the function was called last
                     expected, found = (without_place(reply) for reply in (expected, found))
                 if server.is_older and command[0].upper() == b"XINFO":  # 7.2 knows the lag of a group more often
                     expected, found = (without_facts(reply, {b"lag"}) for reply in (expected, found))

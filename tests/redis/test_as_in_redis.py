@@ -1,4 +1,4 @@
-"""Version 3 of the store answers as a real Redis did, where version 2 does not."""
+"""Version 3 of the store replies as a real Redis did, where version 2 does not."""
 
 import pytest
 from test_redis_versions import answer_of, answers_of

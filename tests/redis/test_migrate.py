@@ -1,4 +1,4 @@
-"""`stretto redis import` and `export`: everything that a real Redis holds comes into a cluster and back, and mistakes are told."""
+"""`stretto redis import` and `export`: everything that a real Redis holds comes into a cluster and back, and errors are reported."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Numbers as text are those of Redis 7.2, and not of older ones: in answers, and where a script passes them to a command."""
+"""Numbers as text are those of Redis 7.2, and not of older ones: in replies, and where a script passes them to a command."""
 
 import pytest
 from oracle import Store

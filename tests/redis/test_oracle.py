@@ -1,4 +1,4 @@
-"""Commands and scripts have the same answers as from a real Redis."""
+"""Commands and scripts have the same replies as from a real Redis."""
 
 from __future__ import annotations
 

@@ -225,7 +225,7 @@ def test_the_programs_of_redis_itself(server: Server) -> None:
 
 @pytest.mark.thorough
 def test_a_project_of_django_with_celery(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All it is told of the cluster is the URL."""
+    """The project's only setting for the cluster is the URL."""
     for package in ("django", "django_redis", "celery"):
         pytest.importorskip(package)
     monkeypatch.setenv("REDIS_URL", tasks.URL)

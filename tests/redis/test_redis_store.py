@@ -24,7 +24,7 @@ def words(*arguments: Any) -> list[bytes]:
 
 
 class Local:
-    """A store that is called with words, and answers as a client sees it."""
+    """A store that is called with words, and replies as a client sees it."""
 
     def __init__(self) -> None:
         self.store: Any = local(RedisStore)
@@ -262,7 +262,7 @@ def test_large_answers_leave_the_rest_for_later() -> None:
 
 @pytest.mark.parametrize("command", ["HGETALL h", "HKEYS h", "HVALS h", "SMEMBERS s", "LRANGE l 0 -1", "ZRANGE z 0 -1", "KEYS *"])
 def test_a_query_leaves_many_elements_to_the_log(command: str) -> None:
-    """Else the replicas go through them twice: an answer that is large or late makes an operation of a query."""
+    """Else the replicas go through them twice: a reply that is large or late makes an operation of a query."""
     machine, reading = newest(RedisStore), encode_call("read", [(0, 2, [words(*command.split())])])
     for numbers, is_answered in ((range(10), True), (range(1_100), False)):
         pairs = [number for number in numbers for _ in range(2)]

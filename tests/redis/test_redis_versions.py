@@ -1,4 +1,4 @@
-"""Each version of the store answers as it always did: replicas read old logs with it, and agree with older ones during an upgrade."""
+"""Each version of the store replies as it always did: replicas read old logs with it, and agree with older ones during an upgrade."""
 
 import json
 import zlib
@@ -94,7 +94,7 @@ def test_version_1_stops_a_script_whose_memory_ends_within_a_call(monkeypatch, m
 
 
 def answers_of(version, *turns):
-    """The answers to requests of commands, a second after each other, and the messages that they have published."""
+    """The replies to requests of commands, a second after each other, and the messages that they have published."""
     machine, replies = ServiceMachine(RedisStore), b""
     machine.change_version(version, 0, 0)
     for second, commands in enumerate(turns):

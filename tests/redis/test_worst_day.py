@@ -169,8 +169,11 @@ def test_sidekiq(day):
 
 
 def test_django(day, monkeypatch):
-    """The session, which django-redis keeps, forgets no order that was answered, and Celery has its task. During the outage a page fails,
-    or has a new session, since Django takes a session that it cannot read for a missing one. This browser keeps its first."""
+    """The session, which django-redis keeps, forgets no order that was acknowledged, and Celery has its task.
+
+    During the outage a page fails, or has a new session, since Django takes a session that it
+    cannot read for a missing one. This browser keeps its first.
+    """
     for package in ("django", "django_redis", "celery"):
         pytest.importorskip(package)
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings")

@@ -1,4 +1,4 @@
-"""A service hears that its cluster begins with a backup."""
+"""The `restored` hook, which runs when a cluster bootstraps from a backup."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ def test_a_client_may_die_at_each_step() -> None:
 
 @pytest.mark.parametrize("fate", ["never done", "done", "done later", "done at the end"])
 def test_each_call_may_stay_without_an_answer(fate: str) -> None:
-    """What the client is told of its transaction is true all the same."""
+    """The outcome reported to the client is still correct."""
     for steps in count():
         world = World()
         world.begin(*WRITES, process=1)
@@ -132,8 +132,10 @@ def test_a_key_that_came_and_went_between_two_reads_is_noticed() -> None:
 
 
 def test_what_has_happened_is_not_said_to_be_given_up() -> None:
-    """The answer to the commit was lost. Before its client asks again, others finish the transaction, and somebody who met its lock in a
-    group whose clock is ahead gives it up."""
+    """The reply to the commit was lost.
+
+    Before its client asks again, others finish the transaction, and somebody who met its lock in a group whose clock is ahead gives it up.
+    """
     first, second, third = World().groups.values()
     second.advance(30)
     until_ns = first.prepare_transaction("it", "third", {}, {"a": b"1"})

@@ -95,7 +95,7 @@ class Losses(World):
         self.numbers = count(1)
         self.lives = dict.fromkeys(self.groups, 1)
         self.answered = {key: set() for key in KEYS}
-        self._open = {key: set() for key in KEYS}  # appends that count as answered if their commit returns
+        self._open = {key: set() for key in KEYS}  # appends that count as acknowledged if their commit returns
         self._empty = self.backup("first")
         self.finish(Client(self, self.coordinator(0).read_places()))
 
@@ -525,7 +525,7 @@ def test_a_decision_is_not_forgotten_on_the_word_of_a_group_that_began_empty(wor
     world.lose("third")
     world.clients.clear()
     running.append("m").end()
-    world.finish()  # in the background, it tells the groups of old decisions again
+    world.finish()  # in the background, it resends old decisions to the groups
     world.lose("third", backup)
     assert running.run(running.coordinator.mend()).given_up == 0
 

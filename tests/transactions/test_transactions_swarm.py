@@ -1,4 +1,4 @@
-"""Random schedules of several clients over three groups: they die, calls are not answered, come late, and ranges move meanwhile."""
+"""Random schedules of several clients over three groups: they die, calls get no reply or are delayed, and ranges move meanwhile."""
 
 from __future__ import annotations
 

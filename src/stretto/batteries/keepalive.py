@@ -36,7 +36,7 @@ _AGAIN_S = 0.1
 """The longest pause after a renewal that has failed, in seconds."""
 
 _returning: set[asyncio.Future[None]] = set()
-"""The tasks that wait for an answer in order to give back what it brings."""
+"""Tasks that await the reply to a cancelled call, in order to release the lease that it grants."""
 
 
 def milliseconds(seconds: float) -> float:

@@ -217,7 +217,7 @@ class HeldLock:
             raise LockLost(f"the lease of the lock {self.name!r} has ended, so somebody else may hold it")
 
     def renewed(self, until: float) -> None:
-        """Set the end of the lease after a renewal; 0 if the lease has ended, which no later answer undoes."""
+        """Set the end of the lease after a renewal; 0 if the lease has ended, which no later reply undoes."""
         self._until = until if self._until else 0
 
 
@@ -306,7 +306,7 @@ def _try(cluster: Cluster, name: str, ttl: float, permits: int, value: str) -> t
     """Ask for the lock once. Returns it, or None and the seconds after which to ask again at the latest."""
     origin, until = origin_of(cluster), _now() + reliable_s(ttl)
     token, taken_ms = cluster.call(Locks.acquire_lock, name, round(ttl * 1_000), permits, value)
-    if token and _now() >= until:  # the answer took longer than the lease, so another client may have the lock by now
+    if token and _now() >= until:  # the reply took longer than the lease, so another client may have the lock by now
         grantor(cluster, origin).call(Locks.release_lock, name, token)
         return None, _AGAIN_S
     return ((HeldLock(name, token, until), origin) if token else None), taken_ms / 1_000

@@ -52,7 +52,7 @@ _MAX_OVERDUE = 10_000
 Without a limit, jobs that keep coming due in other queues would make it wait for ever.
 """
 _LONGEST_PAUSE_S = 1.0
-"""The longest pause between the calls of the first waiter, in seconds. No event tells it of a job that is put or returned with a delay."""
+"""The longest pause between the calls of the first waiter, in seconds. No event announces a job that is put or returned with a delay."""
 _LEAST, _MOST = -(1 << 62), 1 << 62
 
 
@@ -306,7 +306,7 @@ def _lost(job: Job) -> JobLost:
 
 
 def _take(cluster: Cluster, queue: str, end: Expiry, origin: Origin) -> Job | int:
-    """Call `take_job`. If its answer comes after the lease's `end`, another worker may have the job by now; a renewal shows that."""
+    """Call `take_job`. If its reply comes after the lease's `end`, another worker may have the job by now; a renewal shows that."""
     lease_ms = round(end.seconds * 1_000)
     job = cluster.call(Queues.take_job, queue, lease_ms)
     if not isinstance(job, Job) or not end.has_come:

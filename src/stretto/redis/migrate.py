@@ -43,7 +43,7 @@ _SAME_CLOCK_MS = 100
 _ID_PARTS = 1 << 64
 """How many values each part of a stream's ID can have."""
 _CLOCK_SAMPLES = 5
-"""The number of times that a server is asked for its clock. An answer that an outage has delayed says little."""
+"""The number of times that a server is asked for its clock. A reply that an outage has delayed says little."""
 _DRAFT = b"stretto draft: "
 _DRAFT_MS = 3_600_000
 """A draft that was left behind is gone after this time. It is not copied, as its value may be incomplete."""
@@ -60,7 +60,7 @@ class Connection:
         self._replies = Reader()
 
     async def ask(self, commands: Sequence[Command]) -> list[Any]:
-        """Do what `attempt` does. Raises ConfigurationError if an answer is an error."""
+        """Do what `attempt` does. Raises ConfigurationError if a reply is an error."""
         found = await self.attempt(commands)
         for command, answer in zip(commands, found, strict=True):
             if isinstance(answer, ReplyError):
@@ -68,7 +68,7 @@ class Connection:
         return found
 
     async def attempt(self, commands: Sequence[Command]) -> list[Any]:
-        """Send commands together, and return their answers, some of which may be a ReplyError. Raises OSError if the connection ends."""
+        """Send commands together, and return their replies, some of which may be a ReplyError. Raises OSError if the connection ends."""
         self._writer.write(b"".join(map(pack_command, commands)))
         found: list[Any] = []
         while len(found) < len(commands):
@@ -110,7 +110,7 @@ class Connection:
 async def connect(url: str, name: str = "") -> tuple[Connection, int | None]:
     """Connect to redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. Returns the number of the database, too.
 
-    Raises ConfigurationError if that is no such address, if nobody answers there, if the password is wrong or missing, or if the server
+    Raises ConfigurationError if the URL is invalid, if the server is unreachable, if the password is wrong or missing, or if the server
     is older than OLDEST.
     """
     try:
@@ -318,7 +318,7 @@ class Copying:
             await self._target.ask([setting])
 
     async def _about_stream(self, *command: Any) -> list[Any]:
-        """What the source answers; nothing if the stream or group has gone meanwhile. Raises ReplyError if it refuses."""
+        """The source's reply; nothing if the stream or group has gone meanwhile. Raises ReplyError if it refuses."""
         answer: list[Any] | ReplyError
         [answer] = await self._source.attempt([command])
         if not isinstance(answer, ReplyError):
@@ -407,7 +407,7 @@ class Copying:
 
 
 def _in_ms(time: Sequence[bytes]) -> int:
-    """An answer to TIME, in milliseconds."""
+    """A reply to TIME, in milliseconds."""
     return int(time[0]) * 1_000 + int(time[1]) // 1_000
 
 

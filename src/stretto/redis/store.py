@@ -54,10 +54,10 @@ READING: Final = frozenset(
 """Commands that change nothing."""
 
 ENOUGH_REPLY_BYTES = 4 << 20
-"""The bytes of answers after which the commands that are left need another operation. The same holds for messages."""
+"""The bytes of replies after which the commands that are left need another operation. The same holds for messages."""
 
 LARGEST_REPLY_BYTES = 2 * LONGEST_STRING
-"""A command that only reads fails if its answer is larger: it would not arrive in time."""
+"""A command that only reads fails if its reply is larger: it would not arrive in time."""
 
 MAX_MARKED = 10_000
 MARKED_MS = 600_000
@@ -73,16 +73,16 @@ DatabaseNumber = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
 Protocol = Annotated[int, msgspec.Meta(ge=2, le=3)]
 Command = Annotated[list[bytes], msgspec.Meta(min_length=1)]
 Turn = tuple[DatabaseNumber, Protocol, list[Command]]
-"""What a client wants: the database that it has selected, the version in which it gets its answers, and commands."""
+"""One client's command batch: its selected database, its RESP version, and the commands."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What has become of some commands.
+    """The result of a command batch. The names of the struct and its fields are replicated, so they must not change.
 
     - `executed`: how many of them were executed; the others are to be sent again;
     - `selected`: the database that is selected now;
     - `last_event`: the number of the last event;
-    - `reply`: the answers, as the client gets them;
+    - `reply`: the replies, as the client gets them;
     - `again`: how a blocking command that has found nothing must be tried again, if not as it is.
     """
 
@@ -142,7 +142,7 @@ class RedisStore(Service):
 
     @operation
     def run(self, turns: list[Turn]) -> list[Answer]:
-        """Execute the commands of clients one after the other. One that fails has an error as its answer, and does not stop the others."""
+        """Execute the commands of clients one after the other. One that fails has an error as its reply, and does not stop the others."""
         self._begin(0)
         return self._take(turns)
 
@@ -163,7 +163,7 @@ class RedisStore(Service):
         return answers
 
     def _execute(self, protocol: int, commands: list[list[bytes]], enough: int) -> Answer:
-        """Execute commands until their answers have `enough` bytes."""
+        """Execute commands until their replies have `enough` bytes."""
         reply = bytearray()
         executed = 0
         space, out = self.keys, reply.extend
@@ -187,7 +187,7 @@ class RedisStore(Service):
     def transact(
         self, database: DatabaseNumber, protocol: Protocol, watched: list[tuple[DatabaseNumber, bytes, int]], commands: list[Command]
     ) -> Answer:
-        """Execute all commands, and answer with an array; with null and without any effect if a watched key has changed.
+        """Execute all commands, and reply with an array; with null and without any effect if a watched key has changed.
 
         `watched`: databases, keys, and the numbers that `mark` has returned for them.
         """
@@ -210,7 +210,7 @@ class RedisStore(Service):
         """Execute a blocking command. If there is nothing for it, `executed` is 0, and its keys are marked.
 
         `is_waiting`: this is not the first attempt. A key that has got a value of another type since then counts as missing. The error
-        is told only to a consumer group's read, and from version 3 on if another key has the right type.
+        is returned only to a consumer group's read, and from version 3 on if another key has the right type.
         """
         self._begin(database)
         chosen = self.keys.databases[database]
@@ -285,7 +285,7 @@ class RedisStore(Service):
         return removed
 
     def _set_out(self, database: int, is_reading: bool) -> None:
-        """Tell the databases what commands need to know."""
+        """Pass the context of the running call to the keyspace."""
         space = self.keys
         if space.version != self.version:
             space.set_version(self.version)
@@ -313,7 +313,7 @@ class RedisStore(Service):
         return self.last_event.value
 
     def _next_event(self) -> int:
-        """The number of something that others may wait for. Gateways are told."""
+        """Allocate the next event number, and publish it to the gateways."""
         number = self._next_number()
         self.publish(NEWS, number)
         return number

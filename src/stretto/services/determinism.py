@@ -56,7 +56,7 @@ class _StaleCopies:
 class DeterminismCheck:
     """Executes, undoes and re-executes each call of a service on a second instance, and compares the effects.
 
-    `service` is the instance that answers the calls. It must be new, with the newest version active, and is only observed. The cost of a
+    `service` is the instance that serves the calls. It must be new, with the newest version active, and is only observed. The cost of a
     check depends on what the call does, not on the size of the state.
     """
 

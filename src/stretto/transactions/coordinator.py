@@ -222,7 +222,7 @@ class Coordinator:
         return places, lives
 
     def _refresh_map(self, silent: str) -> Steps[None]:
-        """Try to read the map again after a group did not answer. A retired group cannot say that its keys have moved."""
+        """Try to read the map again after a group did not reply. A retired group cannot say that its keys have moved."""
         if silent != self._groups[0]:
             with suppress(StrettoError):
                 yield from self._read_map()
@@ -395,7 +395,7 @@ class Coordinator:
                 raise OutcomeUnknown(f"the transaction is committed, but the group {group!r} has not confirmed its part: {reason}")
 
     def _finish(self, transaction: str, groups: Iterable[str], decides: str) -> Steps[None]:
-        """Tell the remaining groups of a transaction that it has happened, and end its record."""
+        """Send the commit decision to the remaining groups, and delete its record."""
         answers = yield [Ask(group, Participant.finish_transaction, (transaction, True)) for group in groups]
         if not any(isinstance(answer, StrettoError) for answer in answers):
             yield [Ask(decides, Participant.forget_transaction, (transaction,))]

@@ -206,7 +206,7 @@ def _check_names(holdings: Mapping[str, Holdings], places: Places, moves_begun: 
 
 
 def _check_one_owner(holdings: Mapping[str, Holdings]) -> Steps[None]:
-    """Raise if two groups that were not restored own the same keys: both may have answered writes to them."""
+    """Raise if two groups that were not restored own the same keys: both may have acknowledged writes to them."""
     current = [(group, held) for group, held in holdings.items() if not held.is_restored]
     for (left_out, old), (other, new) in permutations(current, 2):
         common = [start for start, _ in (*old.owned, *new.owned) if old.owns(start) and new.owns(start)]

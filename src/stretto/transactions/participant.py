@@ -420,7 +420,10 @@ class Participant(Service):
         self.decision_ends.add((decision.until_ns, decision.transaction))
 
     def __sweep(self) -> Decision | None:
-        """Forget aborted transactions whose deadline has passed. Returns an old record of a commit, so that its groups are told again."""
+        """Forget aborted transactions whose deadline has passed.
+
+        Returns an old record of a commit, so that its groups are notified again.
+        """
         for _, transaction in self.decision_ends.range(stop=(self.now_ns, ""), limit=_SWEPT):
             decision = self.decisions[transaction]
             self.forget_transaction(transaction)

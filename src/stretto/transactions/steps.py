@@ -15,11 +15,11 @@ T = TypeVar("T")
 
 
 class GroupUnavailable(StrettoError):
-    """A group did not answer. The transaction has not happened, and will not happen later; a move of a range can be repeated."""
+    """A group did not reply. The transaction has not happened, and will not happen later; a move of a range can be repeated."""
 
 
 def unavailable(group: str, error: OutcomeUnknown) -> GroupUnavailable:
-    """The error for a call without an answer. It omits that call's text, whose "may have happened" does not hold for the transaction."""
+    """The error for a call without a reply. It omits that call's text, whose "may have happened" does not hold for the transaction."""
     return GroupUnavailable(f"the group {group!r} did not answer ({type(error).__name__})")
 
 

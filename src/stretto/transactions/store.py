@@ -128,10 +128,11 @@ class Store:
         return self._run(self._coordinator.read_places())
 
     def repair(self, *, lost: bool = False, dry_run: bool = False, by_hash: bool | None = None) -> Mended:
-        """Give each key one owner again, after groups have begun with a backup, or empty. Returns what has become of each range.
+        """Give each key one owner again, after groups were re-created from a backup or empty. Returns what has become of each range.
 
-        Groups that were not restored keep what they have. A transaction over several groups may be half there afterwards. All groups must
-        answer, and raise GroupReset to others meanwhile. If this ends early, it has to be repeated.
+        Groups that were not restored keep what they have. A transaction over several groups may be
+        partly applied afterwards. All groups must be available, and raise GroupReset to others
+        meanwhile. If this ends early, it has to be repeated.
 
         A repair is final: name all groups, and restore the newest backups before. `dry_run` only returns what would become of each range.
         If keys would become empty, or as old as their last move, this raises StrettoError and changes nothing, unless `lost` accepts that.

@@ -1,4 +1,4 @@
-"""A client gets an answer for each command that wants one, and nothing that it cannot tell from an answer."""
+"""A client gets a reply for each command that wants one, and nothing that it cannot tell from a reply."""
 
 import asyncio
 from contextlib import closing
@@ -23,7 +23,7 @@ def connection(server):
 
 
 def answers(connection, commands):
-    """What comes for these commands, up to the answer to a last one."""
+    """The output for these commands, up to the reply to a last one."""
     for command in [*commands.split(" | "), "ECHO padding", "ECHO end"]:
         connection.send(command.encode().split())
     found = list(iter(connection.answer, ("$", b"end")))

@@ -31,7 +31,7 @@ def words_of(text):
 
 
 def asked(port):
-    """What a server answers and tells."""
+    """A server's replies and notifications."""
     client, listener, shards = Connection(port), Connection(port), Connection(port)
     found = []
     for flags in (b"", b"Ex", b"g$", b"KEA"):

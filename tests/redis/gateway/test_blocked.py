@@ -1,4 +1,4 @@
-"""A client that waits is woken whatever comes first: the answer to its attempt, or the news of an element that came after that."""
+"""A client that waits is woken whatever comes first: the reply to its attempt, or the event for an element that came after that."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from stretto.redis.store import Answer, News
 
 
 class NoFeed:
-    """Tells of nothing."""
+    """A feed without events."""
 
     def close(self) -> None:
         pass
 
 
 class Cluster:
-    """A backend that keeps its calls until the test answers them."""
+    """A backend that keeps its calls until the test replies to them."""
 
     def __init__(self) -> None:
         self.waiting = Waiting(self)
@@ -43,7 +43,7 @@ class Cluster:
         self.call(("run", *turn), done)
 
     def answer(self, method: str, result: Any) -> None:
-        """Answer the oldest call of this method."""
+        """Reply to the oldest call of this method."""
         found = next(call for call in self.calls if call[0] == method)
         self.calls.remove(found)
         found[1](msgspec.msgpack.encode(result))
@@ -88,7 +88,7 @@ async def scenario() -> None:
     second = blocked(cluster)
     cluster.answer("attempt", Answer(1, 0, 7, b"element"))
     assert (first.answers, cluster.waiting.count) == ([b"element"], 0)
-    cluster.answer("attempt", vain(6))  # it was executed before 7, which was told before this client waited
+    cluster.answer("attempt", vain(6))  # it was executed before 7, which was delivered before this client waited
     assert cluster.names() == ["attempt"]
     cluster.answer("attempt", vain(7))
     assert cluster.names() == []

@@ -37,7 +37,7 @@ def outage(server, client):
     os.kill(replica.pid, signal.SIGSTOP)
     try:
         wait_until(lambda: Path(f"/proc/{replica.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T")
-        for _ in range(2):  # the gateway has read the replica's last answer
+        for _ in range(2):  # the gateway has read the replica's last reply
             client.client_id()
         yield
     finally:

@@ -19,7 +19,7 @@ def client(client):
 
 
 def behind_a_large_answer(server, client, command):
-    """The answer to a command that shares its request with one whose answer leaves no room."""
+    """The reply to a command that shares its request with one whose reply fills the size limit."""
     client.set("large", bytes(ENOUGH_REPLY_BYTES))
     with closing(Connection(server.port)) as first, closing(Connection(server.port)) as second:
         first.call([b"PING"])

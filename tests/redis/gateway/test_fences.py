@@ -1,4 +1,4 @@
-"""What a gateway answers about other clients holds while their commands are under way."""
+"""A gateway's replies about other clients hold while their commands are under way."""
 
 import asyncio
 import time

@@ -153,7 +153,7 @@ def test_a_client_waits_for_an_element(server: Server, client: redis.Redis) -> N
 
 
 def entries_of(reply: Any) -> list[bytes]:
-    """The IDs in an answer to XREAD or XREADGROUP, whose form depends on the protocol."""
+    """The IDs in a reply to XREAD or XREADGROUP, whose form depends on the protocol."""
     streams = [entries for [entries] in reply.values()] if isinstance(reply, dict) else [entries for _, entries in reply]
     return [entry_id for entries in streams for entry_id, _ in entries]
 
@@ -525,7 +525,7 @@ def test_a_wrong_file_of_users(tmp_path: Path, text: str, problem: str) -> None:
 
 
 def test_nothing_is_lost_when_the_leader_is_killed(tmp_path: Path) -> None:
-    """A counter: each answer is the next number, as the client does not repeat what it was not answered."""
+    """A counter: each reply is the next number, as the client does not repeat unacknowledged commands."""
     with serving(config_of(3, multicast=True, protocol="adaptive"), tmp_path) as server:
         client = server.client(retry=None)
         numbers = [client.incr("n") for _ in range(50)]
@@ -578,7 +578,7 @@ def test_a_command_may_come_one_byte_at_a_time_and_half_of_one_does_nothing(serv
 
 @pytest.mark.thorough
 def test_a_pipeline_may_be_sent_as_a_whole_before_any_answer_is_read(server):
-    """As redis-py does. The commands, and their answers too, are more than the buffers of the sockets hold."""
+    """As redis-py does. The commands, and their replies too, are more than the buffers of the sockets hold."""
     text = b"x" * 10_000
     with socket.create_connection(("127.0.0.1", server.port), 30) as raw, raw.makefile("rb") as stream:
         raw.sendall(wire(b"ECHO", text) * 3_000)
@@ -599,7 +599,7 @@ def test_a_client_that_sends_without_end_and_never_reads_is_closed(server):
 
 
 def test_only_the_command_that_the_cluster_refuses_fails(tmp_path):
-    """Each command of a pipeline gets one answer, also if the pipeline or its answers are too large for one request."""
+    """Each command of a pipeline gets one reply, also if the pipeline or its replies are too large for one request."""
     limits = Limits(max_request_bytes=20_000, max_result_bytes=30_000)
     with serving(config_of(1, protocol="unreplicated", limits=limits), tmp_path) as server:
         client = server.client(retry=None)

@@ -1,4 +1,4 @@
-"""What a gateway answers by itself is what a real Redis answers, also to mistakes."""
+"""The gateway's own replies, including errors, match those of a real Redis."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replicas keep only so many keys marked. Clients that wait or watch get no wrong answer from that."""
+"""Replicas keep only so many keys marked. Clients that wait or watch get no wrong reply from that."""
 
 from contextlib import closing
 

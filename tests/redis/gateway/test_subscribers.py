@@ -1,4 +1,4 @@
-"""A subscriber gets the messages between the command that begins its subscription and the answers that end or test it."""
+"""A subscriber gets the messages between the command that begins its subscription and the replies that end or test it."""
 
 import asyncio
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""Which keys a client with a cache is told to forget."""
+"""The invalidations that a caching client receives."""
 
 import asyncio
 

@@ -64,7 +64,7 @@ return {tostring(ok), drawn, tostring(math.random()), redis.call('DBSIZE')}
 
 
 def test_a_script_that_needs_more_memory_has_its_effect_once(monkeypatch):
-    """Replicas whose states have other amounts left give the same answer."""
+    """Replicas whose states have other amounts left give the same reply."""
     answers = []
     for kept in (memory.KEPT_BYTES, memory.MAX_BYTES):
         monkeypatch.setattr(memory, "KEPT_BYTES", kept)

@@ -21,7 +21,7 @@ _TYPE_OF = {name: kind.encode() for kind, names in _TYPES.items() for name in na
 
 
 def described(entry: Entry) -> Reply:
-    """The entry of a command in the answer to COMMAND."""
+    """The entry of a command in the reply to COMMAND."""
     first, last, step = entry.keys or (0, 0, 0)
     return [
         entry.name.lower(),
@@ -48,7 +48,7 @@ def _access(entry: Entry) -> list[str]:
 
 
 def documented(entry: Entry) -> Reply:
-    """The entry of a command in the answer to COMMAND DOCS."""
+    """The entry of a command in the reply to COMMAND DOCS."""
     arguments = [argument for part in parse(entry.usage).alternatives[0] for argument in _arguments(part)]
     facts: dict[bytes, Reply] = {b"summary": entry.summary.encode(), b"since": _SINCE, b"group": entry.group.encode()}
     return facts | ({b"arguments": arguments} if arguments else {})

@@ -30,7 +30,7 @@ _GROUP = "geo"
 _UNITS: Final = {b"M": 1.0, b"KM": 1_000.0, b"FT": 0.3048, b"MI": 1_609.34}
 """In metres."""
 _ADDITIONS: Final = (b"WITHDIST", b"WITHHASH", b"WITHCOORD")
-"""What a search may tell of a member, in the order of the answer."""
+"""The optional attributes of a search result, in reply order."""
 _MAX_IN_SQUARE: Final = 32
 """The maximum number of members of a square that a search for the nearest ones reads. A square with more is divided."""
 

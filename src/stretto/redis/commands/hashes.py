@@ -108,7 +108,7 @@ def hincrby(database: Database, key: bytes, field: bytes, increment: bytes) -> R
 @command("HINCRBYFLOAT key field increment", _GROUP, "write", "denyoom", "fast")
 def hincrbyfloat(database: Database, key: bytes, field: bytes, increment: bytes) -> Reply:
     """Adds a floating-point number to the value of a field."""
-    add_floats(database.space.rules, None, increment, "")  # a wrong increment is told before a wrong type
+    add_floats(database.space.rules, None, increment, "")  # a wrong increment is reported before a wrong type
     total = add_floats(database.space.rules, database.read(key, Hash).items.get(field), increment, "ERR hash value is not a float")
     hset(database, key, field, total)
     return total

@@ -1,4 +1,4 @@
-"""Lists. The blocking commands here never wait: they answer null if there is nothing, and the gateway tries again."""
+"""Lists. The blocking commands here never wait: they return null if there is nothing, and the gateway tries again."""
 
 from __future__ import annotations
 

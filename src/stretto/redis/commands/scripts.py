@@ -43,7 +43,7 @@ def _evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[
 
 
 def _keep_and_evaluate(database: Database, script: bytes, count: bytes, arguments: tuple[bytes, ...], may_write: bool) -> Reply:
-    if database.space.rules.caches_only_valid_scripts:  # a wrong number of keys is told before a wrong script
+    if database.space.rules.caches_only_valid_scripts:  # a wrong number of keys is reported before a wrong script
         number_of_keys(integer(count), arguments)
     _keep(database, script)
     return _evaluate(database, script, count, arguments, may_write)

@@ -18,7 +18,7 @@ def ping(database: Database, *message: bytes) -> Reply:
 
 
 def pong(message: Sequence[bytes]) -> Reply:
-    """The answer to PING with these arguments."""
+    """The reply to PING with these arguments."""
     if len(message) > 1:
         fail(wrong_number(b"ping"))
     return message[0] if message else Status(b"PONG")

@@ -194,7 +194,7 @@ def _name_rank(table: SortedSet, text: bytes, is_high: bool) -> int:
 
 
 def _between(database: Database, key: bytes, low: bytes, high: bytes, by: By) -> tuple[SortedSet, Ranks]:
-    """The sorted set that a key holds, and the ranks between two bounds. A wrong bound is told before a wrong type."""
+    """The sorted set that a key holds, and the ranks between two bounds. A wrong bound is reported before a wrong type."""
     by(EMPTY[SortedSet], low, high)
     table = database.read(key, SortedSet)
     return table, by(table, low, high)

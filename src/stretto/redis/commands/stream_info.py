@@ -13,7 +13,7 @@ from stretto.redis.resp.replies import Reply, Status
 _NODE = 100
 """The number of entries that Redis keeps in one node of its tree."""
 _SHOWN = 10
-"""Of how many entries XINFO STREAM FULL tells, unless it is asked for more."""
+"""The default number of entries in the reply to XINFO STREAM FULL."""
 
 
 def _facts(**facts: Reply) -> Reply:

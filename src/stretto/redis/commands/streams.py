@@ -102,7 +102,7 @@ class _Options:
         self.rest = arguments[at:]
 
     def check(self) -> None:
-        """Raise CommandError if the options do not fit each other, which is told after all other mistakes."""
+        """Raise CommandError if the options conflict. This is reported after all other errors."""
         if self._most_removed and not self._kind:
             fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
         if self._most_removed is not None and not self._is_rough:
@@ -276,7 +276,7 @@ def xrevrange(database: Database, key: bytes, end: bytes, start: bytes, *options
     return _range(database, key, start, end, options, reverse=True)
 
 
-# Reading what comes. These commands never wait: they answer null if there is nothing, and the gateway tries again.
+# Reading new entries. These commands never wait: they return null if there is nothing, and the gateway tries again.
 
 
 def read_request(

@@ -101,7 +101,7 @@ def find(command: Sequence[bytes], table: Table = COMMANDS) -> Entry:
 
 
 def call(database: Database, command: Sequence[bytes]) -> Reply:
-    """Execute a command and return its answer, which is a Failure if it has failed."""
+    """Execute a command and return its reply, which is a Failure if it has failed."""
     try:
         entry, space = COMMANDS.get(command[0]) or COMMANDS.get(command[0].upper()), database.space
         if entry is not None and entry.since > space.version:
@@ -139,7 +139,7 @@ def call_subcommand(table: Subcommands, name: bytes, caller: Any, subcommand: by
 
 
 def help_for(name: bytes, subcommands: Iterable[bytes]) -> Reply:
-    """The answer to the subcommand HELP."""
+    """The reply to the subcommand HELP."""
     title = b"%b <subcommand> [<arg> [value] [opt] ...]. Subcommands are:" % name.upper()
     return [Status(line) for line in (title, *sorted(subcommands), b"HELP")]
 

@@ -313,11 +313,11 @@ class Keyspace(Container):
     - `next_due_ms`: no key expires before;
     - `is_reading`: whether it must change nothing, so that keys that have expired are left there;
     - `is_out_of_memory`: whether commands that may grow the state are refused;
-    - `is_watched`: whether anyone wants to know of changes, which `on_change(number of the database, key)` is told;
+    - `is_watched`: whether changes are reported to `on_change(number of the database, key)`;
     - `selected`: the number of the database that commands use;
-    - `settings`: what commands have set for all gateways; `notifications`: tells of changes, if anyone wants to know;
+    - `settings`: the configuration that all gateways share; `notifications`: emits keyspace notifications, if enabled;
     - `version`: that of the store that is active; `rules`: its rules; `number_text`: how it writes floating-point numbers;
-    - `publish(channel, message)`: tells subscribers;
+    - `publish(channel, message)`: sends a message to subscribers;
     - `scripts`: those that were run, by their hashes;
     - `libraries`: the code of those that were loaded, by their names; `functions`: theirs, by their names in small letters.
     """
@@ -385,7 +385,7 @@ class Keyspace(Container):
     def expect(self, elements: int) -> None:
         """A command is about to go through this number of elements. If they are many, a query ends here and becomes an operation.
 
-        Its answer would be too large or too late for a query, so the replicas would do the work twice.
+        Its reply would be too large or too late for a query, so the replicas would do the work twice.
         """
         if elements > _MAX_QUERIED:
             self.clock()
@@ -402,7 +402,7 @@ class Keyspace(Container):
         return self.databases[database].keys.items.get(key) is not None
 
     def notify(self, flags: bytes) -> None:
-        """Tell of changes from now on, as these flags of `notify-keyspace-events` say."""
+        """Enable the notifications that these flags of `notify-keyspace-events` select."""
         self.notifications = Notifications(self, self.publish, flags) if flags else None
         self.is_watched |= self.notifications is not None
 

@@ -1,6 +1,7 @@
-"""Keyspace notifications: messages that say what has happened to which key, as `notify-keyspace-events` asks for them.
+"""Keyspace notifications, as configured by `notify-keyspace-events`.
 
-The databases note the keys that a command touches. From these, the command and what is left of each key follows what Redis would tell.
+The databases record the keys that a command touches. The events are derived from these keys, the
+command, and whether each key still exists.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ def _options(name: str, words: Sequence[bytes]) -> Iterable[bytes]:
 
 
 class Space(Protocol):
-    """The databases whose changes are told. `selected`: the number of the one that the running command has selected.
+    """The databases whose changes are reported. `selected`: the number of the one that the running command has selected.
 
     `rules`: those of the store's active version.
     """
@@ -104,7 +105,7 @@ class Space(Protocol):
 
 
 class Notifications:
-    """Tells of changes of the keys of `space`, by `publish(channel, text)`. `flags`: of which."""
+    """Publishes the keyspace events of `space` through `publish(channel, text)`. `flags` selects the event classes."""
 
     def __init__(self, space: Space, publish: Callable[[bytes, bytes], None], flags: bytes) -> None:
         self._space = space
@@ -118,7 +119,7 @@ class Notifications:
         self._touched[database, key] = None
 
     def add(self, database: int, key: bytes, event: str) -> None:
-        """The running command has an event that does not follow from its name. It is told after the others."""
+        """The running command has an event that does not follow from its name. It is published after the others."""
         self._added.append((database, key, event))
 
     def expire(self, database: int, key: bytes) -> None:

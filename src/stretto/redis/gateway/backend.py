@@ -31,7 +31,7 @@ _CALL_BYTES = 64
 _MIN_EARLY_TURNS = 24
 """The fewest turns that are worth a request of their own before the loop iteration ends."""
 _SILENT_SECONDS = 5
-"""The time between two lines of the log, in seconds, that say that the cluster does not answer."""
+"""The interval between warnings that the cluster is not replying, in seconds."""
 
 logger = logging.getLogger("stretto.redis")
 
@@ -65,7 +65,7 @@ class Backend:
     ) -> None:
         self.largest_command = config.limits.max_request_bytes - _CALL_BYTES
         self.unanswered = Unanswered()
-        self.read_backlog, self.write_backlog = Backlog(), Backlog()  # replicas with full disks still answer reads
+        self.read_backlog, self.write_backlog = Backlog(), Backlog()  # replicas with full disks still serve reads
         self.liveness = Liveness(self._probe, self.largest_command, config.limits.client_sessions)
         self.pause = Pause(on_unpause)
         self.events = Events(self.call, on_news, wants_news, self._subscribe)
@@ -119,7 +119,7 @@ class Backend:
             outcome = _codec.failure(outcome)
         elif isinstance(outcome, ClusterReset):
             self._recreate()
-        if not reads:  # replicas with full disks still answer queries
+        if not reads:  # replicas with full disks still serve queries
             self.liveness.note(size)
         done(outcome)
 

@@ -1,6 +1,6 @@
 """The gateway's queue under overload.
 
-A command that was sent cannot be taken back, and Redis clients do not tell their timeouts. So the gateway gives the cluster only about
+A command that was sent cannot be taken back, and Redis clients do not send their timeouts. So the gateway gives the cluster only about
 250 ms of work. Other connections wait here, each with one call, which costs the cluster nothing if the client gives up.
 
 As in `stretto.replication.clients.call_queue`, the newest leave first once the oldest has used a

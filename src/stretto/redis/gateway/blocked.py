@@ -1,13 +1,13 @@
 """Clients that wait for an element: BLPOP and the like.
 
 Nothing waits in the replicas. The gateway lets them try the command, and tries again right behind each command that may bring something,
-within the same operation; what comes through other gateways is told by an event. Of several clients that wait for one key, the one that has
+within the same operation; an event reports writes through other gateways. Of several clients that wait for one key, the one that has
 waited longest is tried first. What it takes is a change of the key, so another event follows if something is left. If it fails, or may have
 taken from another key, the next one is tried. Streams keep what was read: all clients of XREAD are tried, and of the consumers of a group
 one after the other, as long as they find something.
 
-Replicas tell only of the keys that they keep marked, which are at most MAX_MARKED. So the gateway also looks at all keys at each tick, and
-tries a client once more when its time is up.
+Replicas emit events only for the keys that they keep marked, which are at most MAX_MARKED. So the
+gateway also polls all keys at each tick, and tries a client once more when its time is up.
 
 A client that has gone is not tried. What an attempt has taken stays taken, as with Redis: others may have seen that it is missing.
 """
@@ -84,7 +84,7 @@ class Waiting:
         self._backend = backend
         self._places: dict[Place, dict[Queue, dict[Waiter, None]]] = {}
         self.count = 0
-        self._looking = 0  # questions of `look` without an answer
+        self._looking = 0  # outstanding requests of `look`
 
     def add(self, waiter: Waiter) -> None:
         """Register a waiter."""
@@ -110,7 +110,7 @@ class Waiting:
                 self.try_first(place, queue)
 
     def look(self) -> None:
-        """Read whether there is something of which no event has told."""
+        """Poll the awaited keys for elements that no event has reported."""
         if self._looking:
             return
         for place, queues in self._places.items():
@@ -195,7 +195,7 @@ class Waiting:
 
 
 def _served(queue: Queue, reply: bytes) -> int:
-    """How many of a queue are to be tried, by the answer to the question of `Waiting.look`."""
+    """The number of a queue's waiters to retry, given the reply to the poll of `Waiting.look`."""
     if not reply or reply in _NOTHING:
         return 0
     if queue is None:
@@ -226,7 +226,7 @@ class Waiter:
         self._client = client
         self.command = command
         self._moves = command[0].upper() in (b"BLMOVE", b"BRPOPLPUSH")
-        self._last: bytes | None = None  # the answer if the present attempt finds nothing
+        self._last: bytes | None = None  # the reply if the present attempt finds nothing
         self._is_overdue = False  # whether that is a time-out, which no pause may give without the attempt
         self._watchers: list[Callable[[bytes | StrettoError | None], None]] = []
         self._timeout: asyncio.TimerHandle | None = None
@@ -329,7 +329,7 @@ class Waiter:
         events.note(answer.last_event)
 
     def _pass_on(self, answer: Answer | StrettoError, woken_at: Place | None) -> None:
-        """This one waits no more. Try the next ones, where no event may tell them that something is left."""
+        """After this waiter has left, retry the next ones wherever no event may report the remaining elements."""
         if isinstance(self.queue, bytes):  # what a consumer takes is no event
             for place in self.places:
                 if place[-1]:  # it was also at the same place for the end of the stream
@@ -364,18 +364,18 @@ class Waiter:
             self._last, self._is_overdue = encode(NO_LIST, self._client.protocol), True
 
     def give_up(self, reply: bytes) -> None:
-        """Wait no longer. The client gets this answer, unless it has taken something already."""
+        """Wait no longer. The client gets this reply, unless it has taken something already."""
         if self.is_trying:
             self._last, self._is_overdue = reply, False
         else:
             self.end(reply)
 
     def watch(self, tell: Callable[[bytes | StrettoError | None], None]) -> None:
-        """Call `tell` when the wait ends, with the client's answer; with None if the client has gone."""
+        """Call `tell` when the wait ends, with the client's reply; with None if the client has gone."""
         self._watchers.append(tell)
 
     def end(self, outcome: bytes | StrettoError) -> None:
-        """Give the client this answer."""
+        """Give the client this reply."""
         self.leave(outcome)
         self._client.unblock(outcome)
 

@@ -1,7 +1,7 @@
-"""What has happened in the cluster: keys have changed for which clients wait, and messages were published.
+"""The gateway's feed of store events: changes of awaited keys, and published messages.
 
-This module alone knows how a gateway learns of it. Events have numbers, in the order of the log. As long as anyone wants to know, the
-gateway subscribes to these numbers, and asks for what they stand for. Each answer of the cluster says the number of the last one too.
+Events are numbered in log order. While any client needs them, the gateway subscribes to the numbers
+and fetches the events. Each reply of the cluster also carries the latest number.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _decode: Final = msgspec.msgpack.Decoder(News).decode
 
 
 class Events:
-    """The events after a number, each told once.
+    """Delivers each event after a given number once.
 
     - `call`: calls the store with a method and its arguments;
-    - `tell`: is told of events;
-    - `is_wanted`: whether anyone wants to know;
+    - `tell`: receives the events;
+    - `is_wanted`: whether any client needs events;
     - `subscribe`: makes the feed of the store's events.
     """
 
@@ -45,7 +45,7 @@ class Events:
         self._tell = tell
         self._is_wanted = is_wanted
         self._subscribe = subscribe
-        self._last: int | None = None  # what was told; None while nobody wants to know
+        self._last: int | None = None  # the last delivered event; None while no client needs events
         self._is_asking = self._asks_again = False
         self._catching_up: list[Callable[[], None]] = []
         self._feed: Feed | None = None
@@ -53,21 +53,21 @@ class Events:
 
     @property
     def last(self) -> int | None:
-        """The last event that was told; None if none will be."""
+        """The last delivered event; None while the feed is inactive."""
         return self._last
 
     def follow(self, last: int) -> None:
-        """Tell of what comes after this event, if nobody wanted to know before."""
+        """Start delivering after this event, unless the feed is already active."""
         if self._last is None:
             self._last = last
             self._begin()
 
     def have_passed(self, event: int) -> bool:
-        """Whether later events than this one were told already."""
+        """Whether later events than this one were delivered already."""
         return self._last is not None and self._last > event
 
     def catch_up(self, done: Callable[[], None]) -> None:
-        """Call `done` when all events so far were told, or none will be. Callers are served in order."""
+        """Call `done` when all events so far were delivered, or none will be. Callers are served in order."""
         self._catching_up.append(done)
         self._ask()
 
@@ -138,7 +138,7 @@ class Events:
             self._ask()
 
     def _on_news(self, earlier: int, outcome: bytes | StrettoError) -> None:
-        """`earlier`: how many were catching up when the question was sent."""
+        """Handle fetched events. `earlier`: the number of callers that were catching up when the request was sent."""
         if isinstance(outcome, ResultTooLarge):  # and it would only grow
             self._call(("latest",), partial(self._skip, earlier))
             return
@@ -156,7 +156,7 @@ class Events:
             self._on_end(outcome)
 
     def _skip(self, earlier: int, latest: bytes | StrettoError) -> None:
-        """Tell that all events up to the latest one are missing."""
+        """Report a gap up to the latest event."""
         if isinstance(latest, bytes):
             latest = msgspec.msgpack.encode(News(msgspec.msgpack.decode(latest), False, True, [], []))
         self._on_news(earlier, latest)

@@ -1,10 +1,10 @@
-"""Whether the cluster executes operations right now.
+"""Holds blocking pops back until the cluster is seen to execute operations.
 
 A blocking pop that was sent cannot be taken back. If it were sent to a cluster that hangs, its client might give up, and the element would
-be lost when the cluster goes on. So it leaves only when the next operation is answered, and only if its client is still there then.
+be lost when the cluster goes on. So it leaves only when the next operation completes, and only if its client is still there then.
 
 Replicas with nearly full disks execute small requests and let large ones wait. So that operation must be as large as all that leaves then.
-And the larger ones that are still unanswered must not be enough to take all sessions of the gateway.
+And the larger ones that are still outstanding must not be enough to take all sessions of the gateway.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 
 class Liveness:
-    """The calls that wait for an answer to an operation. `probe(size)` sends one of that size, which is at most `max_bytes`."""
+    """The calls that wait for a reply to an operation. `probe(size)` sends one of that size, which is at most `max_bytes`."""
 
     def __init__(self, probe: Callable[[int], None], max_bytes: int, sessions: int) -> None:
         self._probe = probe
@@ -25,7 +25,7 @@ class Liveness:
         self._bytes = self._probed_bytes = 0
 
     def when_alive(self, size: int, send: Callable[[], None]) -> None:
-        """Call `send`, which sends `size` bytes, at the next answer that shows that there is room for them."""
+        """Call `send`, which sends `size` bytes, at the next reply that shows that the replicas have free space for them."""
         self._waiting.append(send)
         self._bytes = min(self._bytes + size, self._max_bytes)
         if len(self._waiting) == 1:
@@ -36,11 +36,11 @@ class Liveness:
         insort(self._unanswered, size)
 
     def note(self, size: int) -> None:
-        """An operation of `size` bytes was answered."""
+        """An operation of `size` bytes has completed."""
         index = bisect_right(self._unanswered, size) - 1
         del self._unanswered[index]
         if len(self._unanswered) - index >= self._sessions:
-            return  # the answers to the larger ones will count instead
+            return  # the replies to the larger ones will count instead
         if size >= self._bytes:
             waiting, self._waiting, self._bytes = self._waiting, [], 0
             for send in waiting:

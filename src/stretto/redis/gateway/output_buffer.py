@@ -1,4 +1,4 @@
-"""What the gateway sends to one client: answers and messages, and how long they may stay unread. This runs on no replica."""
+"""The output buffer of one client connection, with its limits on unread replies and messages."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from stretto.runtime.net.listener import keep_alive
 logger = logging.getLogger("stretto.redis")
 
 UNREAD_BYTES = 1 << 20
-"""The most bytes of answers that wait for a client to read them while its next commands are executed."""
+"""The maximum number of bytes of replies that wait for a client to read them while its next commands are executed."""
 UNREAD_SECONDS = 60.0
-"""The time, in seconds, between two looks at a client with unread answers. It is closed if it has read nothing since the last one."""
+"""The time, in seconds, between two checks of a client with unread replies. It is closed if it has read nothing since the last one."""
 UNREAD_MESSAGE_BYTES = 32 << 20
 """The maximum number of bytes of messages that wait for a subscriber before it is closed."""
 
@@ -24,8 +24,8 @@ UNREAD_MESSAGE_BYTES = 32 << 20
 class Outlet(asyncio.Protocol):
     """The sending side of a connection.
 
-    - `protocol`: the version that the client speaks; `is_muted`: whether it wants no answers;
-    - `collect`: takes answers that are parts of the answer to EXEC; `held`: the messages that follow that answer.
+    - `protocol`: the version that the client speaks; `is_muted`: whether it wants no replies;
+    - `collect`: takes replies that are parts of the reply to EXEC; `held`: the messages that follow that reply.
     """
 
     __slots__ = (
@@ -96,11 +96,11 @@ class Outlet(asyncio.Protocol):
         return bool(poll.poll(0))
 
     def send(self, reply: Reply) -> None:
-        """Send an answer."""
+        """Send a reply."""
         self.write(encode(reply, self.protocol))
 
     def write(self, data: bytes) -> None:
-        """Send the bytes of an answer."""
+        """Send the bytes of a reply."""
         if self.collect is not None:
             self.collect(data)
         elif self._skips:
@@ -113,19 +113,19 @@ class Outlet(asyncio.Protocol):
         self._transport.write(data)
 
     def push(self, message: Iterable[Reply]) -> None:
-        """Send a message that answers no command."""
+        """Send a push message."""
         self.tell(Push(message))
 
     def confirm(self, messages: Iterable[Iterable[Reply]]) -> None:
-        """Answer a command with messages. They are sent also if the client wants no answers."""
+        """Reply to a command with messages. They are sent also if the client wants no replies."""
         self._skips = 0
         (self.collect or self._put)(b"".join(encode(Push(message), self.protocol) for message in messages))
 
     def tell(self, reply: Reply) -> None:
-        """Send what answers no command."""
+        """Send out-of-band data, which is not the reply to a command."""
         if self._is_closing:
             return
-        if self.collect is not None:  # the answer to EXEC may confirm the subscription
+        if self.collect is not None:  # the reply to EXEC may confirm the subscription
             self.held.append(reply)
             return
         self._put(encode(reply, self.protocol))
@@ -133,7 +133,7 @@ class Outlet(asyncio.Protocol):
             self.drop("it does not read the messages that it has asked for")
 
     def skip(self, count: int) -> None:
-        """Do not send the next answers."""
+        """Do not send the next replies."""
         self._skips = count
 
     def close(self) -> None:

@@ -38,7 +38,7 @@ class Pause:
             self._timer = None
         if self.is_on:
             self.is_on = False
-            asyncio.get_running_loop().call_soon(self._go_on)  # the client that ends the pause gets its answer first
+            asyncio.get_running_loop().call_soon(self._go_on)  # the client that ends the pause gets its reply first
 
     def holds(self, command: Command) -> bool:
         """Whether this command waits. CLIENT does not, since it ends the pause."""

@@ -11,7 +11,7 @@ from stretto.redis.resp.replies import SHARD, Reply
 from stretto.redis.store import News
 
 _MAX_COUNTS = 10_000
-"""The number of delivered messages whose receivers stay counted, for a PUBLISH whose answer they have overtaken."""
+"""The number of delivered messages whose receivers stay counted, for a PUBLISH whose reply they have overtaken."""
 
 
 class Subscriber(Protocol):
@@ -48,7 +48,7 @@ class Subscriptions:
         return any(self._tables.values())
 
     def add(self, client: Subscriber, names: Iterable[bytes], event: int, kind: bytes = b"") -> None:
-        """Subscribe to channels, or with `kind` b"p" to patterns, with b"s" to channels of shards, and tell the client so."""
+        """Subscribe to channels, or with `kind` b"p" to patterns, with b"s" to channels of shards, and send the confirmations."""
         table, told = self._tables[kind], []
         for name in names:
             there = table.setdefault(name, {})
@@ -59,7 +59,7 @@ class Subscriptions:
         client.confirm(told)
 
     def remove(self, client: Subscriber, names: Iterable[bytes], kind: bytes = b"") -> None:
-        """Unsubscribe from these names, or from all if there are none, and tell the client so."""
+        """Unsubscribe from these names, or from all if there are none, and send the confirmations."""
         table, told = self._tables[kind], []
         chosen = list(names) or [name for name, there in table.items() if client in there]
         for name in chosen:
@@ -74,7 +74,7 @@ class Subscriptions:
                 self._drop(client, table, name)
 
     def _count(self, client: Subscriber, kind: bytes) -> int:
-        """How many subscriptions an answer tells of: those to shards are counted by themselves."""
+        """The subscription count in a confirmation. Shard subscriptions are counted separately."""
         ours = sum(client in there for there in self.shards.values())
         return ours if kind == b"s" else client.subscriptions - ours
 

@@ -55,7 +55,7 @@ class Registry(Generic[C]):
         self.commands = self.connections = self.rejected = 0
 
     def show(self, database: int, address: str, commands: Sequence[Command]) -> None:
-        """Tell those who have sent MONITOR of these commands, but not of passwords."""
+        """Send these commands to the MONITOR clients, except those that may carry passwords."""
         origin = f"{time():.6f} [{database} {address}]".encode()
         for command in commands:
             if command and command[0].upper() not in _SECRET:

@@ -54,7 +54,7 @@ class ReplicaMemory:
         self._measuring: asyncio.Future[int] | None = None
 
     def measure(self, config: ClusterConfig) -> None:
-        """Ask the replicas how much memory they have, in a thread of its own, since some may not answer."""
+        """Poll the replicas' memory use in a separate thread, since some may not reply."""
         if self._measuring is None or self._measuring.done():
             self._measuring = asyncio.get_running_loop().run_in_executor(None, _replica_bytes, config)
             self._measuring.add_done_callback(self._on_measured)
@@ -66,5 +66,5 @@ class ReplicaMemory:
 
 
 def _replica_bytes(config: ClusterConfig) -> int:
-    """The memory of the replica that has the most; 0 if none answers."""
+    """The highest memory use of any replica; 0 if none replies."""
     return max(status_or_silent(config, index).rss_bytes for index in range(config.n))

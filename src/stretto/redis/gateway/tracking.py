@@ -1,9 +1,9 @@
 """Client-side caches: CLIENT TRACKING.
 
-A client that keeps what it has read is told when a key may have changed. The gateway says so behind each answer already, which the protocol
+A caching client gets an invalidation when a key may have changed. The gateway sends one right after each reply, which the protocol
 allows at any time. So such clients work, and no read is older than its call; a cache that lasted would have to miss the writes of others.
-Some clients handle that notice before they store the answer, in another thread or from another connection. So it is repeated.
-BCAST is refused: its clients also keep what they have read elsewhere, and rely on hearing of every write.
+Some clients handle the invalidation before they store the reply, in another thread or from another connection. So it is repeated.
+BCAST is refused: its clients also keep what they have read elsewhere, and rely on an invalidation for every write.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from stretto.redis.commands.table import COMMANDS, SyntaxFailure
 from stretto.redis.resp.parser import Command
 
 CHANNEL = b"__redis__:invalidate"
-"""Where clients of RESP2 hear of it."""
+"""The channel on which RESP2 clients receive invalidations."""
 
 REPEAT_SECONDS = (0.01, 0.2, 4.0)
 """The minimum delays from a read to each repetition of its invalidation, in seconds."""
 
 
 class Tracking(NamedTuple):
-    """What a client has asked for. `redirect`: the number of the connection that is told, or 0 for its own."""
+    """A client's tracking options. `redirect`: the ID of the connection that receives invalidations, or 0 for its own."""
 
     redirect: int = 0
     flags: tuple[bytes, ...] = ()
@@ -61,7 +61,7 @@ class Tracking(NamedTuple):
 class Repeater:
     """Calls `tell` with the keys that it is given, once or twice `seconds` later.
 
-    Keys share their notices, so an idle connection gets two at most: some clients recurse for each one that precedes an answer.
+    Keys share their invalidations, so an idle connection gets two at most: some clients recurse for each one that precedes a reply.
     """
 
     def __init__(self, seconds: float, tell: Callable[[list[bytes]], None]) -> None:

@@ -27,7 +27,7 @@ _CHANGING_OTHERS: Final = (
 
 
 def may_run(user: User, command: Command) -> bool:
-    """Whether a command is allowed. One that does not exist is: it has an answer of its own."""
+    """Whether a command is allowed. An unknown command is, since it gets its own error."""
     if user.role == WRITER:
         return True
     name = command[0].upper()

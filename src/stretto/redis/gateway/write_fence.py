@@ -1,10 +1,10 @@
-"""Clients that have gone before their command was answered, as they do when a cluster hangs.
+"""A fence behind the outstanding writes of disconnected clients. Clients disconnect like this when a cluster hangs.
 
 Most of them send the command again on a new connection, though it is not lost: the gateway goes on with the same request, which takes
 effect once. So until its end is known, no other command leaves, as a Redis that hangs executes none either. A command that has waited here
 for a client that has gone too is never sent. The writes of killed and paused clients are awaited in the same way.
 
-Many libraries do not wait for the answer to SUBSCRIBE either. They publish or read on another connection at once, and Redis takes commands
+Many libraries do not wait for the reply to SUBSCRIBE either. They publish or read on another connection at once, and Redis takes commands
 as they arrive. So a call also waits for the subscriptions that have arrived before it.
 """
 
@@ -17,7 +17,7 @@ from time import monotonic
 
 
 class Unanswered:
-    """How many commands of clients that have gone are still without an answer, and the calls that wait for these answers."""
+    """Counts the outstanding commands of disconnected clients, and holds later calls until those complete."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -42,7 +42,7 @@ class Unanswered:
         return bool(self._subscribing)
 
     def when_known(self, send: Callable[[], None]) -> None:
-        """Call `send` as soon as all these commands are answered: mostly now."""
+        """Call `send` once all fenced commands have completed, which is usually at once."""
         if self._subscribing:
             self._subscribing[-1][1].append(partial(self.after_writes, send))
         else:
@@ -71,7 +71,7 @@ class Unanswered:
         self._since = self._since or monotonic()
 
     def remove(self) -> None:
-        """One of these commands is answered."""
+        """Record that a fenced command has completed."""
         self._count -= 1
         while self._waiting and not self._count:
             self._waiting.popleft()()

@@ -13,7 +13,7 @@ def number_text(value: float) -> bytes:
 
 
 def formerly(reply: Reply) -> Reply:
-    """An answer with its numbers in these digits."""
+    """Format the numbers in a reply as version 1 does."""
     kind = type(reply)
     if kind is float:
         return Decimal(number_text(reply))

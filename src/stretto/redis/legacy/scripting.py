@@ -43,12 +43,12 @@ class Host(NamedTuple):
 
 
 def run(script: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
-    """Run a script, and return its answer. Raises CommandError if it fails; what it has done remains."""
+    """Run a script, and return its reply. Raises CommandError if it fails; what it has done remains."""
     return _run(host, _SCRIPT, "Error compiling script (new function): ", script, keys, arguments)
 
 
 def run_function(library: bytes, name: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
-    """Run a function of a library, and return its answer. Raises CommandError if it fails; what it has done remains."""
+    """Run a function of a library, and return its reply. Raises CommandError if it fails; what it has done remains."""
     return _run(host, _LIBRARY_OF_FUNCTIONS, "Error compiling function: ", b"--" + library, name.lower(), keys, arguments)
 
 
@@ -176,7 +176,7 @@ def _reply_to(call: Callable[[Sequence[bytes]], Reply], words: Sequence[Any]) ->
 
 
 def _to_lua(lua: Any, reply: Reply) -> Any:
-    """An answer as scripts get it: as it is in RESP2, with false for null, and tables for a status or an error."""
+    """A reply as scripts get it: as it is in RESP2, with false for null, and tables for a status or an error."""
     kind = type(reply)
     if kind is bytes or kind is int:
         return reply
@@ -196,7 +196,7 @@ def _to_lua(lua: Any, reply: Reply) -> Any:
 
 
 def _from_lua(value: Any, depth: int = 0) -> Reply:
-    """What a script returns as an answer. A table is an array up to its first nil."""
+    """Convert a script's return value to a reply. A table is an array up to its first nil."""
     if value is None or value is False or isinstance(value, bytes):
         return value or (value if isinstance(value, bytes) else None)
     if isinstance(value, int | float):

@@ -1,7 +1,7 @@
 """The C stack that a script needs.
 
 Lua nests up to 200 calls through C, of up to 9 KB each, and `guards.lua` allows a pattern 10,000 more of about 100 bytes.
-The size of a stack belongs to a thread. It decides only where a script runs, never what it answers.
+The size of a stack belongs to a thread. It decides only where a script runs, never its result.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def require_stack() -> None:
 
 
 def _stack_bytes() -> int:
-    """The size of this thread's stack, or 0 if the system does not tell it."""
+    """The size of this thread's stack, or 0 if the system does not report it."""
     attributes, size = (ctypes.c_size_t * 32)(), ctypes.c_size_t()  # more than any pthread_attr_t
     if _library.pthread_getattr_np(ctypes.c_void_p(_library.pthread_self()), attributes) == 0:
         _library.pthread_attr_getstacksize(attributes, ctypes.byref(size))

@@ -1,4 +1,4 @@
-"""How much memory a state of Lua may use, and when its garbage is collected.
+"""Memory limits and garbage collection of Lua states.
 
 A script can tell when garbage is collected: by `#` of a table with holes, by the instructions of a loop over keys, and by reaching the
 limit. So from version 5 on, the kept state collects only between runs, and a state of its own only after the script has used more than

@@ -49,7 +49,7 @@ class Host(NamedTuple):
 
 
 def run(rules: Rules, script: bytes, code: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
-    """Run the code of a script, and return its answer. Raises CommandError if it fails; what it has done remains."""
+    """Run the code of a script, and return its reply. Raises CommandError if it fails; what it has done remains."""
     return _run(rules, host, _SCRIPT, code, keys, arguments, name=lambda: sha1(script).hexdigest())
 
 
@@ -59,7 +59,7 @@ def check(rules: Rules, script: bytes) -> None:
 
 
 def run_function(rules: Rules, library: bytes, name: bytes, keys: Sequence[bytes], arguments: Sequence[bytes], host: Host) -> Reply:
-    """Run a function of a library, and return its answer. Raises CommandError if it fails; what it has done remains."""
+    """Run a function of a library, and return its reply. Raises CommandError if it fails; what it has done remains."""
     return _run(rules, host, _LIBRARY_OF_FUNCTIONS, b"--" + library, name.lower(), keys, arguments, name=lambda: shown(name))
 
 

@@ -1,4 +1,4 @@
-"""What passes between scripts and the store: commands, answers and errors."""
+"""Conversion of commands, replies and errors between Lua and the store."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from stretto.redis.resp.replies import (
 from stretto.redis.versions import Rules
 
 MAX_PARTS: Final = 4 << 20
-"""The most parts that the answer of a script has."""
+"""The maximum number of parts that the reply of a script has."""
 _LEAST, _MOST = -(1 << 63), (1 << 63) - 1
 _DEEPEST = 100
 
@@ -48,7 +48,7 @@ def error_of(result: Any) -> tuple[str, str]:
 
 
 def reply_to(call: Callable[[Sequence[bytes]], Reply], words: Sequence[Any]) -> Reply:
-    """What `call` answers to the arguments of `redis.call`."""
+    """Execute the arguments of `redis.call` through `call`, and return the reply."""
     if not words:
         return Failure(b"ERR Please specify at least one argument for this redis lib call")
     command = []
@@ -64,7 +64,7 @@ def reply_to(call: Callable[[Sequence[bytes]], Reply], words: Sequence[Any]) -> 
 
 
 def to_lua(lua: Any, reply: Reply) -> Any:
-    """An answer as scripts get it: as it is in RESP2, with false for null, and tables for a status or an error."""
+    """A reply as scripts get it: as it is in RESP2, with false for null, and tables for a status or an error."""
     kind = type(reply)
     if kind is bytes or kind is int:
         return reply
@@ -86,7 +86,10 @@ def to_lua(lua: Any, reply: Reply) -> Any:
 
 
 def from_lua(rules: Rules, value: Any, count: list[int], depth: int = 0) -> Reply:
-    """What a script returns as an answer. A table is an array up to its first nil, or says what it is. `count`: of the parts so far."""
+    """Convert a script's return value to a reply.
+
+    A table is an array up to its first nil, or says what it is. `count`: of the parts so far.
+    """
     if value is None or value is False or isinstance(value, bytes):
         return None if value is False else value
     if isinstance(value, int | float):
@@ -121,7 +124,7 @@ def from_lua(rules: Rules, value: Any, count: list[int], depth: int = 0) -> Repl
 
 
 def _map_of(rules: Rules, pairs: Iterable[tuple[Any, Any]], convert: Callable[[Any], Reply]) -> Reply:
-    """The answer for `{map = ...}`, in an order that does not depend on addresses. Versions before 6 omit some kinds of keys."""
+    """The reply for `{map = ...}`, in an order that does not depend on addresses. Versions before 6 omit some kinds of keys."""
     if rules.script_maps_keep_all_keys:
         return Pairs(sorted(([convert(key), convert(item)] for key, item in pairs), key=_rank))
     if rules.script_maps_keep_scalar_keys:
@@ -131,5 +134,5 @@ def _map_of(rules: Rules, pairs: Iterable[tuple[Any, Any]], convert: Callable[[A
 
 
 def _rank(reply: Reply) -> tuple[str, bytes]:
-    """What sorts answers. `repr` alone does not tell a status from an error, which would stay in the order of their addresses."""
+    """The sort key of a reply. `repr` alone does not tell a status from an error, which would stay in the order of their addresses."""
     return repr(reply), encode(reply, 3)

@@ -1,4 +1,4 @@
-"""What commands answer, as Python values, and how each is written in RESP2 and RESP3.
+"""Replies as Python values, and how each is written in RESP2 and RESP3.
 
 | value | RESP2 | RESP3 |
 |---|---|---|
@@ -78,7 +78,7 @@ class BigNumber(bytes):
 
 
 class Push(list[Any]):
-    """A message that answers no command."""
+    """An out-of-band push message."""
 
 
 class NoList:
@@ -96,7 +96,7 @@ class CommandError(Exception):
 
     @property
     def reply(self) -> Failure:
-        """The error as an answer. An answer is one line, whatever a client has put into the text."""
+        """The error as a reply. A reply is one line, whatever a client has put into the text."""
         return Failure(str(self).replace("\r", " ").replace("\n", " ").encode("utf-8", "surrogateescape"))
 
 
@@ -144,7 +144,7 @@ def number_text(value: float) -> bytes:
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
-    """The bytes of an answer in version 2 or 3 of the protocol."""
+    """The bytes of a reply in version 2 or 3 of the protocol."""
     parts: list[bytes] = []
     write(reply, protocol, parts.append)
     return b"".join(parts)

@@ -1,6 +1,6 @@
-"""ACL: who the users of a gateway are, and what they may do. Its file of users says so, and no command changes that.
+"""ACL: a gateway's users and their permissions. They come from its users file, and no command changes them.
 
-Users are not replicated: a gateway must know them when the cluster does not answer, no client may open all gateways to everybody, and a
+Users are not replicated: a gateway must know them when the cluster is unavailable, no client may open all gateways to everybody, and a
 restored backup must not bring back a revoked password.
 """
 

@@ -110,7 +110,7 @@ def _set_reply(client: Client, mode: bytes) -> Reply:
 
 
 def _unblock(client: Client, number: bytes, mode: bytes = b"TIMEOUT") -> Reply:
-    """End the waiting of a client, as if its time were over, or with an error. The answer is 0 if an element was on its way to it."""
+    """End the waiting of a client, as if its time were over, or with an error. The reply is 0 if an element was on its way to it."""
     if mode.upper() not in (b"TIMEOUT", b"ERROR"):
         fail("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     other = client.shared.registry.clients.get(integer(number))

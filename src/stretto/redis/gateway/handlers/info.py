@@ -24,7 +24,7 @@ STRETTO_VERSION: Final = version("stretto")
 
 def info_text(shared: Shared, config: ClusterConfig, sizes: Sequence[tuple[int, int]], wanted: Sequence[str]) -> bytes:
     """The lines of INFO. `sizes`: keys and expiring keys of each database; `wanted`: names of sections, none for all."""
-    memory = shared.memory.bytes or resident_bytes()  # the replicas may not have told theirs yet
+    memory = shared.memory.bytes or resident_bytes()  # the replicas may not have reported theirs yet
     uptime = int(time.monotonic() - shared.identity.began)
     usage = resource.getrusage(resource.RUSAGE_SELF)
     sections: dict[str, dict[str, Any]] = {

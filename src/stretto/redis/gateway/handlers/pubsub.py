@@ -48,7 +48,7 @@ def spublish(client: Client, channel: bytes, message: bytes) -> Reply:
 
 
 def _subscribe(client: Client, names: tuple[bytes, ...], kind: bytes) -> Reply:
-    """Whatever is published after the answer will come. The client has caught up, but not with its transaction's messages."""
+    """Subscribe to all messages published after the reply. The client has caught up, but not with its transaction's messages."""
     events = client.backend.events
 
     def begin(event: int) -> None:
