@@ -58,7 +58,7 @@ SHORTEST_TTL_MS, LONGEST_TTL_MS = 100, 86_400_000
 MAX_PERMITS = 1_000
 LONGEST_VALUE = 200
 TAKEN = 1
-"""The value of the event that a lock has gained a holder. Callers that wait for a free place ignore it."""
+"""The value of the event that a lock has gained a holder. Callers that wait for a free permit ignore it."""
 _MOST = 1 << 62
 _AGAIN_S = 0.001
 _YIELD_S = 0.05
@@ -75,7 +75,7 @@ _last_yield: ContextVar[float] = ContextVar("last_yield", default=-inf)
 
 
 class BadLease(ApplicationError):
-    """The length of a lease, its number of places or its value is out of bounds."""
+    """A lease's duration, number of permits or value is out of bounds."""
 
 
 class LockLost(StrettoError):
@@ -87,7 +87,7 @@ class NotLocked(StrettoError):
 
 
 class Lease(msgspec.Struct, frozen=True, gc=False):
-    """A holder's lease of a lock. `places`: how many may hold the lock meanwhile, this one included; `value`: the holder's value."""
+    """One holder's lease of a lock. `places`: the number of permits, including this holder's; `value`: the holder's value."""
 
     ends_ns: int
     places: int
@@ -113,7 +113,8 @@ class Locks(Service):
 
     @operation
     def acquire_lock(self, name: str, ttl_ms: int, places: int = 1, value: str = "") -> tuple[int, int]:
-        """Take the lock for `ttl_ms` milliseconds, unless that makes more holders than `places`, or than any present holder allows.
+        """Take the lock for `ttl_ms` milliseconds, unless the holders would exceed `places` (the
+        number of permits) or a current holder's limit.
 
         Returns the token and `ttl_ms`; or 0 and the milliseconds until the first of the present leases ends, unless it is renewed.
         """

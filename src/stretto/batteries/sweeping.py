@@ -22,7 +22,7 @@ EVERY = 16
 
 
 def sweep(items: SortedMap[K, V], place: Cell[K | None], has_ended: Callable[[V], bool]) -> None:
-    """Look at some of `items`, and remove those that have ended. `place`: where to go on."""
+    """Scan the next few `items` from `place`, and remove the expired ones."""
     found = items.range(place.value, limit=2 * EVERY + 1)
     place.value = found.pop()[0] if len(found) > 2 * EVERY else None
     for key, value in found:

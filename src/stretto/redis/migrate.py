@@ -423,7 +423,7 @@ def _key_of(draft: bytes) -> bytes:
     return parts[1]
 
 
-# Types. A place is where the next page of a value begins: an index, a cursor or an ID; 0 is the first.
+# Types. A cursor marks where the next page of a value begins: an index, a SCAN cursor or an ID; 0 is the first.
 
 _SCANS = {b"hash": ("HSCAN", "HSET"), b"set": ("SSCAN", "SADD"), b"zset": ("ZSCAN", "ZADD")}
 _SIZES = {b"string": "EXISTS", b"list": "LLEN", b"stream": "XLEN", b"hash": "HLEN", b"set": "SCARD", b"zset": "ZCARD"}
@@ -442,7 +442,7 @@ def _reading(kind: bytes, key: bytes, place: Any, count: int) -> Command:
 
 
 def _writing(kind: bytes, key: bytes, place: Any, count: int, page: Any) -> tuple[list[Command], Any]:
-    """The commands that write a page, and the place of the next one; None if there is none."""
+    """The commands that write a page, and the cursor of the next one; None if there is none."""
     if kind == b"string":
         return [] if page is None else [("SET", key, page)], None
     if kind == b"list":

@@ -94,9 +94,9 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class News(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The events after a number.
+    """A page of store events. The names of the struct and its fields are replicated, so they must not change.
 
-    - `last`: the number of the last one that is told; `has_more`: whether there are later ones;
+    - `last`: the number of the last one in this page; `has_more`: whether there are later ones;
     - `places`: databases and keys that have changed, and what they hold now: "list", "sorted-set", "stream", or "" for anything else;
     - `messages`: numbers, channels and texts of what was published; `has_gap`: whether some are missing, since they were kept no longer.
     """

@@ -41,7 +41,7 @@ class ServicePast:
         self._version = version
         self._containers = containers
         self._names = list(containers)
-        self._begun: dict[tuple[bytes, int], _Begun] = {}  # by place and room
+        self._begun: dict[tuple[bytes, int], _Begun] = {}  # by cursor and size
         copies = {} if former is None else {name: past.copy() for name, past in former.items()}
         self._pasts: dict[str, ContainerPast] = {name: copies.get(name) or container.past() for name, container in containers.items()}
         # Keyed by identity: the object of a step may be unhashable.

@@ -52,7 +52,7 @@ class ServiceCodec:
         return self.method(method).encode(args, kwargs or {})
 
     def reads(self, method: str) -> bool:
-        """Whether a call of `method` is probably answered without a place in the log; see `Client.call` in `stretto.core.node`."""
+        """Whether a call of `method` is probably served without a log entry; see `Client.call` in `stretto.core.node`."""
         return self.method(method).reads
 
     def call(self, operation: bytes) -> tuple[str, tuple[Any, ...]]:

@@ -66,7 +66,7 @@ def release_locals(error: BaseException) -> None:
 
 
 class MistakeLog:
-    """Logs mistakes with their tracebacks: for each place the first, the tenth, the hundredth, and so on."""
+    """Logs mistakes with their tracebacks: for each location the first, the tenth, the hundredth, and so on."""
 
     def __init__(self) -> None:
         self._times: Counter[str] = Counter()
@@ -80,7 +80,7 @@ class MistakeLog:
 
 
 def failure_of(error: BaseException, declared: Sequence[type[ApplicationError]], place: str = "") -> bytes:
-    """The result of an operation that raised `error`, at this place. It is equal on every replica, so addresses of objects are left out.
+    """The result of an operation that raised `error`, at this location. It is equal on every replica, so addresses of objects are left out.
 
     Raises RecursionError if the text needs a deeper stack.
     """

@@ -73,7 +73,7 @@ def _leads_to_container(constant: object, seen: set[int]) -> bool:
 
 
 def _warn_of_replaced_methods(service: Any) -> None:
-    """Warn of methods that were replaced after the class was made. Calls run the former ones."""
+    """Warn of methods that were replaced after the class was made. Calls run the original ones."""
     for name, method in service.__stretto_methods__.items():
         if getattr(getattr(service, name, None), "__code__", None) is not method.code:
             reason = "as by a class decorator, and replicas ignore that; decorate the method itself"

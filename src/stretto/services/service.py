@@ -58,10 +58,10 @@ class ServiceMachine:
 
     Every operation ends the same way on every replica: with its result; with its ApplicationError, after its changes are undone; or, if it
     raises anything else, with OperationFailed, after its changes are undone. That includes MemoryError, SystemExit and every other
-    BaseException: a call's exception must not end a replica, since it would end all of them. `raise_shortages` makes one exception. An
+    BaseException: a call's exception must not crash a replica, since it would crash all of them. `raise_shortages` makes one exception. An
     operation that recurses too deep is undone and run once more on a stack of its own; see `stretto.services.deep_stack`.
 
-    `on_mistake(error, place)` is called with each such exception, before its text is made; it must not raise.
+    `on_mistake(error, location)` is called with each such exception, before its text is made; it must not raise.
 
     It is a LargeMachine, and a VersionedMachine: it begins with version 1 active. It has the methods and containers of the active version
     only: a call of a later one is `NotActive`, whether this code knows it or not. `service` is the object that implements the active

@@ -29,8 +29,8 @@ _MAX_PARTS = 1 << 20
 class PartedDict:
     """A dict whose items are in many dicts, by the lowest bits of their keys' hashes (extendible hashing). It has what containers need.
 
-    Invariant: `_parts` has a power of two places, and a key is in the dict at the place that the lowest bits of its hash name. A dict
-    is at all places that agree in as many of the lowest bits as its keys do.
+    Invariant: `_parts` has a power of two slots, and a key is in the dict in the slot that the lowest bits of its hash name. A dict
+    is in all slots that agree in as many of the lowest bits as its keys do.
     """
 
     __slots__ = ("_mask", "_parts", "_size")
@@ -103,13 +103,13 @@ class PartedDict:
         return result
 
     def clear(self) -> None:
-        empty: dict[int, dict[Any, Any]] = {id(part): {} for part in self._parts}  # `parts` may be on its way through these places
+        empty: dict[int, dict[Any, Any]] = {id(part): {} for part in self._parts}  # `parts` may be iterating over these slots
         self._parts, self._size = [empty[id(part)] for part in self._parts], 0
 
     def parts(self) -> Iterator[dict[Any, Any]]:
         """Yield each part once. The items may change meanwhile: a key that stays is in exactly one of the yielded parts.
 
-        So the next place is found only when it is asked for, in the order of the reversed bits: there, the two halves of a dict follow each
+        So the next slot is found only when it is asked for, in the order of the reversed bits: there, the two halves of a dict follow each
         other, and none that has been passed is met again.
         """
         place = 0
@@ -137,7 +137,7 @@ class PartedDict:
         return bit
 
     def _divide(self, place: int) -> None:
-        """Put `_WAYS` dicts in the place of one, by the next bits of the hashes."""
+        """Split one dict into `_WAYS`, by the next bits of the hashes."""
         parts = self._parts
         part = parts[place]
         bit = self._bit(place)

@@ -51,7 +51,7 @@ class Method:
     """One operation or query.
 
     - `parameters`: names and types in order; `result_type`: what it returns;
-    - `reads`: whether it is a query that can be answered without a place in the log, as far as its code shows: it names no time and no
+    - `reads`: whether it is a query that can be served without a log entry, as far as its code shows: it names no time and no
       randomness;
     - `since`, `until`: the versions that have it; see `stretto.services.versions`;
     - `call_type`: the struct of its arguments, tagged with its name and `since`; `has_fields`: whether they may hold structs or the like;

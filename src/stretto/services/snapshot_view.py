@@ -1,6 +1,6 @@
-"""What the containers of a service held at an earlier moment, read while they change.
+"""Point-in-time views of a service's containers, which can be read while the containers change.
 
-Nothing is copied at that moment. The journals of later operations hold the values that their changes replaced. A reader takes changed
+Creating a view copies nothing. The journals of later operations hold the values that their changes replaced. A reader takes changed
 values from there, and all others from the containers as they are now.
 """
 

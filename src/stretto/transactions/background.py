@@ -17,7 +17,7 @@ _FINISHING = 8
 
 
 class Background:
-    """Does work that other clients do in its place if it fails.
+    """Runs best-effort work, which other clients complete if it fails here.
 
     Ctrl-C may interrupt `add` at any step. That would leave a lock of a `ThreadPoolExecutor` taken, and all later callers waiting.
     """

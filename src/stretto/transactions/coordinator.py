@@ -92,7 +92,7 @@ class Coordinator:
         self._lateness = dict.fromkeys(self._groups, 0)  # higher for a group whose time seemed far behind that of another
         self._ranges: tuple[tuple[str, str], ...] = ()  # of the last map that was read
         self.maps = 0
-        """The number of times that this client has found keys in other places."""
+        """The number of times that this client has seen the placement of keys change."""
         self.attempts = 0
         """The number of attempts to end a transaction."""
         self.aborts = 0

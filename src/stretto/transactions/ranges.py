@@ -8,7 +8,7 @@ from stretto.services.containers import SortedMap
 
 
 def hashed(key: str) -> str:
-    """The place of a key in a store that is spread by hashes."""
+    """The stored form of a key in a store that is spread by hashes."""
     return f"{crc32(key.encode()):08x}{key}"
 
 

@@ -1,4 +1,4 @@
-"""A search for the nearest places reads few squares, and finds what a whole search finds."""
+"""A search for the nearest points reads few squares, and finds what a whole search finds."""
 
 from random import Random
 
@@ -15,7 +15,7 @@ def ask(store, *words):
 
 
 def filled(random, centre, spread, count):
-    """Places around a centre, on a grid, so that many are equally far."""
+    """Points around a centre, on a grid, so that many are equally far."""
     store, words = Store(), []
     for number in range(count):
         east, north = (random.randint(-20, 20) * spread / 20 for _ in range(2))

@@ -72,7 +72,7 @@ def floating(text: bytes, complaint: str = NOT_A_FLOAT) -> float:
 
 
 def span(start: int, stop: int, size: int) -> tuple[int, int]:
-    """The places from `start` to `stop`, counted from the end if negative, as a half-open range within `size`; (0, 0) if it is empty."""
+    """The indices from `start` to `stop`, counted from the end if negative, as a half-open range within `size`; (0, 0) if it is empty."""
     start = max(start + size, 0) if start < 0 else start
     stop = min(stop + size if stop < 0 else stop, size - 1)
     return (start, stop + 1) if start <= stop else (0, 0)
@@ -119,7 +119,7 @@ def matcher(pattern: bytes, quirks: bool = True) -> re.Pattern[bytes]:
     first, *others = map(b"".join, parts)
     if not others:
         return re.compile(first, re.DOTALL)
-    # The first place where a part fits is as good as any later one, so nothing is tried twice, whatever the pattern is.
+    # The first offset where a part fits is as good as any later one, so nothing is tried twice, whatever the pattern is.
     middle = b"".join(b"(?>.*?%b)" % part for part in others[:-1] if part)
     return re.compile(first + middle + b".*" + others[-1], re.DOTALL)
 

@@ -55,7 +55,7 @@ def _range(size: int, start: int, end: int) -> tuple[int, int]:
 
 
 def _selected(data: bytes | bytearray, start: int, end: int, unit: bytes, filler: int) -> tuple[bytes, int]:
-    """The bytes of a range, with the bits outside of it all 0 or all 1 as `filler` says, and the place of their first bit."""
+    """The bytes of a range, with the bits outside of it all 0 or all 1 as `filler` says, and the offset of their first bit."""
     if unit == b"BYTE":
         first, last = _range(len(data), start, end)
         return bytes(data[first:last]), first * 8
@@ -141,7 +141,7 @@ _BAD_TYPE = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64
 
 
 class _Field:
-    """An integer of `width` bits at a place of a string, which needs `end` bytes for it."""
+    """An integer of `width` bits at an offset in a string, which needs `end` bytes for it."""
 
     def __init__(self, database: Database, kind: bytes, offset: bytes, only_reads: bool) -> None:
         found = _TYPE(kind)

@@ -1,4 +1,4 @@
-"""Places on the earth: sorted sets whose scores say where their members are."""
+"""Geospatial commands: sorted sets whose scores encode the coordinates of their members."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ class _Search:
         self._origin = ""
 
     def around(self, longitude: bytes, latitude: bytes) -> None:
-        """Search around a place."""
+        """Search around a point."""
         self._centre, self._origin = _place(longitude, latitude), "place"
 
     def around_member(self, member: bytes) -> None:

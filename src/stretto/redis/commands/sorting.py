@@ -65,7 +65,7 @@ class _Sorting:
                 raise SyntaxFailure
 
     def apply(self, database: Database, key: bytes) -> list[bytes | None]:
-        """The elements, or what GET asks for in their place. Raises CommandError."""
+        """The sorted elements, or the values that GET selects for them. Raises CommandError."""
         elements = self._ordered(database, _elements(database, key))
         start = max(self._offset, 0)
         chosen = elements[start:] if self._count < 0 else elements[start : start + self._count]

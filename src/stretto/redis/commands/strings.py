@@ -324,7 +324,7 @@ _LARGEST_COMPARISON = 1 << 24
 
 
 def _common(a: bytes, b: bytes) -> list[tuple[int, int]]:
-    """The places of a longest common subsequence in both strings, from the end to the beginning of each step as Redis takes it."""
+    """The indices of a longest common subsequence in both strings, from the end to the beginning of each step as Redis takes it."""
     rows = [[0] * (len(b) + 1)]
     for byte in a:
         above, row = rows[-1], [0]

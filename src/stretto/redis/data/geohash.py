@@ -32,7 +32,7 @@ class Coordinates(NamedTuple):
 
 
 LIMITS: Final = Coordinates(180.0, 85.05112878)
-"""Places have coordinates between these and their negatives."""
+"""The maximum absolute longitude and latitude."""
 _WHOLE_EARTH = Coordinates(180.0, 90.0)
 
 
@@ -71,7 +71,7 @@ def _edges(number: int, bits: int, limit: float) -> tuple[float, float]:
 
 
 def square_of(place: Coordinates, bits: int, limits: Coordinates = LIMITS) -> Square:
-    """The square in which a place is."""
+    """The square that contains a point."""
     column, row = (int((degrees + limit) / (limit + limit) * (1 << bits)) for degrees, limit in zip(place, limits, strict=True))
     return Square(column, row, bits)
 
@@ -82,13 +82,13 @@ def _interleaved(column: int, row: int) -> int:
 
 
 def score_of(place: Coordinates) -> int:
-    """The score that a place gets."""
+    """Encode a point as a score."""
     return square_of(place, FINEST).scores[0]
 
 
 @lru_cache(maxsize=1 << 15)
 def coordinates_of(score: float) -> Coordinates:
-    """The middle of the square that a score stands for. Any score stands for some place, as in Redis."""
+    """The middle of the square that a score stands for. Any score stands for some point, as in Redis."""
     digits = f"{int(score) % _LARGEST_SCORE if isfinite(score) else 0:064b}"
     return Coordinates(_middle(int(digits[::2], 2), LIMITS.longitude), _middle(int(digits[1::2], 2), LIMITS.latitude))
 
@@ -99,14 +99,14 @@ def _middle(number: int, limit: float) -> float:
 
 
 def geohash(place: Coordinates) -> bytes:
-    """The name of a place that is usual elsewhere, of 11 characters. The last one is always 0, as 52 bits are enough for 10."""
+    """The standard 11-character geohash of a point. The last character is always 0, as 52 bits are enough for 10."""
     column, row, _ = square_of(place, FINEST, _WHOLE_EARTH)
     number = _interleaved(column, row)
     return bytes(_ALPHABET[number >> shift & 31] for shift in range(47, 0, -5)) + b"0"
 
 
 def distance(a: Coordinates, b: Coordinates) -> float:
-    """The way from one place to another on a sphere, in metres, by the haversine formula."""
+    """The great-circle distance between two points, in metres, by the haversine formula."""
     across = sin((b.longitude * _RADIAN - a.longitude * _RADIAN) / 2)
     if across == 0:
         return _distance_north(a, b)
@@ -124,7 +124,7 @@ ESTIMATE_M: Final = 1.0
 
 
 def estimates_from(centre: Coordinates) -> Callable[[Coordinates], float]:
-    """What tells about how far a place is from the centre. Replicas may differ in its last digits, so nothing may depend on them."""
+    """A function that estimates a point's distance from the centre. No result may depend on its last digits, which vary by machine."""
     sin, cos, asin = math.sin, math.cos, math.asin
     centre_longitude, centre_latitude = centre.longitude, centre.latitude
     half, around, across_centre = _RADIAN / 2, 2 * _RADIUS_M, math.cos(centre.latitude * _RADIAN)
@@ -138,26 +138,26 @@ def estimates_from(centre: Coordinates) -> Callable[[Coordinates], float]:
 
 
 def cover(first: int, behind: int) -> tuple[Coordinates, float]:
-    """The middle of the square with these scores, and a distance from it, in metres, that no place of the square exceeds."""
+    """The middle of the square with these scores, and a distance from it, in metres, that no point of the square exceeds."""
     size = behind - first
     degrees = (LIMITS.longitude + LIMITS.latitude) * (sqrt(size) + 2) / (1 << FINEST)  # along a meridian, then along a parallel
     return coordinates_of(first + size // 4 * 3), degrees * _RADIAN * _RADIUS_M
 
 
 def _is_farther(estimated: float, limit: float, a: Coordinates, b: Coordinates) -> bool:
-    """Whether two places are farther from each other than `limit`. Only near that the estimate does not decide."""
+    """Whether two points are more than `limit` apart. The exact distance is computed only if the estimate is close to that."""
     return estimated > limit if abs(estimated - limit) > ESTIMATE_M else distance(a, b) > limit
 
 
 class Area(NamedTuple):
-    """A circle around a place, or a box if it has a `width`. `height`: the radius, or half the height of the box; all in metres."""
+    """A circle around a point, or a box if it has a `width`. `height`: the radius, or half the height of the box; all in metres."""
 
     centre: Coordinates
     height: float
     width: float | None = None  # half of it
 
     def estimates(self) -> Callable[[Coordinates], float | None]:
-        """What tells about how far a place is from the centre; None if it is outside, which is exact."""
+        """A function that estimates a point's distance from the centre. It returns None exactly if the point is outside the area."""
         centre, reach, width = self
         estimate = estimates_from(centre)
 

@@ -299,7 +299,7 @@ def _refuse(step: Any) -> None:
 
 
 EMPTY: Final[dict[type, Any]] = {kind: kind(_refuse) for kind in (Hash, List, Set, SortedSet, Stream)}
-"""What commands read in place of a missing key."""
+"""The empty value of each type, which commands read for a missing key."""
 
 
 def _due(time_ms: int, key: bytes) -> bytes:
@@ -379,7 +379,7 @@ class Keyspace(Container):
 
     @property
     def now_ms(self) -> int:
-        """The time of the running operation, in milliseconds since 1970. What asks for it needs a place in the log."""
+        """The time of the running operation, in milliseconds since 1970. A command that reads it must go through the log."""
         return self.clock() // 1_000_000
 
     def expect(self, elements: int) -> None:

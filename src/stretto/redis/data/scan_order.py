@@ -1,6 +1,6 @@
 """Names in the order of their checksums: the order in which SCAN goes, and from which random names are drawn.
 
-A cursor is a checksum. It finds its place again whatever has changed, and on every replica. The order takes 12 bytes for a name, so a
+A cursor is a checksum. It stays valid whatever has changed, and on every replica. The order takes 12 bytes for a name, so a
 database keeps it all the time, and its first SCAN does not have to sort all keys.
 """
 

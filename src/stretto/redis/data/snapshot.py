@@ -19,7 +19,7 @@ from stretto.redis.data.values import Hash, List, Record, Set, SortedSet, Value
 from stretto.services.snapshot_view import ContainerPast, array
 
 Frozen: TypeAlias = tuple[int, bytes]
-"""The place of a value's type in _KINDS, and its contents."""
+"""The index of a value's type in _KINDS, and its contents."""
 Item: TypeAlias = tuple[int, bytes, int, bytes, int | None]
 """The number of a database, a key, its frozen value, and when it expires, in milliseconds since 1970."""
 

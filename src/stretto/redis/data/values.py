@@ -557,4 +557,4 @@ class List:
 
 
 Value: TypeAlias = Any
-"""What a key holds: bytes, or a bytearray for a long string that is changed in place; or one of the classes above, or a Stream."""
+"""The value of a key: bytes, or a bytearray for a long string that is changed in place; or one of the classes above, or a Stream."""

@@ -39,7 +39,7 @@ Place: TypeAlias = tuple[int, bytes, str]
 """A database, a key, and the type of value that is waited for; "" if it is for the end of a stream."""
 
 Queue: TypeAlias = object
-"""Stands for those at one place of whom each may take what the others wait for: the name of a group, or None for elements."""
+"""Identifies the waiters that compete for one key's elements: the name of a consumer group, or None for lists and sorted sets."""
 
 _ATTEMPT_BYTES: Final = 32
 """The overhead of an attempt beyond its command, in bytes."""
@@ -104,7 +104,7 @@ class Waiting:
                 del self._places[place]
 
     def wake(self, places: Iterable[Place]) -> None:
-        """There is something at these places."""
+        """Retry the waiters of these keys, which have changed."""
         for place in places:
             for queue in tuple(self._places.get(place, {})):
                 self.try_first(place, queue)
@@ -332,7 +332,7 @@ class Waiter:
         """After this waiter has left, retry the next ones wherever no event may report the remaining elements."""
         if isinstance(self.queue, bytes):  # what a consumer takes is no event
             for place in self.places:
-                if place[-1]:  # it was also at the same place for the end of the stream
+                if place[-1]:  # it also waited on this key for the end of the stream
                     self._waiting.try_first(place, self.queue)
         elif woken_at is not None and (len(self.places) > 1 or not isinstance(answer, Answer) or answer.reply[:1] == b"-"):
             self._waiting.try_first(woken_at, self.queue)

@@ -22,7 +22,7 @@ _DEEPEST: Final = 100
 _DEEPEST_PACKED: Final = 16
 """The same of `cmsgpack`, which puts nil in place of what lies deeper."""
 _SPARSE, _SAFE = 2, 10
-"""An array may have as many places for each item, and as many in any case."""
+"""The limits of a sparse array: the slots allowed per item, and the length that is always allowed."""
 
 
 class LibraryError(Exception):

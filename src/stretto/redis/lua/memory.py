@@ -51,7 +51,7 @@ class Memory:
 
 
 class SteadyMemory(Memory):
-    """The same from version 5 on, when a script meets collections at the same places on all replicas."""
+    """The memory of a state from version 5 on: collections happen at the same points of a script on all replicas."""
 
     def _kept_bytes(self) -> int:
         return KEPT_BYTES

@@ -119,7 +119,7 @@ def quoted(text: bytes) -> bytes:
 def number_text(value: float) -> bytes:
     """A number as Redis 7.2 writes it: as an integer if it is one, else in the fewest digits that stand for it.
 
-    Whether these have an exponent is for its `fpconv` to say, which counts digits and places.
+    Whether these have an exponent is for its `fpconv` to say, which counts digits and decimal places.
     """
     if -_MAX_WHOLE <= value <= _MAX_WHOLE and value == int(value):
         return b"%d" % value

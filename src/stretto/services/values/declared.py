@@ -1,4 +1,4 @@
-"""Which values a replicated state may hold.
+"""Checks of the types that a replicated state may hold.
 
 A value whose order depends on the hash seed of the process (a set) would differ between replicas, so its type is refused. A container keeps
 an immutable value exactly as a restored snapshot would contain it, so that equal states give equal bytes. Undo cannot revert a change in
@@ -110,7 +110,7 @@ class ValueType:
         raise TypeError(f"{self._where}: {self._role} must be {type_name(self.declared)}, not {type(value).__name__}{reason}")
 
     def check_bound(self, bound: Any) -> None:
-        """Raise TypeError unless `bound` has a place in the order of all keys of this type. It need not be a valid key itself.
+        """Raise TypeError unless `bound` is comparable with all keys of this type. It need not be a valid key itself.
 
         A search compares a bound with only some keys, and which ones depends on the history of the container. Without this check, only some
         replicas would notice a bad bound.

@@ -72,7 +72,7 @@ def _parts(value: Any) -> dict[Any, Any]:
 
 
 def encode_with_any(decode: Callable[[bytes], Any], value: Any) -> bytes:
-    """Encode a call or a result whose type holds `Any`. A model in that place arrives as its `model_dump()`, not in its stored form."""
+    """Encode a call or a result whose type holds `Any`. A model in such a field arrives as its `model_dump()`, not in its stored form."""
     with suppress(TypeError):
         return encode(value)  # it holds no model
     encoded = encode_value(value)

@@ -127,7 +127,7 @@ def _names_by_key(info: Any) -> dict[Any, str]:
 
 
 def _counterparts(old: Any, new: Any) -> Iterator[tuple[Any, Any]]:
-    """Pair each record and enum within the old type with the one at its place in the new type: its namesake, or the most similar."""
+    """Pair each record and enum within the old type with the one at the same path in the new type: its namesake, or the most similar."""
     for find in (_records, _enums):
         successors = list(find(new))
         for path, before in find(old):
