@@ -14,7 +14,7 @@ pytestmark = pytest.mark.usefixtures("no_yielding")
 
 
 class Cluster:
-    """Executes a call at once, and answers a turn later."""
+    """Executes a call at once, and replies one loop iteration later."""
 
     life = 1
 

@@ -106,7 +106,7 @@ def test_the_past_is_read_while_the_service_goes_on(seed: int, monkeypatch: pyte
 
 @pytest.mark.parametrize("seed", range(6))
 def test_pieces_that_are_read_in_steps_are_the_same(seed, monkeypatch):
-    """Replicas of earlier releases read each piece at once, and compare the digests. Readers take turns, and the service goes on."""
+    """Replicas of earlier releases read each chunk at once, and compare the digests. Readers take turns, and the service goes on."""
     random, machine = Random(seed), ServiceMachine(Shelf)
     for _ in range(60):
         change(machine, random)

@@ -403,7 +403,7 @@ class Coordinator:
     def _finish_old(self, decision: Decision, decides: str) -> Steps[None]:
         """The same for the transaction of another client. The record stays while a backup that needs it may yet be restored."""
         lives = {}
-        with suppress(StrettoError):  # its turn comes again
+        with suppress(StrettoError):  # a later sweep retries it
             for group in decision.groups:
                 lives[group] = yield from self._remembering_life(group)
             yield from with_cluster_tags(lives, self._finish(decision.transaction, decision.groups, decides))

@@ -428,7 +428,7 @@ class Participant(Service):
             decision = self.decisions[transaction]
             self.forget_transaction(transaction)
             if decision.committed:
-                again = msgspec.structs.replace(decision, until_ns=self.now_ns + LASTS_NS)  # its turn comes again unless it is forgotten
+                again = msgspec.structs.replace(decision, until_ns=self.now_ns + LASTS_NS)  # swept again unless it is forgotten
                 self.__record(again)
                 return again
         return None

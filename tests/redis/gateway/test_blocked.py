@@ -108,7 +108,7 @@ def test_a_turn_without_a_result_does_not_use_up_the_event(answer: Answer) -> No
         cluster.answer("attempt", vain(5))
         client.waiter.turn()
         cluster.events.note(6)
-        cluster.answer("news", news(6))  # it is smaller than the answer to the turns, and comes first
+        cluster.answer("news", news(6))  # it is smaller than the reply to the batches, and comes first
         client.waiter.on_turn(msgspec.msgpack.encode(answer))
         assert cluster.names() == ["attempt"]
 

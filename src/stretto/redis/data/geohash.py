@@ -1,6 +1,6 @@
-"""Places on the earth as scores of sorted sets, the same as in Redis, and the distances between them.
+"""Coordinates encoded as scores of sorted sets, the same as in Redis, and the distances between them.
 
-The earth is a grid of 2**26 columns and rows. The bits of a column and a row by turns are the score of a place, so a square of the
+The earth is a grid of 2**26 columns and rows. A point's score is the interleaved bits of its column and row, so a square of the
 earth is a range of scores.
 """
 
@@ -77,7 +77,7 @@ def square_of(place: Coordinates, bits: int, limits: Coordinates = LIMITS) -> Sq
 
 
 def _interleaved(column: int, row: int) -> int:
-    """The bits of both by turns: binary digits that are read as those of base 4 have a zero before each."""
+    """Interleave the bits of two numbers: binary digits that are read as those of base 4 have a zero before each."""
     return 2 * int(f"{column:b}", 4) + int(f"{row:b}", 4)
 
 

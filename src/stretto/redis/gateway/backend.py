@@ -29,7 +29,7 @@ from stretto.services.service import ServiceCodec
 _CALL_BYTES = 64
 """The overhead of a call beyond its commands, in bytes."""
 _MIN_EARLY_TURNS = 24
-"""The fewest turns that are worth a request of their own before the loop iteration ends."""
+"""The fewest command batches that are worth a request of their own before the loop iteration ends."""
 _SILENT_SECONDS = 5
 """The interval between warnings that the cluster is not replying, in seconds."""
 
@@ -45,7 +45,7 @@ _codec = ServiceCodec(RedisStore)
 class Backend:
     """Calls the cluster's `RedisStore`, and owns the queues and fences that hold calls back.
 
-    - `connections`: the open connections, whose number decides when a batch is sent early;
+    - `connections`: the open connections, whose number decides when a request is sent early;
     - `on_news`: receives the store's events, as long as `wants_news()`;
     - `on_reset`: called when the cluster turns out to have been re-created;
     - `on_unpause`: called when a CLIENT PAUSE has ended.
@@ -84,7 +84,7 @@ class Backend:
         return self._host.config
 
     def call(self, call: Sequence[Any], done: Done) -> None:
-        """Call a method of the store: its name and arguments. `run` and `read` take one turn here."""
+        """Call a method of the store: its name and arguments. `run` and `read` take one command batch here."""
         together = self._together.get(call[0])
         if together is None:
             if call[0] not in QUERIES:  # writes leave in order: an earlier one may be of the same program, which has given it up
@@ -96,7 +96,10 @@ class Backend:
         return together.add(call[1:], done)
 
     def add_turn(self, turn: Sequence[Any], done: Done) -> None:
-        """Append a turn to the next `run`. Unlike `call`, this sends no batch early, so adjacent turns share a request if they fit."""
+        """Append a command batch to the next `run`.
+
+        Unlike `call`, this sends nothing early, so adjacent batches share a request if they fit.
+        """
         self._together["run"].add(turn, done)
 
     def _probe(self, size: int) -> None:

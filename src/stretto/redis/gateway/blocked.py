@@ -141,7 +141,7 @@ class Waiting:
             self._backend.call(call, done)
 
     def _bring(self, turn: Sequence[Any], done: Done) -> None:
-        """Send a turn, and those of the clients that wait for it. `done` is called when all of them have had theirs."""
+        """Send a command batch, followed by the attempts of the clients that it may unblock. `done` is called after all of them."""
         database, _, commands = turn
         waiters = dict.fromkeys(self.next_for(database, commands[-1]))
         outcomes: list[bytes | StrettoError] = []
@@ -185,7 +185,7 @@ class Waiting:
         return list(dict.fromkeys(waiter for queue in queues for waiter in islice((each for each in queue if each.is_ready), most)))
 
     def try_first(self, place: Place, queue: Queue) -> None:
-        """There may be something for this queue. Nobody overtakes one whose turn is under way, since that may have to be repeated."""
+        """Retry the first waiter of this queue. None overtakes a waiter whose batch is outstanding, since that may have to be repeated."""
         for waiter in self._places.get(place, {}).get(queue, ()):
             if waiter.put_off is not None:
                 return waiter.put_off.append(place)
@@ -213,7 +213,7 @@ class Waiter:
     """A blocking command of a client.
 
     `places`, `queue`: where it waits, once it has found nothing; `is_trying`: an attempt is under way, or about to be sent;
-    `put_off`: the places at which its queue is to be tried after its turn; None if no turn is under way.
+    `put_off`: the keys for which its queue is to be tried after its batch; None if no batch is outstanding.
     """
 
     def __init__(self, backend: Backend, waiting: Waiting, client: BlockedClient, command: Command) -> None:
@@ -271,26 +271,26 @@ class Waiter:
         self._on_outcome(_decode(outcome) if isinstance(outcome, bytes) else outcome, woken_at)
 
     def turn(self) -> Turn:
-        """The command as a turn of `run`, whose answer `on_turn` takes."""
+        """The command as a batch for `run`. `on_turn` handles the reply."""
         self.is_trying, self.put_off = True, self.put_off or []
         self._client.note_sent()
         looking = [[b"LLEN", self.command[1]]] if self._moves else []
         return self._client.database, self._client.protocol, [*looking, list(self.command)]
 
     def was_passed_over(self, outcome: bytes | StrettoError) -> bool:
-        """Whether large answers to others have left no room for its turn, and its client still waits."""
+        """Whether its batch was skipped because other replies filled the size limit, and its client still waits."""
         is_left = isinstance(outcome, bytes) and _decode(outcome).executed < 1 + self._moves
         return is_left and self._client.waiter is self and not self._client.has_gone
 
     def on_turn(self, outcome: bytes | StrettoError) -> None:
-        """Take the answer to its turn."""
+        """Handle the reply to its batch."""
         places, self.put_off = self.put_off or [], None
         self._on_outcome(self._as_attempt(_decode(outcome)) if isinstance(outcome, bytes) else outcome)
         for place in dict.fromkeys(places):
             self._waiting.try_first(place, self.queue)
 
     def _as_attempt(self, answer: Answer) -> Answer:
-        """The answer to a turn as that to an attempt. One that says that there is nothing, or nothing of the right type, is no end.
+        """Convert a batch's reply to an attempt's. An empty result or a wrong type does not end the wait.
 
         A move fails for its source or for its destination. It is the destination, which ends the wait, if the source has a length.
         """

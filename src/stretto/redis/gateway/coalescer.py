@@ -23,10 +23,10 @@ _decode: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 class Together:
-    """The turns of clients that come in one turn of the event loop.
+    """Coalesces the command batches that arrive in one loop iteration.
 
-    `method`: the method of the store that takes them; `submit`: calls the store with a method and its arguments; `max_bytes`: how many a
-    call may have.
+    `method`: the method of the store that takes them; `submit`: calls the store with a method and
+    its arguments; `max_bytes`: the size limit of a call.
     """
 
     def __init__(self, method: str, submit: Submit, max_bytes: int) -> None:
@@ -38,11 +38,11 @@ class Together:
 
     @property
     def count(self) -> int:
-        """The number of turns that have not been sent."""
+        """The number of batches that have not been sent."""
         return len(self._turns)
 
     def add(self, turn: Sequence[Any], done: Done) -> None:
-        """Let the store take this turn. `done` is called with its answer."""
+        """Queue a command batch. `done` is called with its reply."""
         encoded = _encode(turn)
         if self._turns and self._bytes + len(encoded) > self._max_bytes:
             self.send()
@@ -52,7 +52,7 @@ class Together:
         self._bytes += len(encoded)
 
     def send(self) -> None:
-        """Send the turns so far."""
+        """Send the queued batches."""
         turns, self._turns, self._bytes = self._turns, [], 0
         if turns:  # else they have left already
             self._submit((self._method, [turn for turn, _ in turns]), partial(self._on_outcome, turns))

@@ -89,7 +89,7 @@ class Outlet(asyncio.Protocol):
     @property
     def has_gone(self) -> bool:
         """Whether the other end is closed, also if that was not read yet."""
-        if self._is_closing or (socket := self._transport.get_extra_info("socket")) is None:  # TLS tells of its end a turn later
+        if self._is_closing or (socket := self._transport.get_extra_info("socket")) is None:  # TLS reports it one iteration later
             return True
         poll = select.poll()
         poll.register(socket.fileno(), select.POLLRDHUP)
