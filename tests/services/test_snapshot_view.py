@@ -1,4 +1,4 @@
-"""What a service held at an earlier moment is read in pieces, while it goes on; another one is filled with them."""
+"""What a service held at an earlier moment is read in chunks, while it goes on; another one is filled with them."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def change(machine: ServiceMachine, random: Random) -> Any:
 
 @pytest.mark.parametrize("seed", range(30))
 def test_the_past_is_read_while_the_service_goes_on(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever is executed and undone between two pieces, and however the maps are divided, the pieces are those of that moment."""
+    """Whatever is executed and undone between two chunks, and however the maps are divided, the chunks are those of that moment."""
     if seed % 2:
         for module in (sharded_dict, containers):
             monkeypatch.setattr(module, "LARGE", 8)

@@ -1,6 +1,6 @@
 """Copies the keys and functions of one Redis to another, by commands that every Redis has. A gateway is one too, so this goes both ways.
 
-Keys are copied a hundred at a time, and large ones in pieces, so neither end has to answer or to keep much at once. A value gets its key
+Keys are copied a hundred at a time, and large ones in chunks, so neither end has to send or buffer much at once. A value gets its key
 when it is complete. What others change meanwhile may be copied or not. This is a client of both, and runs on no replica.
 """
 

@@ -1,6 +1,6 @@
-"""The state of a service in pieces: read at an earlier moment while the service changes, and received from another replica or from a disk.
+"""The state of a service in chunks: read at an earlier moment while the service changes, and received from another replica or from a disk.
 
-A piece is the MessagePack array [version, [[container, a part of its state], ...]]. Its place in the state is the array [container, after],
+A chunk is the MessagePack array [version, [[container, a part of its state], ...]]. Its cursor is the array [container, after],
 where `after` is the last key before it.
 """
 
@@ -21,11 +21,11 @@ _decode_place = msgspec.msgpack.Decoder(tuple[str, bytes]).decode
 _decode_piece = msgspec.msgpack.Decoder(tuple[int, list[tuple[str, msgspec.Raw]]]).decode
 
 _MAX_BEGUN = 64
-"""The number of unfinished pieces that are kept. Each reader has one at most."""
+"""The number of unfinished chunks that are kept. Each reader has one at most."""
 
 
 class _Begun(NamedTuple):
-    """A piece that is read in steps: its finished `parts`, the `room` that they leave, and how far the next container has been read."""
+    """A chunk that is read in steps: its finished `parts`, the `room` that they leave, and how far the next container has been read."""
 
     parts: tuple[tuple[str, msgspec.Raw], ...]
     room: int
@@ -70,7 +70,7 @@ class ServicePast:
         return any(past.free() for past in self._pasts.values())
 
     def read(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
-        """See Past. A piece of many small items takes several calls. Pieces cannot be smaller instead: replicas compare their digests."""
+        """See Past. A chunk of many small items takes several calls. Chunks cannot be smaller instead: replicas compare their digests."""
         if not all(past.prepare() for past in self._pasts.values()):
             return b"", place
         begun = self._begun.pop((place, room), None) or self._begin(place, room)

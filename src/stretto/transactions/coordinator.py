@@ -168,7 +168,7 @@ class Coordinator:
             yield from self._overcome(*obstacle, waiting)
 
     def move(self, start: str, stop: str | None, target: str) -> Steps[None]:
-        """Give the keys from `start` on and before `stop` (None: all that follow) to the group `target`, piece by piece."""
+        """Give the keys from `start` on and before `stop` (None: all that follow) to the group `target`, chunk by chunk."""
         if target not in self._groups:
             raise ConfigurationError(f"{target!r} is no group of this store; there are {', '.join(self._groups)}")
         if stop is not None and start > stop:
@@ -271,7 +271,7 @@ class Coordinator:
         return move
 
     def _complete(self, move: Move) -> Steps[Piece | None]:
-        """Finish a move, also one that another client began. Returns the piece that was moved, or None if others have done it."""
+        """Finish a move, also one that another client began. Returns the chunk that was moved, or None if others have done it."""
         lives = {}
         for group in (self._groups[0], move.source or move.target, move.target):
             lives[group] = yield from self._learn_life(group)
@@ -475,7 +475,7 @@ class Coordinator:
             raise Conflict("others have changed what the transaction has read")
 
     def _is_under_way(self, move: Move) -> Steps[bool]:
-        """Whether a move has not ended. Raises GroupReset if its target has lost its keys, perhaps with later writes to the piece.
+        """Whether a move has not ended. Raises GroupReset if its target has lost its keys, perhaps with later writes to the chunk.
 
         Also if it has lost decisions that other groups wait for: once it has keys, nothing shows that it has begun empty.
         """

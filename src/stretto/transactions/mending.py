@@ -110,7 +110,7 @@ def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_spl
     except GroupReset as error:
         raise _ended_halfway(error, ()) from error
     ranges = _plan(holdings, places, first)
-    if not lost:  # all keys had an owner when the groups were inspected, so a piece without one has only just left it
+    if not lost:  # all keys had an owner when the groups were inspected, so a chunk without one has only just left it
         ranges = [msgspec.structs.replace(part, as_of="now") if part.as_of == "move" else part for part in ranges]
     try:
         given_up = yield from _end_prepared(holdings)
@@ -268,9 +268,9 @@ def _plan(holdings: Mapping[str, Holdings], places: Places, first: str) -> list[
 
 
 def _sender(holdings: Mapping[str, Holdings], move: Move | None) -> str | None:
-    """The source of the move, if its piece has left and has certainly not arrived: then the source's copy has all writes.
+    """The source of the move, if its chunk has left and has certainly not arrived: then the source's copy has all writes.
 
-    A target that was restored, or remembers no move, may have had the piece and answered writes to it.
+    A target that was restored, or remembers no move, may have had the chunk and acknowledged writes to it.
     """
     if move is None or move.source not in holdings or move.target not in holdings:
         return None

@@ -31,7 +31,7 @@ TOO_LATE = "the transaction took so long that others have given it up"  # a resu
 LONGEST_KEY = 500
 MAX_VALUE_BYTES = 32_768
 _MAX_MOVED_BYTES = 16_384
-"""The size limit of a moving piece without its last value, in bytes. The piece fits one request, and its keys are not away for long."""
+"""The size limit of a moving chunk without its last value, in bytes. The chunk fits one request, and its keys are not away for long."""
 _MAX_MOVED = 200
 _MAX_DROPPED = 2_000
 """The most keys that one call drops when the store is mended."""
@@ -265,7 +265,7 @@ class Participant(Service):
     def give_range(self, number: int, start: str, stop: str | None) -> tuple[Holder | None, Piece | None]:
         """Give the first keys of a range away. From now on, calls for those keys fail with NotHere.
 
-        Returns the prepared transaction that the move must wait for, or the piece with the keys; neither if this move is over.
+        Returns the prepared transaction that the move must wait for, or the chunk with the keys; neither if this move is over.
         """
         self.allow_growth()
         self.__check_open()
@@ -288,7 +288,7 @@ class Participant(Service):
 
     @operation
     def take_range(self, piece: Piece) -> None:
-        """Own a piece of a range that another group has given away. A second call does nothing."""
+        """Own a chunk of a range that another group has given away. A second call does nothing."""
         self.__check_open()
         if piece.number <= self.piece_taken.value:
             return
@@ -320,7 +320,7 @@ class Participant(Service):
 
     @operation(since=2)
     def keep_range(self, generation: int, start: str, stop: str | None) -> None:
-        """Own a range to which no group has a better claim, and restore its items from the piece that was given away last."""
+        """Own a range to which no group has a better claim, and restore its items from the chunk that was given away last."""
         self.allow_growth()
         self.__check_mending(generation)
         assign(self.items_owned, start, stop, _HERE)
@@ -434,7 +434,7 @@ class Participant(Service):
         return None
 
     def __cut(self, start: str, stop: str | None) -> str | None:
-        """Where the first piece of a range ends."""
+        """Where the first chunk of a range ends."""
         size = 0
         for place, (key, item) in enumerate(self.stored_items.range(start, stop, limit=_MAX_MOVED + 1)):
             if place == _MAX_MOVED or size > _MAX_MOVED_BYTES:
@@ -443,7 +443,7 @@ class Participant(Service):
         return stop
 
     def __cut_out(self, piece: Piece) -> Piece:
-        """The piece with its items, which are removed here. What transactions have added beyond its size stays."""
+        """The chunk with its items, which are removed here. What transactions have added beyond its size stays."""
         stop = self.__cut(piece.start, piece.stop)
         if stop != piece.stop:
             assert stop is not None
@@ -455,5 +455,5 @@ class Participant(Service):
 
 
 def _nothing(number: int) -> Piece:
-    """A piece without keys. As the last one that was given, it ends the moves before this number."""
+    """A chunk without keys. As the last one that was given, it ends the moves before this number."""
     return Piece(number, "", "", items=())

@@ -118,7 +118,7 @@ class Store:
     def move(self, start: str, stop: str | None, group: str) -> None:
         """Let a group have the keys from `start` on and before `stop` (None: all that follow), while the store is used.
 
-        They go in small pieces, each of which waits for the transactions that have locked some of its keys. If this ends early, it can be
+        They go in small chunks, each of which waits for the transactions that have locked some of its keys. If this ends early, it can be
         repeated. In a store that is spread by hashes, the bounds are hashes, as `places` shows them.
         """
         self._run(self._coordinator.move(start, stop, group))

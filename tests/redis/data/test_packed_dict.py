@@ -1,4 +1,4 @@
-"""A packed dictionary holds what a plain one would, in order, whatever it was filled with, and stays in small pieces."""
+"""A packed dictionary holds what a plain one would, in order, whatever it was filled with, and stays in small chunks."""
 
 from __future__ import annotations
 

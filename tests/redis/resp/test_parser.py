@@ -1,4 +1,4 @@
-"""Reading commands: with hiredis and without it, in pieces of any size, and what is no command."""
+"""Reading commands: with hiredis and without it, in chunks of any size, and what is no command."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""A dictionary of texts that takes little more memory than they have bytes, for large hashes.
+"""A compact dictionary of byte strings, for large hashes.
 
-Each text as an object of its own would take several times the memory of a short one. So they lie in packed pieces, and a look or a change
-unpacks one piece. The names are in order, since answers and checkpoints need them so, and sorting would take longer than writing them.
+One object per string would take several times the memory of a short string. So strings are packed
+into chunks, and a lookup or a change unpacks one chunk. Names are kept sorted: replies and
+checkpoints need that order, and sorting would take longer than writing them.
 """
 
 from __future__ import annotations
@@ -19,19 +20,19 @@ from stretto.services.interruption import keep_whole
 keep_whole(__name__)
 
 _MAX_BYTES = 384
-"""The size of a piece that has more than one name, in bytes."""
+"""The size of a chunk that has more than one name, in bytes."""
 _PLACE_BYTES = 100
-"""The memory that a piece takes besides its contents, with its bound, in bytes."""
+"""The memory that a chunk takes besides its contents, with its bound, in bytes."""
 
 _pack: Final = msgspec.msgpack.Encoder().encode
 _unpack: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 class PackedDict(MutableMapping[bytes, bytes]):
-    """Begins with `items`. It gives them out in the order of their names.
+    """A packed dictionary that iterates in the order of its names.
 
     Invariant: `_pieces[i]` has the names that are at least `_bounds[i - 1]` and less than `_bounds[i]`, where these exist, in order, each
-    followed by its value. A piece is empty only if it is the only one. How the names are divided depends on their history; no result does.
+    followed by its value. A chunk is empty only if it is the only one. How the names are divided depends on their history; no result does.
     """
 
     __slots__ = ("_bounds", "_bytes", "_count", "_pieces")
@@ -44,7 +45,7 @@ class PackedDict(MutableMapping[bytes, bytes]):
         self._keep(0, [text for name in sorted(items) for text in (name, items[name])])
 
     def __copy__(self) -> PackedDict:
-        """An equal one. It costs little, since pieces never change in place."""
+        """Return a copy. That is cheap, since chunks never change in place."""
         other = PackedDict({})
         other._pieces, other._bounds, other._bytes, other._count = self._pieces.copy(), self._bounds.copy(), self._bytes, self._count
         return other
@@ -103,14 +104,14 @@ class PackedDict(MutableMapping[bytes, bytes]):
         return chain.from_iterable(map(_unpack, self._pieces.copy()))
 
     def _find(self, name: bytes) -> tuple[int, list[bytes], int, bool]:
-        """The place of the piece for a name, its texts, the index among them at which the name belongs, and whether it is there."""
+        """The index of the chunk for a name, its texts, the index among them at which the name belongs, and whether it is there."""
         place = bisect_right(self._bounds, name)
         texts = _unpack(self._pieces[place])
         index = 2 * bisect_left(texts[::2], name)
         return place, texts, index, index < len(texts) and texts[index] == name
 
     def _keep(self, place: int, texts: list[bytes]) -> None:
-        """Replace a piece by these texts, in several pieces if they are too large for one."""
+        """Replace a chunk by these texts, in several chunks if they are too large for one."""
         pieces, bounds = _divided(texts)
         self._bytes += sum(map(len, pieces)) - len(self._pieces[place])
         self._pieces[place : place + 1] = pieces
@@ -118,7 +119,7 @@ class PackedDict(MutableMapping[bytes, bytes]):
 
 
 def _divided(texts: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-    """Pieces with these names and values, and the shortest bounds between them."""
+    """Chunks with these names and values, and the shortest bounds between them."""
     whole, names = _pack(texts), len(texts) // 2
     if len(whole) <= _MAX_BYTES or names == 1:
         return [whole], []

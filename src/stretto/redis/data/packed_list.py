@@ -1,7 +1,8 @@
-"""A list of texts that takes little more memory than they have bytes, and is changed at its ends at no cost, for large lists.
+"""A compact list of byte strings with constant-time changes at both ends, for large lists.
 
-Each text as an object of its own would take several times the memory of a short one. So all but some at the ends lie in packed pieces. They
-have the same number of texts, so that each index is found at once.
+One object per string would take several times the memory of a short string. So all but a few at the
+ends are packed into chunks. All chunks hold the same number of strings, so indexing takes constant
+time.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from stretto.services.interruption import keep_whole
 keep_whole(__name__)
 
 _PIECE = 8
-"""The number of texts in a piece."""
+"""The number of texts in a chunk."""
 
 _pack: Final = msgspec.msgpack.Encoder().encode
 _unpack: Final = msgspec.msgpack.Decoder(list[bytes]).decode

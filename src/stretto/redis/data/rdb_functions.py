@@ -105,7 +105,7 @@ class Reader:
 
 
 def _decompressed(data: bytes, size: int) -> bytes:
-    """LZF: pieces that are given, and pieces that are repeated from before."""
+    """Decompress LZF: literal runs and back-references."""
     reader, found = Reader(data), bytearray()
     while reader.rest and len(found) < size:
         control = reader.take(1)[0]

@@ -1,7 +1,7 @@
 """The keys of all databases as plain data, also as they were at an earlier moment.
 
 A short string or a packed value never changes in place. So it is enough to copy the references to them, and the rest is done while the
-replica serves. The same holds for the pieces of a large hash. Only other large values are copied as a whole.
+replica serves. The same holds for the chunks of a large hash. Only other large values are copied as a whole.
 """
 
 from __future__ import annotations

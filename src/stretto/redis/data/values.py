@@ -224,11 +224,11 @@ class PackedTable(Table[V]):
             self._kept = self._spread(items)
 
     def _spread(self, items: MutableMapping[bytes, V]) -> MutableMapping[bytes, V]:
-        """What keeps these items when they are too many to be packed in one piece."""
+        """The storage for these items once they are too large for one packed string."""
         return items
 
     def packed(self) -> bytes:
-        """All of it in one piece, which is the same for equal tables."""
+        """The whole table as one byte string, which is the same for equal tables."""
         kept = self._kept
         return kept if isinstance(kept, bytes) else _pack(dict(self.pairs()))
 
@@ -294,7 +294,7 @@ class Hash(PackedTable[bytes]):
 
     @property
     def is_large(self) -> bool:
-        """Whether it is not packed in one piece."""
+        """Whether it has outgrown one packed string."""
         return not isinstance(self._kept, bytes)
 
     def copy(self, record: Record) -> Hash:
@@ -309,7 +309,7 @@ class Hash(PackedTable[bytes]):
         return items.texts() if isinstance(items, PackedDict) else chain.from_iterable(items.items())
 
     def put(self, name: bytes, value: bytes) -> bool:
-        """Set a value. Returns whether the name is new. A large hash unpacks its piece only once."""
+        """Set a value. Returns whether the name is new. A large hash unpacks its chunk only once."""
         kept = self._kept
         if type(kept) is not PackedDict:
             return super().put(name, value)
@@ -413,10 +413,10 @@ _FROM_RIGHT: Final[Callable[[deque[bytes]], bytes]] = deque.pop
 
 
 class List:
-    """A list that is changed at its ends at no cost, however long it is.
+    """A list with constant-time changes at both ends.
 
-    `_kept` are its items or, packed in one piece, bytes. They are a deque once something was inserted into a long list: that is likely to
-    happen again, and would take long with packed pieces.
+    `_kept` are its items or, while packed, bytes. They are a deque once something was inserted into a long list: that is likely to
+    happen again, and would take long with packed chunks.
     """
 
     __slots__ = ("_kept", "_record")
@@ -529,7 +529,7 @@ class List:
         self._kept = packed if is_small else PackedList(items)
 
     def packed(self) -> bytes:
-        """All of it in one piece."""
+        """The whole list as one byte string."""
         return self._kept if isinstance(self._kept, bytes) else _pack(list(self._kept))
 
     def load_packed(self, packed: bytes) -> None:

@@ -1,7 +1,7 @@
-"""What clients send: commands as RESP arrays of bulk strings, or inline as lines of words.
+"""The command parser. Commands arrive as RESP arrays of bulk strings, or inline as lines of words.
 
 There is one parser that is exact about everything. If `hiredis` is installed, it reads the common input for it: complete commands, in a
-small piece. Whatever looks unusual is left to the exact parser, so answers to mistakes do not depend on what is installed.
+small chunk. Whatever looks unusual is left to the exact parser, so error replies do not depend on what is installed.
 """
 
 from __future__ import annotations

@@ -154,7 +154,7 @@ Out: TypeAlias = Callable[[bytes], None]
 
 
 def write(reply: Reply, protocol: int, out: Out) -> None:
-    """Pass the bytes of an answer, in pieces, to `out`."""
+    """Pass the bytes of a reply, in chunks, to `out`."""
     kind = type(reply)
     if kind is bytes:
         out(b"$%d\r\n%b\r\n" % (len(reply), reply))
