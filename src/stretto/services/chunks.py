@@ -55,18 +55,15 @@ class ServicePast:
                 past.note(step)
 
     def forget(self, undo: Undo) -> None:
-        """See Past."""
         for step in undo:
             past = self._past_of.get(id(step[1]))
             if past is not None:
                 past.forget()
 
     def unread(self) -> ServicePast:
-        """See Past."""
         return ServicePast(self._version, self._containers, self._pasts)
 
     def free(self) -> bool:
-        """See Past."""
         return any(past.free() for past in self._pasts.values())
 
     def read(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
@@ -125,7 +122,6 @@ class ServiceRefill:
         self._version = 1
 
     def add(self, piece: bytes) -> None:
-        """See Refill."""
         try:
             self._add(piece)
         except RecursionError:
@@ -144,5 +140,4 @@ class ServiceRefill:
                 self._begun.add(name)
 
     def finish(self) -> None:
-        """See Refill."""
         self._finished(self._version)

@@ -121,13 +121,11 @@ class VersionedRefill:
         self._refill: Refill | None = None
 
     def add(self, piece: bytes) -> None:
-        """See Refill."""
         if self._refill is None:
             self._refill = self._refill_of(split_version(piece)[0])
         self._refill.add(piece)
 
     def finish(self) -> None:
-        """See Refill."""
         (self._refill or self._refill_of(1)).finish()
 
 

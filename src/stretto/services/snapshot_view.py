@@ -88,7 +88,6 @@ class SortedPast(ContainerPast):
         """The keys that had a value then and have been removed since, so that the container's index may lack them."""
 
     def note(self, step: Step) -> None:
-        """See ContainerPast."""
         key, former = step[2], self._former
         if key not in former:
             if type(former) is dict and len(former) >= LARGE:
@@ -98,7 +97,6 @@ class SortedPast(ContainerPast):
             self._gone.add(key)
 
     def free(self) -> bool:
-        """See ContainerPast."""
         return type(self._former) is PartedDict and self._former.pop_part()
 
     def _present(self) -> OrderedKeys:
@@ -107,7 +105,6 @@ class SortedPast(ContainerPast):
         return order
 
     def read_step(self, after: bytes, room: int, begun: list[bytes]) -> tuple[bytes, bytes | None]:
-        """See ContainerPast."""
         former, items, with_values = self._former, self._container._items, self._with_values
         key = self._decode(after) if after else None
         state: list[bytes] = []  # `begun` stays as it is if this raises
@@ -144,7 +141,6 @@ class UnsortedPast(SortedPast):
         self._sorting: Iterator[list[Any]] | None = None
 
     def prepare(self) -> bool:
-        """See ContainerPast."""
         if self._sorting is None:
             items = self._container._items
             if type(items) is dict:
@@ -169,17 +165,14 @@ class ListPast(ContainerPast):
         self._items: list[Any] = []
 
     def note(self, step: Step) -> None:
-        """See ContainerPast."""
         if self._container is not None:
             self._steps.append(step)
 
     def forget(self) -> None:
-        """See ContainerPast."""
         if self._container is not None:
             self._steps.pop()
 
     def read(self, after: bytes, room: int) -> tuple[bytes, bytes | None]:
-        """See ContainerPast."""
         if self._container is not None:
             self._items = list(self._container._items)
             for function, _, *arguments in reversed(self._steps):
@@ -202,10 +195,8 @@ class CellPast(ContainerPast):
         self._value: Any = _MISSING
 
     def note(self, step: Step) -> None:
-        """See ContainerPast."""
         if self._value is _MISSING:
             self._value = step[3]
 
     def read(self, after: bytes, room: int) -> tuple[bytes, bytes | None]:
-        """See ContainerPast."""
         return encode(self._container._value if self._value is _MISSING else self._value), None

@@ -89,11 +89,9 @@ class KeyspacePast(ContainerPast):
         return past
 
     def prepare(self) -> bool:
-        """See ContainerPast."""
         return next(self._sorting, self) is self
 
     def read(self, after: bytes, room: int) -> tuple[bytes, bytes | None]:
-        """See ContainerPast."""
         state: list[bytes] = []
         place, start = _decode_place(after) if after else (0, 0)
         for number, keys in self._parts[place:]:

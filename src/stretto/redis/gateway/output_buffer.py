@@ -53,7 +53,6 @@ class Outlet(asyncio.Protocol):
         self.held: list[Reply] = []
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio.Protocol."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(UNREAD_BYTES)
         keep_alive(transport.get_extra_info("socket"))
@@ -62,13 +61,11 @@ class Outlet(asyncio.Protocol):
         self.address, self.local_address = (f"{end[0]}:{end[1]}" if isinstance(end, tuple) else "unix" for end in (peer, here))
 
     def connection_lost(self, error: Exception | None) -> None:
-        """See asyncio.Protocol."""
         self._is_closing = True
         if self._close_unread is not None:
             self._close_unread.cancel()
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol."""
         self._is_unread = True
         self._expect_reading(None)
 
@@ -81,7 +78,6 @@ class Outlet(asyncio.Protocol):
             self._close_unread = asyncio.get_running_loop().call_later(UNREAD_SECONDS, self._expect_reading, read)
 
     def resume_writing(self) -> None:
-        """See asyncio.Protocol."""
         self._is_unread = False
         if self._close_unread is not None:
             self._close_unread.cancel()

@@ -57,7 +57,6 @@ class SteadyMemory(Memory):
         return KEPT_BYTES
 
     def begin(self) -> None:
-        """See Memory."""
         super().begin()
         self._collector(b"setstepmul", 0)  # a step is a whole collection
         self._collector(b"setpause", _ENDLESS_PAUSE)
@@ -69,7 +68,6 @@ class SteadyMemory(Memory):
             self._collector(b"setpause", _USUAL_PAUSE)
 
     def tidy(self) -> bool:
-        """See Memory."""
         if self._may_have_overflowed():
             return False
         has_room = super().tidy()
