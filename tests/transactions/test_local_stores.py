@@ -211,7 +211,7 @@ def test_a_commit_is_not_answered_while_a_group_has_its_writes_only_as_prepared(
 
 
 def restoring_first(world, before):
-    """Connections whose first group goes back to its present state, and is mended, `before` the second gets a call of that name."""
+    """Connections whose first group goes back to its present state, and is repaired, `before` the second gets a call of that name."""
 
     def perform(ask):
         if ask.method.__name__ == before:

@@ -1,6 +1,6 @@
-"""Groups begin again, from backups or empty, while clients that live long or are new write, move ranges, pause and die.
+"""Groups are re-created, from backups or empty, while clients that live long or are new write, move ranges, pause and die.
 
-Transactions append to lists. What was answered must be in every later list, until a mending has said that its range is not unchanged.
+Transactions append to lists. An acknowledged append must be in every later list, until a repair has said that its range is not unchanged.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class Losses(World):
         return lists
 
     def check(self):
-        """Nothing is lost that a mending has not reported."""
+        """Nothing is lost that a repair has not reported."""
         for key in KEYS:
             Program(self).append(key).end()
 

@@ -1,4 +1,4 @@
-"""A group begins again, with a backup or empty: the store says so, and mending loses nothing that another group has."""
+"""A group is re-created, from a backup or empty: the store says so, and repair loses nothing that another group has."""
 
 from __future__ import annotations
 
@@ -301,7 +301,7 @@ def test_groups_of_the_first_version_work_and_their_backups_are_mended(service):
 
 
 def walk(seed):
-    """Writes, moves that stop half-way, backups, losses, and clients that die while they mend."""
+    """Writes, moves that stop half-way, backups, losses, and clients that die while they repair."""
     random, groups = Random(seed), Groups()
     names = list(groups.groups)
     backups = {name: [groups.backup(name)] for name in names}
@@ -378,7 +378,7 @@ def test_groups_whose_names_are_swapped_are_not_mended(groups):
 
 
 def test_a_group_that_was_a_store_of_its_own_gets_no_range(groups):
-    """It would own all keys of that store too, and no mending could tell them from those of this one."""
+    """It would own all keys of that store too, and no repair could tell them from those of this one."""
     groups.shift("t", "second")
     groups.take(groups.client().move("t", None, "second"))
     groups.lose("third")

@@ -1,4 +1,4 @@
-"""A mending may stand still at any step, while others change the store."""
+"""A repair may stand still at any step, while others change the store."""
 
 from contextlib import suppress
 from itertools import count

@@ -34,7 +34,7 @@ _MAX_PAUSES = 150
 _HELPED_AFTER = 4
 """The number of pauses for a moving range before this client finishes the move itself."""
 _MENDED_AFTER_S = 0.1
-"""No group begins again and is mended in less time."""
+"""A lower bound on the time to re-create and repair a group, in seconds."""
 
 
 Part: TypeAlias = tuple[dict[str, int], dict[str, bytes | None]]
@@ -191,7 +191,7 @@ class Coordinator:
                     checked += unchecked
                 move = yield from self._begin_move(life, start, stop, target)
                 piece = yield from self._complete(move)
-                if (yield from self._generation()) != generation_of(move.number):  # a mending may have put the piece back
+                if (yield from self._generation()) != generation_of(move.number):  # a repair may have put the chunk back
                     continue
                 if piece is not None and (move.start, move.target) == (start, target):  # else it was an earlier move, not ours
                     if piece.stop is None:
@@ -376,7 +376,7 @@ class Coordinator:
             lives = {group: lives[group] for group in others if parts[group][1]}
         if lives:
             yield from self._confirm(transaction, lives)
-            if abs(self._now_s() - began_s) > _MENDED_AFTER_S:  # a mending gives the other parts up if the record was lost
+            if abs(self._now_s() - began_s) > _MENDED_AFTER_S:  # a repair gives the other parts up if the record was lost
                 yield from self._confirm(transaction, {decides: life})
         if others:
             yield Later(self._finish(transaction, [group for group in others if group not in lives], decides))
@@ -493,15 +493,15 @@ class Coordinator:
         return True
 
     def _generation(self) -> Steps[int]:
-        """The generation of the last mending; 0 if there was none."""
+        """The generation of the last repair; 0 if there was none."""
         with suppress(NotActive):
             return generation_of((yield from call(self._groups[0], Directory.inspect_places))[1])
         return 0
 
     def _check_same_store(self, places: Places, has_begun_again: bool) -> Steps[None]:
-        """Raise GroupReset if the map that this client has used is lost, and no mending has followed. New clients may not see that."""
+        """Raise GroupReset if the map that this client has used is lost, and no repair has followed. New clients may not see that."""
         is_lost = not places.ranges
-        with suppress(NotActive):  # version 1 of the service cannot be mended
+        with suppress(NotActive):  # version 1 of the service cannot be repaired
             is_lost = is_lost or (has_begun_again and not generation_of((yield from call(self._groups[0], Directory.inspect_places))[1]))
         if is_lost:
             raise reset(f"the group {self._groups[0]!r} has lost the map of the store that this client has used")
@@ -525,7 +525,7 @@ class Coordinator:
         )
 
     def _check_none_left_out(self, places: Places) -> Steps[None]:
-        """Raise GroupReset if a group that the map does not name has keys from before the last mending: other clients may still use it."""
+        """Raise GroupReset if a group that the map does not name has keys from before the last repair: other clients may still use it."""
         unnamed = [group for group in self._groups[1:] if all(owner != group for _, owner in places.ranges)]
         with suppress(NotActive, GroupUnavailable):  # no transaction needs these groups
             mended_at = first_number((yield from self._generation())) if unnamed else 0
@@ -537,7 +537,7 @@ class Coordinator:
     def _check_map_not_behind(self, groups: Iterable[str]) -> Steps[None]:
         """Raise GroupReset if one of these groups was restored, or has taken part in a move that the map has not counted.
 
-        Raises ConfigurationError if one has a map of its own: it owns keys of that store, which mending would take for this one's.
+        Raises ConfigurationError if one has a map of its own: it owns keys of that store, which a repair would take for this one's.
         """
         for group in groups:
             holdings = yield from _holdings(group)
@@ -548,7 +548,7 @@ class Coordinator:
                         raise ConfigurationError(
                             f"the group {group!r} has the map of a store: name it first, or, to add it to another store, begin it empty"
                         )
-                    yield from call(self._groups[0], Directory.read_places)  # raises during a mending, which opens the map last
+                    yield from call(self._groups[0], Directory.read_places)  # raises during a repair, which opens the map last
                     _, moves_begun = yield from call(self._groups[0], Directory.inspect_places)
                     if moves_begun < holdings.last_move:
                         knows = "its own keys need" if group == self._groups[0] else f"{group!r} knows"

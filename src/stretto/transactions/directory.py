@@ -36,7 +36,7 @@ class Places(msgspec.Struct, frozen=True):
 
 
 class Directory(Service):
-    """The map of the groups. Version 2 has what `stretto.transactions.mending` needs."""
+    """The map of the groups. Version 2 adds the operations for `stretto.transactions.mending`."""
 
     errors = (GroupReset,)
     version = 2
@@ -90,7 +90,7 @@ class Directory(Service):
             assign(self.places, move.start, stop, move.target)
             self.move.value = None
 
-    # Mending
+    # Repair
 
     @query(since=2)
     def inspect_places(self) -> tuple[Places, int]:
@@ -99,7 +99,7 @@ class Directory(Service):
 
     @operation(since=2)
     def freeze_places(self, least: int) -> tuple[int, Places]:
-        """Begin to mend the store: refuse all other calls. Returns a unique generation of at least `least`, and the map."""
+        """Begin to repair the store: refuse all other calls. Returns a unique generation of at least `least`, and the map."""
         self.places_generation.value = max(least, self.places_generation.value + 1)
         self.places_frozen.value = True
         return self.places_generation.value, self.__places()
@@ -114,7 +114,7 @@ class Directory(Service):
 
     @operation(since=2)
     def open_places(self, generation: int) -> None:
-        """The store is mended. A move that was under way is over, and the next ones are of this generation."""
+        """The store is repaired. A move that was under way is over, and the next ones are of this generation."""
         self.__check_mending(generation)
         self.move.value = None
         self.moves_begun.value = first_number(generation)

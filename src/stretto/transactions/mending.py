@@ -1,13 +1,13 @@
-"""Mending a store after groups have begun again, from backups or empty: each key gets one owner again.
+"""Repair of a store after groups were re-created, from backups or empty: each key gets one owner again.
 
     freeze the map, then all groups ---> end prepared transactions ---> drop and keep ranges ---> open the groups, then the map
 
-Each group claims the ranges that it owns, and the piece that it gave away last, of which it has a copy. A group that was not restored keeps
+Each group claims the ranges that it owns, and the chunk that it gave away last, of which it has a copy. A group that was not restored keeps
 what it owns. Otherwise the latest claim wins. Moves happen one at a time and are numbered, so the last move that a group took part in dates
 all that it owns. A range that no group claims is empty, and goes where the map says.
 
-Each mending begins a *generation*. It is in the high bits of the numbers of moves, so no number is used again, and older backups lose. It
-also fences: a group refuses the steps of an earlier mending. No step drops a claim that wins, so a client may die after any of them, and
+Each repair begins a *generation*. It is in the high bits of the numbers of moves, so no number is used again, and older backups lose. It
+also fences: a group refuses the steps of an earlier repair. No step drops a claim that wins, so a client may die after any of them, and
 the next client begins from the start.
 """
 
@@ -53,7 +53,7 @@ class MendedRange(msgspec.Struct, frozen=True):
     """The keys from `start` on and before `stop` (None: all that follow), which `group` has now.
 
     `as_of` says what their values are: "now", unchanged; "backup", those of the group's backup; "move", those with which they left this
-    group; "empty", no group had them. What an interrupted mending has settled already counts as unchanged.
+    group; "empty", no group had them. What an interrupted repair has settled already counts as unchanged.
     """
 
     start: str
@@ -68,7 +68,7 @@ class MendedRange(msgspec.Struct, frozen=True):
 
 
 class Mended(msgspec.Struct, frozen=True):
-    """What mending has done. `ranges`: all keys, in order; `given_up`: the number of prepared transactions that did not happen."""
+    """The result of a repair. `ranges`: all keys, in order; `given_up`: the number of prepared transactions that were aborted."""
 
     generation: int
     ranges: tuple[MendedRange, ...]
@@ -121,7 +121,7 @@ def mend(groups: Sequence[str], by_hash: bool | None, random: Random, *, has_spl
 
 
 def _ended_halfway(error: GroupReset | GroupUnavailable, ranges: Iterable[MendedRange]) -> StrettoError:
-    """The error that ends a mending. It names the ranges that lose writes, since a group that has been opened forgets its restore."""
+    """The error that ends a repair. It names the ranges that lose writes, since a group that has been opened forgets its restore."""
     reason = _SUPERSEDED if isinstance(error, GroupReset) else f"{error}. Mend again"
     changed = "; ".join(str(part) for part in _joined(ranges) if part.as_of != "now")
     warning = f". The next mending may report these as unchanged: {changed}" if changed else ""
@@ -144,7 +144,7 @@ def _reassign(
 
 
 def _inspect(groups: Sequence[str]) -> Steps[tuple[dict[str, Holdings], Places]]:
-    """What each group has, and the map. Raises, before anything is frozen, unless all groups of the store can be mended."""
+    """Each group's holdings, and the map. Raises, before anything is frozen, unless all groups of the store can be repaired."""
     found: dict[str, Holdings] = {}
     maps, named = list[tuple[Places, int]](), set[str]()
     for group in groups:

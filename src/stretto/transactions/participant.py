@@ -34,7 +34,7 @@ _MAX_MOVED_BYTES = 16_384
 """The size limit of a moving chunk without its last value, in bytes. The chunk fits one request, and its keys are not away for long."""
 _MAX_MOVED = 200
 _MAX_DROPPED = 2_000
-"""The most keys that one call drops when the store is mended."""
+"""The maximum number of keys that one call drops when the store is repaired."""
 _SWEPT = 10
 """The maximum number of old records that each decision checks."""
 _HERE = "here"
@@ -106,10 +106,10 @@ class Piece(msgspec.Struct, frozen=True):
 
 
 class Holdings(msgspec.Struct, frozen=True):
-    """What a group has.
+    """A group's ranges, moves and prepared transactions.
 
-    - `generation`: the last one for which it was frozen; `is_restored`: whether it has begun with a backup, and was not mended since;
-    - `owned`: its ranges, each as start and stop; `given`: the range of the piece that it gave away last, of which it has a copy;
+    - `generation`: the last one for which it was frozen; `is_restored`: whether it was restored from a backup, and was not repaired since;
+    - `owned`: its ranges, each as start and stop; `given`: the range of the chunk that it gave away last, of which it has a copy;
     - `last_given`, `last_taken`: the numbers of the last moves from it and to it;
     - `first_key`: the lowest key that has a value; `prepared`: the transactions that are prepared there.
     """
@@ -138,7 +138,7 @@ class Holdings(msgspec.Struct, frozen=True):
 
 
 class Participant(Service):
-    """The keys of one group. Version 2 has what `stretto.transactions.mending` needs."""
+    """The keys of one group. Version 2 adds the operations for `stretto.transactions.mending`."""
 
     errors = (Conflict, NotHere, GroupReset)
     version = 2
@@ -299,7 +299,7 @@ class Participant(Service):
         self.items_version.value = max(self.items_version.value, piece.version) + 1
         self.items_deleted.value = self.items_version.value  # the source's deletions are unknown here
 
-    # Mending
+    # Repair
 
     @query(since=2)
     def read_holdings(self) -> Holdings:
@@ -308,7 +308,7 @@ class Participant(Service):
 
     @operation(since=2)
     def freeze_items(self, generation: int) -> Holdings:
-        """Refuse all calls but those that mend the store for this generation, or end transactions. Returns what the group has."""
+        """Refuse all calls but those that repair the store for this generation, or end transactions. Returns the group's holdings."""
         self.allow_growth()
         check_repair(generation, max(generation, self.items_generation.value + 1))
         self.items_generation.value, self.items_frozen.value = generation, True
@@ -342,7 +342,7 @@ class Participant(Service):
 
     @operation(since=2)
     def open_items(self, generation: int) -> None:
-        """The group is mended. It ignores the steps of earlier moves, and gives no version again that a lost value may have had."""
+        """The group is repaired. It ignores the steps of earlier moves, and gives no version again that a lost value may have had."""
         self.allow_growth()
         self.__check_mending(generation)
         number = first_number(generation)

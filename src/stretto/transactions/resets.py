@@ -1,4 +1,4 @@
-"""Helpers for groups and clients that deal with a group which has begun again; see `stretto.transactions.mending`."""
+"""Helpers for groups and clients that deal with a re-created group; see `stretto.transactions.mending`."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ class GroupReset(ApplicationError):
 
 
 def reset(what: str) -> GroupReset:
-    """The error that says what was noticed, and how to mend the store."""
+    """The error for a detected reset, with the remedy. Operations raise it too, so its text is replicated and must not change."""
     return GroupReset(f"{what}; nothing happened. Mend the store: `stretto store mend`, or `Store.mend()`")
 
 
 def check_open(is_restored: bool, is_frozen: bool) -> None:
-    """Raise GroupReset if a group has begun with a backup, or is being mended."""
+    """Raise GroupReset if a group was restored from a backup, or is being repaired."""
     if is_frozen:
         raise reset("the store is being mended, or that was interrupted")
     if is_restored:
@@ -26,7 +26,7 @@ def check_open(is_restored: bool, is_frozen: bool) -> None:
 
 
 def check_repair(generation: int, frozen_for: int) -> None:
-    """Raise GroupReset unless a group is frozen for this generation. So only the last client that began to mend changes anything."""
+    """Raise GroupReset unless a group is frozen for this generation. So only the most recently started repair changes anything."""
     if generation != frozen_for:
         raise reset("another client has begun to mend the store, or a group has begun again meanwhile")
 

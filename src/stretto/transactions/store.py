@@ -76,11 +76,11 @@ class Store:
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """One transaction, which happens at the end of the block; if the block raises anything, it does not happen.
+        """One transaction, which commits at the end of the block; if the block raises anything, it aborts.
 
         Raises Conflict if others have changed what it has read, also in place of the block's own exception: then the block is to be run
-        again, as `run` and `@transactional` do. Raises GroupUnavailable if it has not happened because a group did not answer,
-        OutcomeUnknown if it may have happened, and GroupReset until the store is mended after a group has begun again.
+        again, as `run` and `@transactional` do. Raises GroupUnavailable if it has not committed because a group did not reply,
+        OutcomeUnknown if it may have committed, and GroupReset until the store is repaired after a group was re-created.
         """
         made = self._begin()
         try:
