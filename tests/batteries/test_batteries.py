@@ -92,7 +92,7 @@ def test_readers_share_a_lock_and_writers_do_not_while_the_leader_dies(processes
     assert most == {1: 1, 2: 2}
 
 
-def test_a_lock_has_as_many_places_as_all_holders_allow() -> None:
+def test_permits_are_limited_by_the_strictest_holder() -> None:
     locks = local(Locks)
     first, _ = locks.acquire_lock("printer", 1_000, 3)
     second, _ = locks.acquire_lock("printer", 10_000, 2)
@@ -116,7 +116,7 @@ def test_a_lock_has_as_many_places_as_all_holders_allow() -> None:
 
 
 @pytest.mark.thorough
-def test_others_learn_who_leads_while_the_leader_of_the_cluster_dies(processes: Start) -> None:
+def test_watchers_see_elections_during_failover(processes: Start) -> None:
     config = config_of(3)
     started = processes(config)
     with stretto.connect(config) as cluster:
@@ -159,7 +159,7 @@ def test_a_lock_whose_holder_died_is_free_after_its_lease(cluster: stretto.Clust
 
 
 @pytest.mark.thorough
-def test_who_waits_learns_that_a_lease_ends_earlier(cluster: stretto.Cluster) -> None:
+def test_waiter_notices_a_shortened_lease(cluster: stretto.Cluster) -> None:
     token, _ = cluster.call(Locks.acquire_lock, "report", 60_000)
     shortened = threading.Timer(0.2, cluster.call, (Locks.renew_lock, "report", token, 100))
     began = time.monotonic()
@@ -291,7 +291,7 @@ def test_priority_delay_and_dead_letters(cluster: stretto.Cluster) -> None:
 
 
 @pytest.mark.thorough
-def test_in_asyncio(processes: Start) -> None:
+def test_locks_and_queues_work_in_asyncio(processes: Start) -> None:
     config = config_of(1)
     processes(config)
 

@@ -142,7 +142,7 @@ def test_a_process_that_was_forked_takes_ids_of_its_own(monkeypatch: pytest.Monk
         assert [next(ids), next(ids)] == [11, 12]
 
 
-def test_so_does_one_with_asyncio(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forked_asyncio_process_takes_its_own_ids(monkeypatch: pytest.MonkeyPatch) -> None:
     class AsyncNumbers(Numbers):
         async def call(self, method: Any, name: str, count: int) -> int:  # type: ignore[override]
             return super().call(method, name, count)

@@ -72,7 +72,7 @@ def test_counters_can_be_replicated() -> None:
 
 
 @pytest.mark.parametrize("kind", [Ids, AsyncIds])
-def test_ids_of_an_earlier_life_are_not_used_in_the_present_one(kind) -> None:
+def test_ids_of_a_previous_cluster_are_discarded(kind) -> None:
     """The re-created cluster has given the same ones to another client."""
 
     class Cluster:
@@ -97,7 +97,7 @@ def test_ids_of_an_earlier_life_are_not_used_in_the_present_one(kind) -> None:
 
 
 @pytest.mark.parametrize("kind", [Ids, AsyncIds])
-def test_ids_are_of_the_life_in_which_they_were_asked_for(kind) -> None:
+def test_ids_belong_to_the_cluster_that_was_asked(kind) -> None:
     """Another call of the program meets a re-created cluster before the caller has looked at its reply."""
 
     class Cluster:
@@ -115,7 +115,7 @@ def test_ids_are_of_the_life_in_which_they_were_asked_for(kind) -> None:
 
 
 @pytest.mark.parametrize("kind", [Ids, AsyncIds])
-def test_ids_are_dropped_when_a_subscription_finds_another_life(kind, processes: Start) -> None:
+def test_ids_are_dropped_when_a_subscription_finds_a_recreated_cluster(kind, processes: Start) -> None:
     config = config_of(1)
     processes(config)
     former = stretto.Event("orders", None, 1, 0, b"former")

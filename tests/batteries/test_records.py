@@ -52,7 +52,7 @@ def test_no_change_is_lost_and_watchers_see_the_last_while_the_leader_dies(proce
 
 
 @pytest.mark.thorough
-def test_who_watches_learns_that_a_record_has_expired(cluster: stretto.Cluster) -> None:
+def test_watcher_sees_a_record_expire(cluster: stretto.Cluster) -> None:
     seen = watch(cluster, Records.present_record, "a")
     assert next(seen) is None
     version = cluster.call(Records.write_record, "a", b"", ttl_ms=2_000)

@@ -22,7 +22,7 @@ LASTING = 200
         (RateLimits, "take_tokens", (1, LASTING), "buckets"),
     ],
 )
-def test_at_most_three_times_as_many_are_kept_as_last(
+def test_stored_items_are_at_most_three_times_the_live_ones(
     service: type[Service], method: str, arguments: tuple[Any, ...], container: str
 ) -> None:
     machine, encode = ServiceMachine(service), ServiceCodec(service).encode

@@ -40,7 +40,7 @@ pytestmark = pytest.mark.usefixtures("no_yielding")
     ("take_it", "answer", "methods"),
     [(hold_async, (5, 10_000), ["acquire_lock", "release_lock"]), (take_async, Job(1, "report", b"", 0, 1), ["take_job", "return_job"])],
 )
-def test_what_comes_after_the_caller_was_cancelled_is_given_back(take_it: Callable[..., Any], answer: Any, methods: list[str]) -> None:
+def test_lease_granted_after_cancellation_is_released(take_it: Callable[..., Any], answer: Any, methods: list[str]) -> None:
     async def main() -> list[str]:
         answers = asyncio.Event()
         calls: list[str] = []
@@ -104,13 +104,13 @@ class AsyncMissed(Missed):
 
 
 @pytest.mark.parametrize("take_it", [hold, take])
-def test_who_waits_and_misses_events_looks_again(take_it: Callable[..., Any]) -> None:
+def test_waiter_retries_after_missed_events(take_it: Callable[..., Any]) -> None:
     with take_it(Missed(), "report"):
         pass
 
 
 @pytest.mark.parametrize("take_it", [hold_async, take_async])
-def test_who_waits_in_asyncio_does_so_too(take_it: Callable[..., Any]) -> None:
+def test_async_waiter_retries_after_missed_events(take_it: Callable[..., Any]) -> None:
     async def main() -> None:
         async with take_it(AsyncMissed(), "report"):
             pass
@@ -161,7 +161,7 @@ def test_a_lease_ends_while_its_holders_machine_sleeps(monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize(("ttl", "counted_s"), [(10, 8.5), (1, 0.4), (0.5, 0.5)])
-def test_a_holder_counts_on_less_than_its_lease_if_that_has_room_for_a_margin(monkeypatch, caplog, ttl, counted_s):
+def test_holder_keeps_a_margin_if_the_lease_is_long_enough(monkeypatch, caplog, ttl, counted_s):
     class Cluster:
         life = 1
 
@@ -242,7 +242,7 @@ class AsyncGranting(Granting):
 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("take_it", [hold, take, hold_async, take_async])
-def test_a_lease_of_an_earlier_life_ends_none_of_the_present_one(take_it, fails):
+def test_lease_of_a_previous_cluster_releases_no_current_lease(take_it, fails):
     """Another call of the program has met the re-created cluster, in which the same token or job number belongs to another client."""
     cluster = Granting() if take_it in (hold, take) else AsyncGranting()
 
@@ -320,7 +320,7 @@ def inside(take_it, cluster, block, **options):
 
 
 @pytest.mark.parametrize("take_it", [hold, hold_async])
-def test_no_block_begins_with_a_lease_that_ended_before_its_answer_came(take_it, monkeypatch):
+def test_no_block_begins_with_a_lease_that_ended_before_its_reply_came(take_it, monkeypatch):
     cluster = Simulated(monkeypatch)
     cluster.delays = [11]
     assert inside(take_it, cluster, lambda lock: (lock.is_held, cluster.service.acquire_lock("report", 100)[0])) == (True, 0)
@@ -395,7 +395,7 @@ def test_no_block_begins_with_a_job_that_another_worker_took_while_this_one_slep
         inside(take_it, cluster, pytest.fail, lease=10, timeout=0)
 
 
-def test_a_watcher_whose_answer_came_late_notices_an_expiry_in_time(monkeypatch):
+def test_a_watcher_whose_reply_came_late_notices_an_expiry_in_time(monkeypatch):
     cluster = Watched(monkeypatch)
     cluster.service.write_record("a", b"", None, 10_000)
     cluster.delays, seen = [9], watch(cluster, Records.present_record, "a")
@@ -429,7 +429,7 @@ def test_a_watcher_may_change_what_it_gets(watch_it, monkeypatch):
 
 
 @pytest.mark.parametrize("take_it", [hold, hold_async])
-def test_the_end_of_a_block_tells_that_another_client_has_broken_the_lock(take_it, monkeypatch):
+def test_block_exit_reports_a_lock_broken_by_another_client(take_it, monkeypatch):
     cluster = Simulated(monkeypatch)
     with pytest.raises(LockLost):
         inside(take_it, cluster, lambda lock: cluster.service.release_lock("report", lock.token))
@@ -460,7 +460,7 @@ def threads(monkeypatch):
     return started
 
 
-def test_a_renewal_that_is_answered_after_an_interrupted_end_revives_no_lock(monkeypatch, threads):
+def test_renewal_reply_after_an_interrupted_exit_revives_no_lock(monkeypatch, threads):
     renews, released = threading.Event(), threading.Event()
 
     class Cluster(Granting):
@@ -554,7 +554,7 @@ class AsyncReborn(AsyncGranting):
 
 @pytest.mark.parametrize("take_it", [hold, take, hold_async, take_async])
 @pytest.mark.parametrize("known_life", [0, 1])
-def test_a_lease_is_of_the_life_in_which_it_was_asked_for(take_it, known_life):
+def test_lease_belongs_to_the_cluster_that_was_asked(take_it, known_life):
     cluster = Reborn() if take_it in (hold, take) else AsyncReborn()
     cluster.life = known_life
 
@@ -569,7 +569,7 @@ def test_a_lease_is_of_the_life_in_which_it_was_asked_for(take_it, known_life):
 
 
 @pytest.mark.parametrize("take_it", [hold, hold_async])
-def test_a_lock_that_came_too_late_is_not_given_back_to_a_new_life(take_it, monkeypatch):
+def test_expired_grant_is_not_released_in_a_recreated_cluster(take_it, monkeypatch):
     cluster = Reborn() if take_it is hold else AsyncReborn()
     monkeypatch.setattr("stretto.batteries.locks.clock_gettime", lambda clock: 11 * bool(cluster.calls))
     lease = take_it(cluster, "report")
@@ -579,7 +579,7 @@ def test_a_lock_that_came_too_late_is_not_given_back_to_a_new_life(take_it, monk
 
 
 @pytest.mark.parametrize("take_it", [hold_async, take_async])
-def test_a_cancelled_caller_gives_nothing_back_to_a_new_life(take_it):
+def test_cancelled_caller_releases_nothing_in_a_recreated_cluster(take_it):
     cluster = AsyncReborn()
 
     async def main():
@@ -611,7 +611,7 @@ class AsyncSlow(AsyncMissed, Slow):
     """The same for asyncio."""
 
 
-def test_no_block_begins_with_a_job_that_was_lost_before_its_answer_came():
+def test_no_block_begins_with_a_job_that_was_lost_before_its_reply_came():
     async def main():
         async with take_async(AsyncSlow(), "report", lease=0.01) as job:
             return job

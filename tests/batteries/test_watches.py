@@ -17,7 +17,7 @@ from stretto.batteries import Records, changes_of, waiting, watch, watch_async
 from stretto.batteries.queues import topic_of
 
 
-def test_it_ends_when_the_cluster_is_closed(cluster: stretto.Cluster) -> None:
+def test_watch_ends_when_the_cluster_is_closed(cluster: stretto.Cluster) -> None:
     seen = watch(cluster, Records.present_record, "a")
     assert next(seen) is None
     closing = threading.Timer(0.2, cluster.close)
@@ -27,7 +27,7 @@ def test_it_ends_when_the_cluster_is_closed(cluster: stretto.Cluster) -> None:
     closing.join()
 
 
-def test_it_ends_in_asyncio_when_the_cluster_is_closed(processes: Start) -> None:
+def test_async_watch_ends_when_the_cluster_is_closed(processes: Start) -> None:
     config = config_of(1)
     processes(config)
 

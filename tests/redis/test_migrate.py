@@ -156,7 +156,7 @@ def test_keys_that_only_the_target_has_are_counted(cluster, real):
     assert done == (0, "1 key copied", "the target has 1 key more than the source: a copy deletes nothing")
 
 
-def test_what_cannot_be_copied_is_named(cluster: Server, real: redis.Redis) -> None:
+def test_keys_that_cannot_be_copied_are_reported(cluster: Server, real: redis.Redis) -> None:
     real.config_set("proto-max-bulk-len", 64 << 20)
     real.setrange("large", 17 << 20, "x")
     status, _, errors = stretto(cluster.cluster.folder, "import", url_of(real))
@@ -281,7 +281,7 @@ def test_a_database_that_the_target_lacks_is_found_before_anything_is_copied(clu
 
 
 @pytest.mark.thorough
-def test_wrong_use_is_told_in_a_line(cluster: Server, real: redis.Redis) -> None:
+def test_usage_errors_are_reported_in_one_line(cluster: Server, real: redis.Redis) -> None:
     def reason(url: str) -> str:
         status, output, errors = stretto(cluster.cluster.folder, "import", url)
         assert (status, output, errors.count("\n")) == (2, "", 0)
@@ -312,7 +312,7 @@ def test_ctrl_c_ends_it_and_says_how_far_it_came(cluster: Server, real: redis.Re
 
 
 @pytest.mark.thorough
-def test_what_an_interrupted_copy_has_left_is_not_part_of_the_next(cluster: Server, real: redis.Redis) -> None:
+def test_leftovers_of_an_interrupted_copy_are_not_part_of_the_next(cluster: Server, real: redis.Redis) -> None:
     real.rpush("jobs", "a", "b")
     cluster.client().rpush("stretto draft: jobs", "a")
     assert stretto(cluster.cluster.folder, "import", url_of(real), "--replace")[0] == 0
@@ -377,7 +377,7 @@ def test_a_copy_does_not_give_a_key_the_draft_of_another(cluster, real):
     assert (real.keys(), real.llen("jobs"), real.ttl("jobs")) == ([b"jobs"], 1_200, -1)
 
 
-def test_what_the_source_does_not_show_is_named(cluster, real):
+def test_data_that_the_source_withholds_is_reported(cluster, real):
     real.function_load(FUNCTION)
     real.xgroup_create("jobs", "workers", "$", mkstream=True)
     real.set("plain", 1)
@@ -418,7 +418,7 @@ def test_a_value_that_the_target_loses_meanwhile_is_named(cluster, real, kind, p
     assert (real.keys(), real.get("jobs")) == ([b"jobs"], b"former")
 
 
-def test_values_whose_pages_are_too_large_for_an_answer_are_exported(real, monkeypatch):
+def test_values_whose_pages_are_too_large_for_a_reply_are_exported(real, monkeypatch):
     monkeypatch.setattr("stretto.redis.store.LARGEST_REPLY_BYTES", 10_000)
     store, texts = Store(), [b"%01000d" % number for number in range(100)]
     for text in texts:

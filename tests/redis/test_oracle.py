@@ -186,7 +186,7 @@ needs_server = pytest.mark.skipif(
 @needs_server
 @pytest.mark.parametrize("only", ["", "^stream|^generic"])
 @pytest.mark.thorough
-def test_answers_are_those_of_a_real_redis(only: str) -> None:
+def test_replies_are_those_of_a_real_redis(only: str) -> None:
     told: list[str] = []
     assert compare(seed=20, seconds=SECONDS, tell=told.append, only=only) > 100, "\n".join(told)
 
@@ -201,7 +201,7 @@ def test_commands_that_need_many_tries(only: str) -> None:
 
 @pytest.mark.thorough
 @needs_server
-def test_searches_among_many_places_find_the_same_in_the_same_order() -> None:
+def test_geo_searches_among_many_points_match_redis_in_order() -> None:
     random, ours = Random(7), Store()
     with running_server() as server:
         theirs = Connection(server.port)
@@ -240,7 +240,7 @@ def test_scripts_do_what_they_do_in_a_real_redis() -> None:
 
 
 @needs_server
-def test_what_redis_checks_first_decides_the_answer():
+def test_error_precedence_matches_redis():
     ours = Store()
     with running_server() as server:
         theirs = Connection(server.port)

@@ -54,7 +54,7 @@ def blocking(seed: int) -> list[bytes]:
 
 
 @pytest.mark.thorough
-def test_it_can_be_replicated() -> None:
+def test_store_can_be_replicated() -> None:
     batches = st.integers(0, 1 << 32).map(commands)
     versions = st.tuples(st.integers(0, 15), st.sampled_from([b"st0", b"li0", b"so1"]), st.integers(0, 5))
     names = st.lists(st.sampled_from([b"st0", b"st1", b"li0", b"ha1", b"so1"]), max_size=3)
@@ -229,7 +229,7 @@ def test_marks_are_bounded_in_number_and_time() -> None:
     assert len(redis.store._machine.service.marks) == 0
 
 
-def test_who_waits_for_what_comes_gets_all_that_came_since() -> None:
+def test_blocked_stream_read_gets_all_entries_added_since_it_began() -> None:
     redis = Local()
     redis("XADD", "s", "5-1", "f", "v")
     first = redis.store.attempt(0, 2, words("xread", "BLOCK", 0, "STREAMS", "s", "none", "$", "$"), False)
@@ -241,7 +241,7 @@ def test_who_waits_for_what_comes_gets_all_that_came_since() -> None:
     assert [entry in second.reply for entry in (b"5-1", b"6-0", b"7-0")] == [False, True, True]
 
 
-def test_the_selected_database_is_told() -> None:
+def test_result_reports_the_selected_database() -> None:
     redis = Local()
     [answer] = redis.store.run([(2, 2, [words("SET", "a", 1), words("SELECT", 5), words("GET", "a")])])
     assert (answer.selected, answer.reply) == (5, b"+OK\r\n+OK\r\n$-1\r\n")
@@ -251,7 +251,7 @@ def test_the_selected_database_is_told() -> None:
     assert redis("GET", "a") == b"$1\r\n1\r\n"
 
 
-def test_large_answers_leave_the_rest_for_later() -> None:
+def test_large_replies_leave_the_rest_for_later() -> None:
     redis = Local()
     redis("SET", "a", b"x" * (ENOUGH_REPLY_BYTES // 2))
     answer, later = redis.store.run([(0, 2, [words("GET", "a")] * 5), (0, 2, [words("GET", "a")])])
@@ -273,7 +273,7 @@ def test_a_query_leaves_many_elements_to_the_log(command: str) -> None:
         assert machine.query(reading) == (result if is_answered else None)
 
 
-def test_too_large_an_answer_is_refused() -> None:
+def test_too_large_a_reply_is_refused() -> None:
     """The client would wait for it in vain, and ask again."""
     redis = Local()
     redis("SET", "a", b"x" * 12_000_000)
@@ -305,7 +305,7 @@ def test_every_usage_can_be_read() -> None:
         assert entry.summary.endswith("."), entry.name
 
 
-def test_answers_in_both_versions() -> None:
+def test_replies_in_both_versions() -> None:
     assert encode([1.5, {b"a": None}, b"x"], 2) == b"*3\r\n$3\r\n1.5\r\n*2\r\n$1\r\na\r\n$-1\r\n$1\r\nx\r\n"
     assert encode([1.5, {b"a": None}, b"x"], 3) == b"*3\r\n,1.5\r\n%1\r\n$1\r\na\r\n_\r\n$1\r\nx\r\n"
 
@@ -322,7 +322,7 @@ def test_keys_that_come_back_by_undo_still_expire() -> None:
     assert machine.execute(encode_call("tick"), 9 * second, 1)[0] == b"\x01"
 
 
-def test_the_state_is_read_in_pieces_while_it_changes() -> None:
+def test_the_state_is_read_in_chunks_while_it_changes() -> None:
     """What a replica reads for a checkpoint is as it was when that began, and another one that gets it goes on alike."""
     machine, drawing = newest(RedisStore), Drawing(Random(9))
     moments = iter(range(1_000_000))

@@ -21,7 +21,7 @@ RECORDED = Path(__file__).with_name("recorded") / "version-1.json.zz"
 """Commands, and the results that commit a670420 gave one after the other."""
 
 
-def test_version_1_answers_as_it_always_did():
+def test_version_1_replies_as_it_always_did():
     machine = ServiceMachine(RedisStore)
     for place, (command, expected) in enumerate(json.loads(zlib.decompress(RECORDED.read_bytes()))):
         words = [word.encode("latin-1") for word in command]
@@ -161,7 +161,7 @@ def test_a_scan_gives_no_more_long_values_than_it_is_asked_for(version, length, 
         ("LMOVE list list LEFT right", b"lpop", b"rpush lpop"),
     ],
 )
-def test_notifications_tell_what_has_happened(command, second, third):
+def test_notifications_name_the_right_events(command, second, third):
     found = [answers_of(version, ["RPUSH list a b", "CONFIG SET notify-keyspace-events KA", command])[1] for version in (2, 3)]
     assert [b" ".join(text for _, text in messages) for messages in found] == [second, third]
 
@@ -218,7 +218,7 @@ def test_two_tables_have_different_texts():
 
 
 @pytest.mark.parametrize("table", [b"{big_number = '123'}", b"{verbatim_string = {format = 'txt', string = '123'}}"])
-def test_a_script_may_answer_with_a_big_number_or_a_verbatim_string(table):
+def test_script_may_return_a_big_number_or_a_verbatim_string(table):
     assert [answer_of(version, b"return " + table) for version in (2, 3)] == [b"*0\r\n", b"$3\r\n123\r\n"]
 
 

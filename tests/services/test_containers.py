@@ -399,7 +399,7 @@ class Plain:
         (lambda: Map[str, int], r"Wrong.it is a type, and no container yet; write it with parentheses: Map\[str, int\]\(\)"),
     ],
 )
-def test_a_mistake_comes_with_what_to_write_instead(made, advice):
+def test_type_errors_suggest_a_replacement(made, advice):
     class Wrong(Service):
         def __init__(self):
             self.it = made()

@@ -116,7 +116,7 @@ def test_one_outcome_whatever_the_depth_of_the_caller(kind: str, depth: int) -> 
     assert len(outcomes) == 1
 
 
-def test_what_recurses_without_end_has_failed_and_changed_nothing() -> None:
+def test_infinite_recursion_fails_and_changes_nothing() -> None:
     machine = ServiceMachine(Trees)
     before = machine.snapshot()
     result, undo = machine.execute(raw("recurse", 100 * DEPTH), 1, 2)
@@ -127,7 +127,7 @@ def test_what_recurses_without_end_has_failed_and_changed_nothing() -> None:
     assert CODEC.decode("recurse", machine.execute(raw("recurse", 10), 1, 2)[0]) == 10
 
 
-def test_what_was_stored_can_be_snapshot_and_restored() -> None:
+def test_deep_stored_value_survives_snapshot_and_restore() -> None:
     """At the deepest tree that an operation may store, whatever nests it: the search finds it by halving."""
     machine = ServiceMachine(Trees)
     low, high = 1, 2 * DEPTH

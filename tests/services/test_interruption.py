@@ -72,7 +72,7 @@ class Watched(Service):
         return interruption.raise_interrupted.__code__
 
 
-def test_what_refuses_results_is_not_interrupted() -> None:
+def test_result_refusal_hook_is_not_interrupted() -> None:
     """Python would not call it again, and an operation that catches everything would have a result."""
     machine, codec = ServiceMachine(Watched), ServiceCodec(Watched)
     assert codec.decode("work", machine.execute(codec.encode("work"), 0, 0)[0]) == 1

@@ -55,7 +55,7 @@ def begun_with_backup(service, life=b"new life"):
     return state
 
 
-def test_each_part_is_told_once_and_the_first_checkpoint_has_what_it_did():
+def test_restored_runs_once_per_part_before_the_first_checkpoint():
     both = stretto.combine(Tickets, Seats)
     state = begun_with_backup(both)
     assert (state.machine.service.next_ticket.value, state.machine.service.is_doubtful.value, state.machine.events) == (1_000, True, [])

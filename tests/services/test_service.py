@@ -227,7 +227,7 @@ def test_a_person_can_interrupt_a_program_that_runs_a_service() -> None:
         ("closed", OperationFailed, "GeneratorExit"),
     ],
 )
-def test_a_failed_operation_takes_itself_back(caplog, how, error, text):
+def test_failed_operation_is_rolled_back(caplog, how, error, text):
     caplog.set_level(logging.CRITICAL, "stretto.replica.service")  # workers of pytest-xdist cannot pass on half a character
     machine = ServiceMachine(Registry)
     call(machine, "enter", Person("Bob"))
@@ -265,7 +265,7 @@ def test_mistakes_of_a_service_are_named_and_change_nothing(method: str, argumen
     assert machine.snapshot() == before
 
 
-def test_a_topic_is_told_as_plain_text() -> None:
+def test_topic_is_published_as_plain_text() -> None:
     """Messages cannot carry a subclass of str."""
 
     class Topic(str):
@@ -307,7 +307,7 @@ NEARLY_CALLS = st.lists(st.sampled_from(["enter", "person", "Ada", b"x", 3, None
 
 
 @given(st.binary() | NEARLY_CALLS)
-def test_bytes_of_any_kind_get_an_answer(junk: bytes) -> None:
+def test_bytes_of_any_kind_get_a_reply(junk: bytes) -> None:
     machine = ServiceMachine(Registry)
     result, undo = machine.execute(junk, 5, 6)
     if undo is None and result.startswith(b"\xc1"):
@@ -331,7 +331,7 @@ def test_junk_is_refused_by_name(junk: bytes) -> None:
 
 
 @given(st.binary())
-def test_an_operation_gives_its_call_back(junk: bytes) -> None:
+def test_encoded_call_can_be_decoded(junk: bytes) -> None:
     kv = ServiceCodec(KeyValueStore)
     assert kv.call(kv.encode("increment", (junk,))) == ("increment", (junk, 1))
     with contextlib.suppress(msgspec.DecodeError):

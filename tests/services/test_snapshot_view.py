@@ -105,7 +105,7 @@ def test_the_past_is_read_while_the_service_goes_on(seed: int, monkeypatch: pyte
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_pieces_that_are_read_in_steps_are_the_same(seed, monkeypatch):
+def test_chunks_that_are_read_in_steps_are_the_same(seed, monkeypatch):
     """Replicas of earlier releases read each chunk at once, and compare the digests. Readers take turns, and the service goes on."""
     random, machine = Random(seed), ServiceMachine(Shelf)
     for _ in range(60):
@@ -129,7 +129,7 @@ def test_pieces_that_are_read_in_steps_are_the_same(seed, monkeypatch):
     assert found[0][1] < found[1][1]
 
 
-def test_places_and_pieces_that_make_no_sense_are_refused() -> None:
+def test_invalid_cursors_and_chunks_are_refused() -> None:
     machine = ServiceMachine(Shelf)
     for place in (b"\xc1", b"x", msgspec.msgpack.encode(("nothing", b"")), msgspec.msgpack.encode(("map", b"\xa1x"))):
         with pytest.raises(msgspec.DecodeError):

@@ -55,7 +55,7 @@ def test_a_client_may_die_at_each_step() -> None:
 
 
 @pytest.mark.parametrize("fate", ["never done", "done", "done later", "done at the end"])
-def test_each_call_may_stay_without_an_answer(fate: str) -> None:
+def test_each_call_may_get_no_reply(fate: str) -> None:
     """The outcome reported to the client is still correct."""
     for steps in count():
         world = World()
@@ -96,7 +96,7 @@ def test_each_call_may_stay_without_an_answer(fate: str) -> None:
     ],
     ids=lambda others: "; ".join(", ".join(steps) for steps in others),
 )
-def test_clients_in_between(others: list[tuple[str, ...]]) -> None:
+def test_interleaved_clients(others: list[tuple[str, ...]]) -> None:
     """One client makes its steps; after each number of them, the others make each number of theirs."""
     steps = 0
     for steps in count():
@@ -131,7 +131,7 @@ def test_a_key_that_came_and_went_between_two_reads_is_noticed() -> None:
         world.run(reader._end())
 
 
-def test_what_has_happened_is_not_said_to_be_given_up() -> None:
+def test_committed_transaction_is_not_reported_as_aborted() -> None:
     """The reply to the commit was lost.
 
     Before its client asks again, others finish the transaction, and somebody who met its lock in a group whose clock is ahead gives it up.
@@ -152,7 +152,7 @@ def test_what_has_happened_is_not_said_to_be_given_up() -> None:
 
 
 @pytest.mark.parametrize("key", ["\ud800", "a" * 501, b"a"])
-def test_what_is_no_key_is_refused(key: Any) -> None:
+def test_invalid_key_is_refused(key: Any) -> None:
     draft = Draft(World().coordinator(1))
     with pytest.raises(BadTransaction, match="is no key; a key is Unicode text of at most 500 characters"):
         draft[key] = 1
@@ -204,7 +204,7 @@ def test_a_move_outlasts_the_locks_of_many_dead_clients():
     assert world.anomaly() is None
 
 
-def test_mending_finishes_what_a_client_has_left_after_its_commit():
+def test_repair_finishes_what_a_client_has_left_after_its_commit():
     """Backups of all groups have all of the transaction then, whichever of them are restored."""
     world = World()
     client = world.begin(*WRITES, process=1)

@@ -182,7 +182,7 @@ def test_a_lock_of_a_group_that_the_client_does_not_know_is_no_missing_key(world
         asyncio.run(get()) if is_async else Store(groups).run(lambda items: items["a"])
 
 
-def test_a_member_of_an_enum_keeps_the_place_at_which_stores_have_its_value():
+def test_enum_key_keeps_its_stored_form():
     assert hashed(Enum("Key", {"TOTAL": "total"}, type=str).TOTAL) == hashed("total").replace("total", "Key.TOTAL")
 
 
@@ -200,7 +200,7 @@ def test_a_function_may_raise_an_error_that_is_frozen(world):
         AsyncStore(connect(world)).run(pay).send(None)
 
 
-def test_a_commit_is_not_answered_while_a_group_has_its_writes_only_as_prepared(world):
+def test_a_commit_is_not_acknowledged_while_a_group_has_its_writes_only_as_prepared(world):
     groups = connect(world)
     groups["first"].perform = lambda ask: RequestTimeout("late") if ask.method.__name__ == "finish_transaction" else world.perform(ask)
     with pytest.raises(OutcomeUnknown, match="the group 'first' has not confirmed"):
@@ -228,7 +228,7 @@ def restoring_first(world, before):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_commit_is_not_answered_if_a_group_has_lost_what_it_had_prepared(world, is_async):
+def test_a_commit_is_not_acknowledged_if_a_group_has_lost_what_it_had_prepared(world, is_async):
     async def write_async():
         async with AsyncStore(groups) as store, store.transaction() as items:
             items["a"] = items["m"] = items["n"] = 2
@@ -238,7 +238,7 @@ def test_a_commit_is_not_answered_if_a_group_has_lost_what_it_had_prepared(world
         asyncio.run(write_async()) if is_async else write(groups, a=2, m=2, n=2)
 
 
-def test_a_commit_is_not_answered_if_a_group_began_again_while_another_prepared(world):
+def test_commit_is_not_acknowledged_if_a_group_was_recreated_while_another_prepared(world):
     groups = restoring_first(world, before="prepare_transaction")
     with pytest.raises(OutcomeUnknown, match="the group 'first' has not confirmed"):
         write(groups, a=2, m=2, t=2)
@@ -320,7 +320,7 @@ def test_no_keys_move_to_a_group_under_the_name_of_another(world):
     assert read(connect(world), "a") == [1]
 
 
-def test_what_was_read_in_a_former_life_of_a_group_is_not_committed(world):
+def test_reads_from_before_a_group_was_recreated_are_not_committed(world):
     """A store that begins empty gives the same versions again."""
     groups = connect(world)
 

@@ -179,7 +179,7 @@ def walk(seed):
 
 
 @pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 300), marks=pytest.mark.thorough)], ids=["some", "many"])
-def test_no_answered_write_is_lost_unless_a_mending_says_so(seeds):
+def test_no_acknowledged_write_is_lost_unless_a_repair_says_so(seeds):
     for seed in seeds:
         walk(seed)
 
@@ -191,7 +191,7 @@ def world():
     return made
 
 
-def test_a_paused_mover_hands_no_old_piece_to_a_group_that_began_empty(world):
+def test_a_paused_mover_hands_no_old_chunk_to_a_group_that_began_empty(world):
     Program(world).move("t", None, "first").end()
     paused = Program(world).move("b", "c", "third").until("take_range")
     Program(world).append("b").end()
@@ -202,7 +202,7 @@ def test_a_paused_mover_hands_no_old_piece_to_a_group_that_began_empty(world):
         Program(world).append("b").end()
 
 
-def test_a_late_helper_hands_no_old_piece_to_a_group_that_began_empty(world):
+def test_a_late_helper_hands_no_old_chunk_to_a_group_that_began_empty(world):
     Program(world).move("t", None, "first").end()
     Program(world).move("b", "c", "third").until("take_range")
     move, late = world.groups["first"].read_places().move, Program(world)
@@ -232,14 +232,14 @@ def recreate(world):
     world.check()
 
 
-def test_a_client_that_has_only_read_commits_nothing_on_what_a_former_store_had(world):
+def test_a_client_that_has_only_read_commits_nothing_on_what_a_previous_store_had(world):
     paused = Program(world).append("m").until("commit_transaction")
     recreate(world)
     with pytest.raises(OutcomeUnknown):
         paused.end()
 
 
-def test_a_commit_does_not_reach_a_life_that_another_thread_has_found_meanwhile(world):
+def test_commit_does_not_reach_a_recreated_group_that_another_thread_has_found(world):
     program = Program(world)
     paused = program.append("a", "m").until("prepare_transaction")
     paused.act(lambda ask: [program.perform(ask, program.known), recreate(world), program.known.update(world.lives)][0])
@@ -261,7 +261,7 @@ def test_a_client_that_only_reads_does_not_mix_two_stores(world):
         program.run(draft._end())
 
 
-def test_a_commit_that_a_mending_has_given_up_is_not_answered(world):
+def test_a_commit_that_a_repair_has_given_up_is_not_acknowledged(world):
     backup = world.backup("second")
     paused = Program(world).append("a", "m").until("finish_transaction")
     world.lose("second", backup)
@@ -308,7 +308,7 @@ def test_a_move_says_that_the_map_was_lost_while_it_compared_a_group_with_it(wor
         program.run(program.coordinator._check_as_on_map("second"))
 
 
-def test_a_running_client_forgets_its_map_when_a_group_has_begun_again(world):
+def test_running_client_forgets_its_map_when_a_group_is_recreated(world):
     running, hashing = Program(world), Program(world)
     running.append("a").end()
     for group in world.groups:
@@ -323,7 +323,7 @@ def test_a_running_client_forgets_its_map_when_a_group_has_begun_again(world):
 
 
 @pytest.mark.parametrize("key", KEYS)
-def test_a_client_that_has_only_read_places_no_key_by_the_map_of_a_former_store(world, key):
+def test_a_client_that_has_only_read_places_no_key_by_the_map_of_a_previous_store(world, key):
     running, hashing = Program(world), Program(world)
     running.append("m", only_reads=True).end()
     for group in world.groups:
@@ -338,7 +338,7 @@ def test_a_client_that_has_only_read_places_no_key_by_the_map_of_a_former_store(
     world.check()
 
 
-def test_a_mending_needs_consent_for_a_group_that_began_empty_after_it_had_looked(world):
+def test_a_repair_needs_consent_for_a_group_that_began_empty_after_it_had_looked(world):
     program = Program(world)
     paused = program.begin(program.coordinator.mend()).until("freeze_places")
     backup = world.backup("third")
@@ -350,7 +350,7 @@ def test_a_mending_needs_consent_for_a_group_that_began_empty_after_it_had_looke
     assert Program(world).append("t").end()["t"]
 
 
-def test_a_range_that_moves_while_a_mending_looks_shows_no_group_that_was_left_out(world):
+def test_a_range_that_moves_while_a_repair_looks_shows_no_group_that_was_left_out(world):
     program = Program(world)
     paused = program.begin(program.coordinator.mend()).until("read_holdings")
     paused.step()
@@ -360,7 +360,7 @@ def test_a_range_that_moves_while_a_mending_looks_shows_no_group_that_was_left_o
 
 
 @pytest.mark.parametrize("dry_run", [False, True])
-def test_ranges_that_move_while_a_mending_looks_are_not_taken_for_empty(world, dry_run):
+def test_ranges_that_move_while_a_repair_looks_are_not_taken_for_empty(world, dry_run):
     program = Program(world)
     paused = program.begin(program.coordinator.mend(dry_run=dry_run)).until("read_holdings")
     paused.step()
@@ -369,7 +369,7 @@ def test_ranges_that_move_while_a_mending_looks_are_not_taken_for_empty(world, d
     assert {part.as_of for part in paused.end().ranges} == {"now"}
 
 
-def test_a_mending_says_so_if_ranges_move_during_all_its_looks(world):
+def test_a_repair_says_so_if_ranges_move_during_all_its_looks(world):
     program = Program(world)
     paused = program.begin(program.coordinator.mend())
     with pytest.raises(StrettoError, match="ranges keep moving"):  # noqa: PT012
@@ -381,7 +381,7 @@ def test_a_mending_says_so_if_ranges_move_during_all_its_looks(world):
     world.check()
 
 
-def test_a_piece_that_leaves_after_a_mending_has_looked_is_unchanged(world):
+def test_a_chunk_that_leaves_after_a_repair_has_looked_is_unchanged(world):
     program = Program(world)
     paused = program.begin(program.coordinator.mend()).until("freeze_places")
     Program(world).move("b", "c", "third").until("take_range")
@@ -391,7 +391,7 @@ def test_a_piece_that_leaves_after_a_mending_has_looked_is_unchanged(world):
 
 @pytest.mark.parametrize("options", [{}, {"lost": True}, {"dry_run": True}], ids=str)
 @pytest.mark.parametrize("is_locked", [False, True])
-def test_a_piece_on_its_way_is_not_taken_for_lost(world, options, is_locked):
+def test_a_chunk_on_its_way_is_not_taken_for_lost(world, options, is_locked):
     if is_locked:
         Program(world).append("b", "m").until("commit_transaction")
     Program(world).move("b", "c", "third").until("give_range").step()
@@ -401,7 +401,7 @@ def test_a_piece_on_its_way_is_not_taken_for_lost(world, options, is_locked):
 
 
 @pytest.mark.parametrize("looked", range(11))
-def test_a_piece_that_arrives_while_a_mending_looks_is_not_taken_for_lost(world, looked):
+def test_a_chunk_that_arrives_while_a_repair_looks_is_not_taken_for_lost(world, looked):
     program = Program(world)
     paused = program.begin(program.coordinator.mend(dry_run=True))
     paused.step()
@@ -415,7 +415,7 @@ def test_a_piece_that_arrives_while_a_mending_looks_is_not_taken_for_lost(world,
 
 
 @pytest.mark.parametrize("is_empty", [False, True])
-def test_a_piece_whose_target_has_lost_it_is_not_taken_for_one_on_its_way(world, is_empty):
+def test_a_chunk_whose_target_has_lost_it_is_not_taken_for_one_on_its_way(world, is_empty):
     running = Program(world)
     running.append("t").end()
     Program(world).move("t", None, "first").end()
@@ -428,7 +428,7 @@ def test_a_piece_whose_target_has_lost_it_is_not_taken_for_one_on_its_way(world,
         program.run(program.coordinator.mend())
 
 
-def test_a_mending_needs_consent_for_a_loss_that_another_thread_has_found(world):
+def test_a_repair_needs_consent_for_a_loss_that_another_thread_has_found(world):
     program = Program(world)
     paused = program.begin(program.coordinator.mend()).until("freeze_places")
     world.lose("third")
@@ -448,7 +448,7 @@ def test_a_mover_takes_no_keys_from_a_new_store_that_another_thread_has_found(wo
     world.check()
 
 
-def test_a_read_by_the_map_of_a_former_store_reaches_no_life_that_another_thread_has_found(world):
+def test_read_by_a_previous_stores_map_does_not_reach_a_recreated_group(world):
     program, hashing = Program(world), Program(world)
     program.append(*KEYS).end()
     paused = program.append("a", only_reads=True)

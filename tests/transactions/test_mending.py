@@ -138,7 +138,7 @@ def test_a_healthy_group_wins_against_a_backup_of_a_history_that_was_given_up(gr
     assert (groups.owners("b"), groups.read("b")) == (["first"], [2])
 
 
-def test_every_call_of_a_restored_group_is_refused_but_those_that_mend(groups):
+def test_every_call_of_a_restored_group_is_refused_but_those_that_repair(groups):
     groups.lose("first", groups.backup("first"))
     calls = {
         "read_places": (),
@@ -171,7 +171,7 @@ def test_a_group_that_began_empty_is_noticed_at_once(groups):
 
 
 @pytest.mark.parametrize("splits", [SPLITS, None])
-def test_a_lost_map_is_not_made_anew_over_groups_that_have_keys(splits):
+def test_lost_map_is_not_recreated_over_groups_that_have_keys(splits):
     groups, keys = Groups(splits), [f"{letter}{number}" for letter in KEYS for number in range(5)]
     groups.write(**dict.fromkeys(keys, 1))
     kept = 30 - len(groups.groups["first"]._machine.service.stored_items)
@@ -226,7 +226,7 @@ def test_a_value_that_was_lost_does_not_lend_its_version_to_a_later_one(groups):
             groups.take(groups.client().commit(draft._reads, {"m": None}))
 
 
-def test_an_earlier_client_that_mends_is_fenced_off(groups):
+def test_an_earlier_client_that_repairs_is_fenced_off(groups):
     backup = groups.backup("first")
     groups.shift("b", "second")
     groups.lose("first", backup)
@@ -240,7 +240,7 @@ def test_an_earlier_client_that_mends_is_fenced_off(groups):
     assert groups.read("b") == [1]
 
 
-def test_a_large_range_is_dropped_in_pieces(groups, monkeypatch):
+def test_a_large_range_is_dropped_in_chunks(groups, monkeypatch):
     monkeypatch.setattr(participant, "_MAX_DROPPED", 3)
     groups.write(**{f"b{number}": 1 for number in range(10)})
     backup = groups.backup("first")
@@ -278,7 +278,7 @@ class OwnUpgrade(TransactionalStore):
 
 
 @pytest.mark.parametrize("service", [TransactionalStore, OwnUpgrade])
-def test_groups_of_the_first_version_work_and_their_backups_are_mended(service):
+def test_groups_of_the_first_version_work_and_their_backups_are_repaired(service):
     groups = Groups(service=service)
     first_version = ServiceMachine(TransactionalStore).snapshot()
     for group in groups.groups.values():
@@ -339,7 +339,7 @@ def walk(seed):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("seeds", [range(30), pytest.param(range(30, 600), marks=pytest.mark.thorough)], ids=["some", "many"])
-def test_what_a_healthy_group_has_survives_any_losses_and_mendings(seeds):
+def test_data_of_a_healthy_group_survives_any_losses_and_repairs(seeds):
     for seed in seeds:
         walk(seed)
 
@@ -352,7 +352,7 @@ def test_a_dry_run_changes_nothing(groups):
     assert planned == groups.mend()
 
 
-def test_the_keys_of_a_group_that_a_mending_left_out_are_not_dropped_by_the_next(groups):
+def test_the_keys_of_a_group_that_a_repair_left_out_are_not_dropped_by_the_next(groups):
     groups.lose("first")
     forgetful = Coordinator(["first", "second"], None, Random(0))
     with pytest.raises(StrettoError, match="nothing was changed, because no group owns some keys"):
@@ -367,7 +367,7 @@ def test_the_keys_of_a_group_that_a_mending_left_out_are_not_dropped_by_the_next
     assert groups.read("m", "t") == [1, 1]
 
 
-def test_groups_whose_names_are_swapped_are_not_mended(groups):
+def test_groups_whose_names_are_swapped_are_not_repaired(groups):
     groups.groups["second"], groups.groups["third"] = groups.groups["third"], groups.groups["second"]
     with pytest.raises(GroupReset, match="stands for another group"):
         groups.read("m")
@@ -391,7 +391,7 @@ def test_a_group_that_was_a_store_of_its_own_gets_no_range(groups):
 
 
 @pytest.mark.parametrize("lost", ["second", "third"])
-def test_a_backup_has_its_part_of_every_transaction_that_was_answered(groups, lost):
+def test_a_backup_has_its_part_of_every_transaction_that_was_acknowledged(groups, lost):
     client = Client(groups, groups.writing(a=2, b=2, m=2, t=2))
     while not client.is_over:
         client.act()
@@ -403,7 +403,7 @@ def test_a_backup_has_its_part_of_every_transaction_that_was_answered(groups, lo
     assert groups.read("a", "m", "t") == [2, 2, 2]
 
 
-def test_a_client_that_was_connected_before_the_restore_mends_at_once(groups, monkeypatch):
+def test_a_client_that_was_connected_before_the_restore_repairs_at_once(groups, monkeypatch):
     """Its first operation in each restored group ends with ClusterReset. Queries need no session."""
 
     def perform(ask):
@@ -421,7 +421,7 @@ def test_a_client_that_was_connected_before_the_restore_mends_at_once(groups, mo
 
 
 @pytest.mark.parametrize("splits", [SPLITS, None])
-def test_without_map_and_keys_mending_must_be_told_how_the_store_is_spread(splits):
+def test_repair_without_map_and_keys_needs_by_hash(splits):
     """The command knows no splits, and running clients go on placing keys as before."""
     groups = Groups(splits)
     running = groups.client()
@@ -447,7 +447,7 @@ def test_a_store_with_keys_of_an_enum_stays_spread_by_hashes_without_its_map(pla
     assert groups.read(*keys) == [1] * len(keys)
 
 
-def test_keys_that_a_program_begins_with_their_hash_stay_in_ranges_if_mending_is_told(groups):
+def test_keys_that_look_hashed_stay_in_ranges_if_by_hash_is_false(groups):
     groups.take(groups.client().move("", None, "second"))
     groups.write(**{hashed("m"): 7})
     groups.lose("first")
@@ -456,7 +456,7 @@ def test_keys_that_a_program_begins_with_their_hash_stay_in_ranges_if_mending_is
 
 
 @pytest.mark.parametrize("by_hash", [None, True])
-def test_groups_of_stores_that_are_spread_in_different_ways_are_not_mended_together(groups, by_hash):
+def test_groups_of_stores_that_are_spread_in_different_ways_are_not_repaired_together(groups, by_hash):
     by_range = groups.backup("first")
     other = Groups(None)
     other.write(**dict.fromkeys(KEYS, 1))
@@ -489,7 +489,7 @@ def test_a_version_is_not_given_again_if_all_groups_go_back_twice(groups):
         groups.take(groups.client().commit(draft._reads, {"m": None}))
 
 
-def test_a_group_that_was_left_out_is_noticed_if_the_backups_are_older_than_its_last_mending(groups):
+def test_a_group_that_was_left_out_is_noticed_if_the_backups_are_older_than_its_last_repair(groups):
     groups.take(groups.client().move("t", None, "second"))
     backups = {name: groups.backup(name) for name in ("first", "second")}
     groups.mend()
@@ -501,7 +501,7 @@ def test_a_group_that_was_left_out_is_noticed_if_the_backups_are_older_than_its_
         groups.read("t")
 
 
-def test_a_group_that_was_added_after_a_mending_remembers_its_generation(groups):
+def test_a_group_that_was_added_after_a_repair_remembers_its_generation(groups):
     groups.take(groups.client().move("t", None, "second"))
     backups = {name: groups.backup(name) for name in ("first", "second")}
     former = groups.mend().generation
@@ -517,7 +517,7 @@ def run_until(client, method):
         client.act()
 
 
-def test_a_move_goes_on_with_a_piece_that_a_mending_has_put_back(groups):
+def test_a_move_goes_on_with_a_chunk_that_a_repair_has_put_back(groups):
     moving = groups.move("b", "c", "third", process=1)
     run_until(moving, "take_range")
     groups.mend()
@@ -525,7 +525,7 @@ def test_a_move_goes_on_with_a_piece_that_a_mending_has_put_back(groups):
     assert (groups.owners("b"), groups.read("b")) == (["third"], [1])
 
 
-def test_a_piece_that_shrinks_is_not_taken_for_lost_keys(groups, monkeypatch):
+def test_a_chunk_that_shrinks_is_not_taken_for_lost_keys(groups, monkeypatch):
     monkeypatch.setattr(participant, "_MAX_MOVED", 2)
     first = groups.groups["first"]
     first.prepare_transaction("it", "second", {}, {"aa": b"\x01"})
@@ -558,7 +558,7 @@ def test_a_group_that_began_empty_during_a_move_gives_away_nothing_that_it_lost(
     assert groups.read("m") == [1]
 
 
-def test_mending_does_not_choose_between_two_running_groups_that_own_a_key(groups, monkeypatch):
+def test_repair_does_not_choose_between_two_running_groups_that_own_a_key(groups, monkeypatch):
     """An earlier release does not notice that the map is lost, and spreads the store again."""
     groups.shift("b", "second")
     groups.lose("first")
@@ -572,7 +572,7 @@ def test_mending_does_not_choose_between_two_running_groups_that_own_a_key(group
     assert groups.read("b") == [7]
 
 
-def test_the_only_group_that_is_left_does_not_spread_its_keys_anew(groups):
+def test_last_remaining_group_does_not_redistribute_its_keys(groups):
     """Without splits, that would be by hash, and hide them all."""
     groups.write(a=1, t=2)
     groups.take(groups.client().move("", None, "second"))
@@ -585,7 +585,7 @@ def test_the_only_group_that_is_left_does_not_spread_its_keys_anew(groups):
 
 
 @pytest.mark.parametrize("moving_steps", range(1, 8))
-def test_a_move_during_a_mending_does_not_say_that_the_map_is_lost(groups, moving_steps):
+def test_a_move_during_a_repair_does_not_say_that_the_map_is_lost(groups, moving_steps):
     moving, answers = groups.client().move("b", "c", "second"), None
     for _ in range(moving_steps):
         answers = [groups.perform(ask) for ask in moving.send(answers)]

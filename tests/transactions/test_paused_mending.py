@@ -15,7 +15,7 @@ from stretto.transactions.coordinator import Coordinator
 
 @pytest.mark.parametrize("lost", [False, True])
 @pytest.mark.parametrize("steps", range(5))
-def test_it_takes_no_keys_back_from_a_group_that_was_added(steps, lost):
+def test_repair_takes_no_keys_back_from_an_added_group(steps, lost):
     groups = Groups()
     groups.take(groups.client().move("t", None, "second"))
     groups.write(a=1)
@@ -31,7 +31,7 @@ def test_it_takes_no_keys_back_from_a_group_that_was_added(steps, lost):
     assert groups.read("a") == [2]
 
 
-def test_it_names_the_range_that_went_back_at_whichever_call_its_session_expires():
+def test_repair_reports_the_reverted_range_whenever_its_session_expires():
     for expiring in count():
         groups = Groups()
         groups.lose("second", groups.backup("second"))

@@ -56,7 +56,7 @@ def test_a_block_that_raises_writes_nothing(groups: Groups) -> None:
             assert "a" not in items
 
 
-def test_others_come_between(groups: Groups) -> None:
+def test_concurrent_write_causes_a_conflict(groups: Groups) -> None:
     with Store(groups) as store, Store(groups) as other:
 
         def overtaken() -> None:
@@ -129,7 +129,7 @@ def test_many_at_once_in_asyncio(configurations: dict[str, ClusterConfig]) -> No
     asyncio.run(run())
 
 
-def test_what_cannot_be_written(groups: Groups) -> None:
+def test_invalid_writes_are_refused(groups: Groups) -> None:
     with Store(groups) as store:
         with store.transaction() as items:
             for key, value, reason in (

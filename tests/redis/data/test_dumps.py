@@ -46,7 +46,7 @@ def contents(ask, key):
 @pytest.mark.thorough
 @needs_server
 @pytest.mark.parametrize("most", [600, pytest.param(3_000, marks=pytest.mark.thorough)])
-def test_each_restores_what_the_other_has_dumped(most):
+def test_dumps_are_interchangeable_with_redis(most):
     store = Store()
 
     def ours(command):

@@ -28,7 +28,7 @@ def filled(random, centre, spread, count):
 
 @pytest.mark.parametrize("centre", CENTRES)
 @pytest.mark.parametrize("spread", [3, *(pytest.param(spread, marks=pytest.mark.thorough) for spread in (0.00002, 170))])
-def test_the_nearest_are_the_first_of_all(monkeypatch, centre, spread):
+def test_nearest_search_is_a_prefix_of_the_full_search(monkeypatch, centre, spread):
     monkeypatch.setattr(geo, "_MAX_IN_SQUARE", 2)
     store = filled(Random(1), centre, spread, 80)
     for area in (("BYRADIUS", 200), ("BYRADIUS", 21_000), ("BYBOX", 300, 9_000)):
@@ -38,7 +38,7 @@ def test_the_nearest_are_the_first_of_all(monkeypatch, centre, spread):
             assert ask(store, *search, "COUNT", count) == everything[:count]
 
 
-def test_far_places_are_not_looked_at(monkeypatch):
+def test_nearest_search_skips_distant_points(monkeypatch):
     store, seen, coordinates_of = filled(Random(1), CENTRES[0], 3, 2_000), [], geo.coordinates_of
     monkeypatch.setattr(geo, "coordinates_of", lambda score: seen.append(score) or coordinates_of(score))
     assert len(ask(store, "GEOSEARCH", "places", "FROMLONLAT", *CENTRES[0], "BYRADIUS", 500, "km", "COUNT", 10)) == 10

@@ -29,7 +29,7 @@ def test_a_packed_dict_does_what_a_dict_does(longest: int) -> None:
         del packed[b"missing"]
 
 
-def test_a_copy_changes_by_itself() -> None:
+def test_copy_is_independent() -> None:
     packed = PackedDict({b"%d" % number: b"x" for number in range(100)})
     other = copy(packed)
     del other[b"1"]
@@ -37,7 +37,7 @@ def test_a_copy_changes_by_itself() -> None:
     assert (len(packed), packed.get(b"1"), other.get(b"2")) == (100, b"x", b"x")
 
 
-def test_pieces_stay_small_while_it_grows() -> None:
+def test_chunks_stay_small_while_it_grows() -> None:
     packed = PackedDict({})
     for number in range(5_000):
         packed[b"%d" % number] = b"x" * 20

@@ -11,7 +11,7 @@ from stretto.redis.data.scan_order import ScanOrder
 
 
 @pytest.mark.parametrize("checksums", [1, 5, 100, 1 << 32])
-def test_it_is_that_of_sorting(monkeypatch, checksums):
+def test_scan_order_matches_sorting(monkeypatch, checksums):
     def checksum(name):
         return crc32(name) % checksums
 

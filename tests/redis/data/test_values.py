@@ -82,7 +82,7 @@ def test_a_change_of_a_list_is_undone_after_a_later_removal_is(change, length):
         assert machine.snapshot() == states.pop()
 
 
-def test_what_undoes_a_change_weighs_as_much_as_the_value_in_it():
+def test_undo_step_size_includes_its_value():
     """So a checkpoint comes before replaced values fill the memory."""
     machine = newest(RedisStore)
     members = [word for number in range(5_000) for word in (b"%d" % number, b"member-%030d" % number)]

@@ -46,13 +46,13 @@ def test_only_the_next_command_is_skipped(connection, commands, expected):
 
 
 @pytest.mark.parametrize("mode", ["OFF", "SKIP"])
-def test_a_transaction_cannot_leave_out_answers(connection, mode):
+def test_a_transaction_cannot_leave_out_replies(connection, mode):
     found = answers(connection, f"MULTI | CLIENT REPLY {mode} | INCR count | EXEC | EXISTS count")
     assert [kind for kind, _ in found] == ["+", "-", "+", "-", ":"]
     assert found[-1] == (":", b"0")
 
 
-def test_a_client_of_resp2_hears_of_keys_only_as_a_subscriber(server, connection):
+def test_resp2_client_gets_invalidations_only_as_a_subscriber(server, connection):
     with closing(Connection(server.port)) as other:
         connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
         connection.call([b"GET", b"key"])
@@ -67,7 +67,7 @@ def test_a_cache_forgets_whatever_was_read(connection, commands):
     assert connection.answer() == (">", [("$", b"invalidate"), ("*", [("$", b"s")])])
 
 
-def test_a_cache_that_stores_an_answer_after_its_notice_is_told_again(server, connection):
+def test_invalidation_is_repeated_for_a_cache_that_stores_the_reply_after_it(server, connection):
     with closing(Connection(server.port)) as other:
         connection.call([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", other.call([b"CLIENT", b"ID"])[1]])
         other.call([b"SUBSCRIBE", b"__redis__:invalidate"])
@@ -82,17 +82,17 @@ def test_a_cache_cannot_ask_for_the_writes_of_others(connection, options):
     assert (redirect, off) == ((":", b"-1"), OK)
 
 
-def test_no_answer_overtakes_that_of_unpause(connection):
+def test_no_reply_overtakes_that_of_unpause(connection):
     connection._socket.sendall(b"CLIENT PAUSE 60000\r\nCLIENT UNPAUSE\r\nCLIENT GETNAME\r\n")
     assert [connection.answer() for _ in range(3)] == [OK, OK, ("$", None)]
 
 
-def test_a_transaction_may_have_many_commands_that_are_answered_by_messages(connection):
+def test_transaction_may_have_many_commands_with_push_replies(connection):
     *_, confirmed = answers(connection, " | ".join(["MULTI", *["UNSUBSCRIBE"] * 1_000, "EXEC"]))
     assert confirmed == ("*", [("*", [("$", b"unsubscribe"), ("$", None), (":", b"0")])] * 1_000)
 
 
-def test_a_gateway_that_cannot_pass_an_answer_on_gives_no_later_one(server, monkeypatch):
+def test_no_reply_follows_one_that_could_not_be_delivered(server, monkeypatch):
     def refuse(*_):
         raise MemoryError
 

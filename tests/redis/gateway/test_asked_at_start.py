@@ -64,14 +64,14 @@ def server(tmp_path_factory):
 
 
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed: apt-get install redis-server")
-def test_answers_are_those_of_a_real_redis(server):
+def test_replies_are_those_of_a_real_redis(server):
     with running_server() as real:
         expected = asked(real.port)
     assert asked(server.port) == expected
 
 
 @pytest.mark.thorough
-def test_a_key_that_expires_is_told_though_nobody_asks_for_it(server):
+def test_expiry_is_notified_without_access_to_the_key(server):
     client = server.client()
     client.config_set("notify-keyspace-events", "Ex")
     listener = client.pubsub(ignore_subscribe_messages=True)
@@ -82,7 +82,7 @@ def test_a_key_that_expires_is_told_though_nobody_asks_for_it(server):
     assert (message["channel"], message["data"]) == (b"__keyevent@0__:expired", b"session")
 
 
-def test_a_cache_of_a_client_is_told_to_forget(server):
+def test_caching_client_gets_invalidations(server):
     client, other = Connection(server.port), server.client()
     other.mset({"a": 1, "b": 2})
     client.call([b"HELLO", b"3"])

@@ -101,7 +101,7 @@ def test_no_element_is_overlooked() -> None:
 
 
 @pytest.mark.parametrize("answer", [Answer(0, 0, 6, b""), Answer(1, 0, 6, b"-WRONGTYPE\r\n")])
-def test_a_turn_without_a_result_does_not_use_up_the_event(answer: Answer) -> None:
+def test_batch_without_a_result_does_not_consume_the_event(answer: Answer) -> None:
     async def overtaken() -> None:
         cluster = Cluster()
         client = blocked(cluster)
@@ -115,7 +115,7 @@ def test_a_turn_without_a_result_does_not_use_up_the_event(answer: Answer) -> No
     asyncio.run(overtaken())
 
 
-def test_a_client_that_large_answers_have_passed_over_is_served_before_anyone_else() -> None:
+def test_a_client_that_large_replies_have_passed_over_is_served_before_anyone_else() -> None:
     async def passed_over() -> None:
         cluster, pushed = Cluster(), []
         clients = [blocked(cluster) for _ in range(3)]
@@ -135,7 +135,7 @@ def test_a_client_that_large_answers_have_passed_over_is_served_before_anyone_el
     asyncio.run(passed_over())
 
 
-def test_a_client_whose_time_is_up_gets_what_no_event_has_told_of() -> None:
+def test_last_attempt_at_timeout_finds_an_element_without_an_event() -> None:
     async def untold() -> None:
         cluster = Cluster()
         client = blocked(cluster, b"0.001")
@@ -151,7 +151,7 @@ def test_a_client_whose_time_is_up_gets_what_no_event_has_told_of() -> None:
 @pytest.mark.parametrize(
     ("room", "sizes", "leaves"), [(128, [500], False), (128, [50] * 8, False), (128, [50], True), (1_000, [600] * 3, True)]
 )
-def test_nothing_leaves_that_nearly_full_disks_would_let_wait(room: int, sizes: list[int], leaves: bool) -> None:
+def test_pop_is_held_back_while_disks_are_nearly_full(room: int, sizes: list[int], leaves: bool) -> None:
     probes: list[int] = []
     sent: list[None] = []
     liveness = Liveness(probes.append, 1_000, 4)
@@ -165,7 +165,7 @@ def test_nothing_leaves_that_nearly_full_disks_would_let_wait(room: int, sizes: 
 
 
 @pytest.mark.parametrize(("large", "leaves"), [(3, True), (4, False), (9, False)])
-def test_nothing_leaves_while_larger_operations_may_take_all_sessions(large, leaves):
+def test_pop_is_held_back_while_larger_operations_may_take_all_sessions(large, leaves):
     sent, liveness = [], Liveness(lambda size: None, 1_000, 4)
     for _ in range(large):
         liveness.expect(900)

@@ -55,7 +55,7 @@ def block(client, connect, command):
     return connection
 
 
-def test_who_asks_and_gives_up_in_an_outage_takes_nothing(server, client, connect):
+def test_pop_sent_and_abandoned_in_an_outage_takes_nothing(server, client, connect):
     client.rpush("q", "a", "b")
     client.expire("q", 1_000)
     with outage(server, client):
@@ -69,7 +69,7 @@ def test_who_asks_and_gives_up_in_an_outage_takes_nothing(server, client, connec
     assert client.ttl("q") > 0
 
 
-def test_who_gives_up_in_an_outage_takes_nothing_that_came_in_it(server, client, connect):
+def test_pop_abandoned_in_an_outage_takes_no_element_pushed_in_it(server, client, connect):
     worker = block(client, connect, "BLPOP q 0")
     with outage(server, client):
         producer = connect("RPUSH q a")
@@ -112,7 +112,7 @@ def test_unblock_says_whether_the_client_got_nothing(server, client, connect, el
 
 
 @pytest.mark.parametrize("first", ["BLPOP urgent q 0", "BLMOVE q text LEFT LEFT 0"])
-def test_who_is_woken_and_leaves_the_element_wakes_the_next(client, connect, first):
+def test_woken_client_that_leaves_the_element_wakes_the_next(client, connect, first):
     client.set("text", "no list")
     woken = block(client, connect, first)
     second = connect(f"BLPOP q {RETRY_SECONDS * 0.9}")
@@ -123,7 +123,7 @@ def test_who_is_woken_and_leaves_the_element_wakes_the_next(client, connect, fir
 
 
 @pytest.mark.parametrize(("commands", "gives_up_last"), [(b"INCR count\r\nPUBLISH counts changed\r\n", False), (b"INCR count\r\n", True)])
-def test_what_is_repeated_in_an_outage_counts_twice_at_most(server, client, commands, gives_up_last):
+def test_command_retried_in_an_outage_runs_at_most_twice(server, client, commands, gives_up_last):
     """`gives_up_last`: the outage ends right after the repetitions, as it does for a client with a short timeout."""
 
     def give_up():
@@ -150,7 +150,7 @@ def test_a_command_that_brings_nothing_lets_nobody_overtake(client, connect):
     assert [each.answer()[1][1] for each in (first, second)] == [("$", b"a"), ("$", b"b")]
 
 
-def test_who_waits_is_served_first_also_behind_select(server, client, connect):
+def test_blocked_client_is_served_first_also_after_select(server, client, connect):
     block(client, connect, "BLPOP q 0")
     pipeline = server.client(db=1).pipeline(transaction=False)
     assert pipeline.execute_command("SELECT", 0).rpush("q", "a").lpop("q").execute() == [True, 1, None]
@@ -165,7 +165,7 @@ def test_a_number_of_keys_with_thousands_of_digits_is_an_error(client, connect, 
     assert other.call([b"PING"]) == ("+", b"PONG")
 
 
-def test_who_goes_with_megabytes_behind_its_pop_takes_nothing(client, connect):
+def test_disconnected_client_with_megabytes_behind_its_pop_takes_nothing(client, connect):
     worker = block(client, connect, "BLPOP q 0")
     for _ in range(12):
         worker.send([b"SET", b"large", b"x" * 1_000_000])

@@ -34,7 +34,7 @@ def behind_a_large_answer(server, client, command):
 
 
 @pytest.mark.parametrize("kind", [b"", b"S"])
-def test_a_message_behind_a_large_answer_is_published(server, client, kind):
+def test_a_message_behind_a_large_reply_is_published(server, client, kind):
     with closing(Connection(server.port)) as reader:
         reader.call([kind + b"SUBSCRIBE", b"news"])
         answer = behind_a_large_answer(server, client, kind + b"PUBLISH news text")
@@ -42,7 +42,7 @@ def test_a_message_behind_a_large_answer_is_published(server, client, kind):
         assert answer == (":", b"1")
 
 
-def test_a_setting_behind_a_large_answer_is_read(server, client):
+def test_a_setting_behind_a_large_reply_is_read(server, client):
     assert behind_a_large_answer(server, client, b"CONFIG GET notify-keyspace-events")[1][-1] == ("$", b"xE")
 
 

@@ -187,7 +187,7 @@ def test_clients_wait_for_entries_of_streams(server: Server, client: redis.Redis
 
 
 @pytest.mark.parametrize("end", [["DEL", "s"], ["SET", "s", "x"], ["XGROUP", "DESTROY", "s", "g"]])
-def test_who_reads_for_a_group_does_not_wait_when_that_has_gone(server: Server, client: redis.Redis, end: list[str]) -> None:
+def test_group_reader_unblocks_when_its_group_is_gone(server: Server, client: redis.Redis, end: list[str]) -> None:
     client.xgroup_create("s", "g", mkstream=True)
     with ThreadPoolExecutor() as threads:
         consumer = threads.submit(server.client().xreadgroup, "g", "a", {"s": ">"}, block=0)
@@ -216,7 +216,7 @@ def test_a_client_that_waits_no_more_takes_nothing(server: Server, client: redis
     connection.close()
 
 
-def test_who_has_sent_more_behind_a_blocking_command_is_noticed_when_it_goes(server, client):
+def test_disconnect_is_noticed_with_input_behind_a_blocking_command(server, client):
     for behind in (b"", wire(b"SET", b"a", b"1"), wire(b"SET", b"a", b"x" * 10_000) * 50):
         with socket.create_connection(("127.0.0.1", server.port), 30) as raw:
             raw.sendall(wire(b"BLPOP", b"q", b"0"))
@@ -230,7 +230,7 @@ def test_who_has_sent_more_behind_a_blocking_command_is_noticed_when_it_goes(ser
         client.delete("q")
 
 
-def test_who_waits_gets_an_element_before_any_later_command(server, client):
+def test_blocked_client_gets_an_element_before_any_later_command(server, client):
     waiting = Connection(server.port)
     script = client.register_script("return redis.call('rpush', KEYS[1], ARGV[1])")
     for number in range(20):
@@ -306,7 +306,7 @@ def test_large_values_and_too_large_ones(client: redis.Redis) -> None:
     assert client.strlen("large") == len(value)
 
 
-def test_one_turn_may_mix_commands_of_both_kinds(server: Server) -> None:
+def test_one_batch_may_mix_commands_of_both_kinds(server: Server) -> None:
     with socket.create_connection(("127.0.0.1", server.port), 30) as raw:
         commands = [
             (b"SET", b"x", b"1"),
@@ -332,7 +332,7 @@ def test_junk_closes_its_connection_and_no_other(server: Server, client: redis.R
     assert client.get("a") == b"1"
 
 
-def test_what_was_sent_before_the_end_is_answered(server: Server) -> None:
+def test_commands_sent_before_eof_get_replies(server: Server) -> None:
     with socket.create_connection(("127.0.0.1", server.port), 30) as raw:
         raw.sendall(b"ECHO a\r\nCLIENT GETNAME\r\nECHO b\r\n")
         raw.shutdown(socket.SHUT_WR)
@@ -441,7 +441,7 @@ def test_ten_thousand_idle_connections(server: Server) -> None:
     wait_until(lambda: client.info("clients")["connected_clients"] < 20)
 
 
-def test_what_programs_ask_of_the_server(server, client):
+def test_server_introspection_commands(server, client):
     client.set("a", 1, ex=100)
     info = client.info()
     assert (info["redis_version"], info["role"], info["db0"]["keys"]) == ("7.2.0", "master", client.dbsize())
@@ -535,7 +535,7 @@ def test_nothing_is_lost_when_the_leader_is_killed(tmp_path: Path) -> None:
 
 
 @pytest.mark.thorough
-def test_a_command_of_who_gives_up_counts_at_most_twice(tmp_path):
+def test_command_retried_after_a_timeout_runs_at_most_twice(tmp_path):
     """As with a Redis that hangs: the first one was sent, and the last one, whose client still waits. Others see it, too, and only wait."""
     config = config_of(1, protocol="unreplicated", timeouts=Timeouts(request_timeout_ms=500))
     with serving(config, tmp_path) as server, ThreadPoolExecutor() as threads:
@@ -555,7 +555,7 @@ def test_a_command_of_who_gives_up_counts_at_most_twice(tmp_path):
         assert server.client().get("n") == b"2"
 
 
-def test_it_ends_as_it_is_told(tmp_path: Path) -> None:
+def test_gateway_exits_when_stopped(tmp_path: Path) -> None:
     with serving(config_of(1, protocol="unreplicated"), tmp_path) as server:
         client = server.client(retry=None)
         client.ping()
@@ -577,7 +577,7 @@ def test_a_command_may_come_one_byte_at_a_time_and_half_of_one_does_nothing(serv
 
 
 @pytest.mark.thorough
-def test_a_pipeline_may_be_sent_as_a_whole_before_any_answer_is_read(server):
+def test_a_pipeline_may_be_sent_as_a_whole_before_any_reply_is_read(server):
     """As redis-py does. The commands, and their replies too, are more than the buffers of the sockets hold."""
     text = b"x" * 10_000
     with socket.create_connection(("127.0.0.1", server.port), 30) as raw, raw.makefile("rb") as stream:

@@ -55,7 +55,7 @@ def test_all_connections_end_with_the_state_of_the_cluster() -> None:
     assert asyncio.run(scenario()) == [False, False]
 
 
-def test_a_publish_that_waited_for_the_former_cluster_keeps_no_message_from_new_subscribers():
+def test_a_publish_that_waited_for_the_previous_cluster_keeps_no_message_from_new_subscribers():
     async def scenario():
         calls = []
         host = SimpleNamespace(call=lambda operation, done, reads: calls.append(done))

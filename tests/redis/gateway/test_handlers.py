@@ -43,7 +43,7 @@ COMMANDS = (
 
 
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed: apt-get install redis-server")
-def test_its_answers_are_those_of_a_real_redis(tmp_path: Path) -> None:
+def test_gateway_replies_match_a_real_redis(tmp_path: Path) -> None:
     with serving(config_of(1, protocol="unreplicated"), tmp_path) as gateway, running_server() as server:
         ours, theirs = Connection(gateway.port), Connection(server.port)
         for name in b"ACL CLIENT COMMAND CONFIG FUNCTION MEMORY OBJECT PUBSUB SCRIPT SLOWLOG XGROUP XINFO".split():

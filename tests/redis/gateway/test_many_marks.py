@@ -67,7 +67,7 @@ def test_exec_fails_after_a_watch_that_has_failed(server, client, keys):
 
 
 @pytest.mark.thorough
-def test_subscribers_are_disconnected_when_the_news_is_too_large(server, client):
+def test_subscribers_are_disconnected_when_the_events_are_too_large(server, client):
     with closing(Connection(server.port)) as subscriber, closing(Connection(server.port)) as watching:
         subscriber.call([b"SUBSCRIBE", b"news"])
         for number in range(4):

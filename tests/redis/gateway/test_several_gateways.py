@@ -110,7 +110,7 @@ def test_every_entry_comes_to_one_consumer_and_to_all_readers(two: tuple[Server,
 
 
 @pytest.mark.thorough
-def test_what_clients_see_is_linearizable(two: tuple[Server, Server]) -> None:
+def test_client_histories_are_linearizable(two: tuple[Server, Server]) -> None:
     codec, processes = ServiceCodec(KeyValueStore), count()
     history: list[Operation] = []
     ends = Event()

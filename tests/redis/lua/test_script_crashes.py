@@ -90,7 +90,7 @@ def test_a_script_gets_an_error_on_any_stack(main_kb, thread_kb):
         b"return #cjson.decode('[' .. ('[\"\\\\\"[[\"],'):rep(200) .. ('['):rep(99) .. (']'):rep(100))",
     ],
 )
-def test_an_ordinary_script_answers_as_without_guards(script):
+def test_an_ordinary_script_replies_as_without_guards(script):
     assert answer_of(6, script) == answer_of(5, script)
 
 
@@ -149,13 +149,13 @@ def test_compiled_code_is_refused():
         b"local _ = ...\nreturn a.missing",
     ],
 )
-def test_a_function_with_many_parameters_answers_as_if_it_were_not_rewritten(body, arguments):
+def test_a_function_with_many_parameters_replies_as_if_it_were_not_rewritten(body, arguments):
     script = b"local t = {n = 9} function t:f(a, b, -- c, )\n c, d, e, ... --[[)]]) %b end return {t:f(%b), ...}" % (body, arguments)
     assert b"compiling" not in answer_of(6, script)
     assert answer_of(7, script) == answer_of(6, script)
 
 
-def test_no_answer_is_taken_for_a_lack_of_memory():
+def test_no_reply_is_taken_for_a_lack_of_memory():
     assert answer_of(RedisStore.version, b"return 'not enough memory'") == b"$17\r\nnot enough memory\r\n"
 
 

@@ -40,7 +40,7 @@ def short(monkeypatch):
 
 
 @pytest.mark.parametrize("script", LEAVING)
-def test_nothing_is_left_of_a_script(script):
+def test_script_leaves_no_state_behind(script):
     store = Store()
     before = store.call([b"EVAL", LOOKING.encode(), b"0"], 2)
     assert before[1][-1] == ("$", b"function")
@@ -119,7 +119,7 @@ def test_the_length_of_a_table_with_holes_does_not_depend_on_earlier_scripts():
 
 
 @pytest.mark.parametrize("item", [b"('x'):rep(500 + n % 300) .. n", b"cjson.decode('[{\"a\": \"' .. n .. ('y'):rep(900) .. '\"}]')"])
-def test_a_script_reaches_the_limit_of_memory_at_the_same_place_wherever_its_objects_lie(monkeypatch, item):
+def test_script_reaches_the_memory_limit_at_the_same_point_whatever_its_addresses(monkeypatch, item):
     monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 100_000_000)
     monkeypatch.setattr(memory, "KEPT_BYTES", 200_000)
     monkeypatch.setattr(memory, "MAX_BYTES", 2 << 20)
@@ -214,7 +214,7 @@ def test_the_power_operator_is_lua_s_in_all_else(expression, expected):
         b"redis.call('DEL', 'l') redis.call('RPUSH', 'l', unpack({%b})) return #redis.call('LRANGE', 'l', 0, -1)",
     ],
 )
-def test_a_script_has_its_answer_however_full_the_kept_state_is(monkeypatch, script):
+def test_a_script_has_its_reply_however_full_the_kept_state_is(monkeypatch, script):
     """How full it is differs between replicas, as one may have started later."""
     store = Store()
     for count in range(2_000, 2_030):
@@ -247,7 +247,7 @@ UNORDERED = b"-ERR user_script:1: the keys of a table that is looped over"
         ("return {map = {[{}] = 1}}", b"*2\r\n*0\r\n:1\r\n"),
     ],
 )
-def test_no_answer_depends_on_addresses_or_on_the_collector(script, expected):
+def test_no_reply_depends_on_addresses_or_on_the_collector(script, expected):
     assert run(Store().machine, b"EVAL", script.encode(), b"0")[0].startswith(expected)
 
 
@@ -260,7 +260,7 @@ def test_keys_that_look_alike_in_python_come_in_one_order(kind):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("noting", ["tostring(t)", "if round % 3 == 0 then next(t, 1) end next({1})"])
-def test_what_a_run_notes_about_tables_does_not_move_a_collection(monkeypatch, noting):
+def test_table_bookkeeping_does_not_move_a_collection(monkeypatch, noting):
     """A collection frees the slot of a removed key. So it decides whether the table is rehashed, which `#` shows."""
     monkeypatch.setattr(runtime, "MAX_INSTRUCTIONS", 100_000_000)
     script = f"""

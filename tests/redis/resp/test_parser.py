@@ -28,7 +28,7 @@ def test_a_pipeline(parser: Parser) -> None:
     assert parser.feed(wire(b"PING")) == [[b"PING"]]
 
 
-def test_pieces_of_any_size(parser: Parser) -> None:
+def test_chunks_of_any_size(parser: Parser) -> None:
     random = Random(1)
     commands = [[b"SET", bytes(random.randbytes(random.randrange(40))), b"*1\r\n$1\r\n"] for _ in range(200)]
     data = b"".join(wire(*command) for command in commands)
@@ -65,7 +65,7 @@ def test_inline_commands(parser: Parser) -> None:
         (b"*1\r\n$" + b"1" * 70_000, "too big bulk count string"),
     ],
 )
-def test_what_is_no_command(parser: Parser, data: bytes, reason: str) -> None:
+def test_malformed_commands(parser: Parser, data: bytes, reason: str) -> None:
     """The commands before it are read, and nothing after it."""
     assert parser.feed(wire(b"PING")) == [[b"PING"]]
     assert parser.feed(wire(b"ECHO", b"x") + data + wire(b"PING")) == [[b"ECHO", b"x"]]
