@@ -202,7 +202,7 @@ def test_a_run_that_is_killed_is_cleaned_up_by_the_next(
     torture.process.kill()
     torture.process.communicate()
     assert run([*TORTURE, "--seconds", "1", "--faults", "pause"]) == 0
-    assert f"removed what an earlier run left: {left}" in capsys.readouterr().err
+    assert f"removed the leftovers of an earlier run: {left}" in capsys.readouterr().err
     assert not any(b"stretto" in Path(f"/proc/{pid}/cmdline").read_bytes() for pid in pids if Path(f"/proc/{pid}").exists())
     assert list(WHERE.glob(f"{left.name}*")) == []
     check_nothing_is_left(place)
@@ -212,12 +212,12 @@ def test_a_run_that_is_killed_is_cleaned_up_by_the_next(
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--replicas", "1"], "--replicas: 1 replicas survive no fault; 3 or more"),
+        (["--replicas", "1"], "--replicas: 1 replicas survive no fault; use 3 or more"),
         (["--replicas", "4"], "4 replicas are listed; an odd number"),
-        (["--faults", "kill,flood"], "--faults: 'flood' is not a kind of fault; there are kill, terminate"),
+        (["--faults", "kill,flood"], "--faults: 'flood' is not a kind of fault; choose from kill, terminate"),
         (["--faults", "wipe"], "--faults: wipe: the replicas have no disk; --durability disk gives them one"),
-        (["--degrade", "cpu_quota,hail"], "weather: 'hail' is no weather; there are slow_operations, large_results"),
-        (["--degrade", "wrong_clocks"], "weather: torture does not have 'wrong_clocks': the processes of a machine have one clock"),
+        (["--degrade", "cpu_quota,hail"], "--degrade: 'hail' is not a degradation; choose from slow_operations, large_results"),
+        (["--degrade", "wrong_clocks"], "--degrade: torture does not support 'wrong_clocks': the processes of a machine have one clock"),
         (["--degrade", "hung_disk"], "--degrade: hung_disk: the replicas have no disk; --durability disk gives them one"),
         (["--protocol", "raft"], "'raft' is not a protocol"),
         (["--protocol", "unreplicated"], "3 replicas are listed; the protocol unreplicated has at most 1"),
@@ -288,4 +288,4 @@ def test_batteries_are_tortured_alone(capsys: pytest.CaptureFixture[str]) -> Non
     assert run(["torture", "--batteries", "--degrade", "all"]) == 2
     assert "--batteries: this run has its own faults" in capsys.readouterr().err
     assert run(["torture", "--batteries", "--groups", "2"]) == 2
-    assert "--batteries: a run has one load, and --groups is another" in capsys.readouterr().err
+    assert "--batteries: cannot be combined with --groups" in capsys.readouterr().err

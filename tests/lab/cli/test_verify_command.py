@@ -59,8 +59,8 @@ def test_the_output_explains_the_violation(recorded: Path, tmp_path: Path, capsy
     plot = tmp_path / "plot.html"
     assert run(["verify", str(recorded), "--plot", str(plot)]) == 1
     shown = capsys.readouterr()
-    assert f"{recorded}: no order explains the answer to process" in shown.out
-    assert "shortest beginning that fails has" in shown.out
+    assert f"{recorded}: no order explains the result of process" in shown.out
+    assert "shortest failing prefix has" in shown.out
     assert f"1 of 1 histories drawn in {plot}" in shown.err
     assert "<svg" in plot.read_text()
 

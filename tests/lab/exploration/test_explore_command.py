@@ -90,7 +90,7 @@ def test_a_superquorum_that_is_one_too_small(monkeypatch: pytest.MonkeyPatch, tm
         (["--durability", "tape"], "Invalid value for '--durability'"),
         (["--replay", "/nowhere/found.json"], "/nowhere/found.json: cannot be read: No such file"),
         (["--replay", __file__], "is not a schedule"),
-        (["--after", __file__], "--after: begins the walks of a guided search: add --guided"),
+        (["--after", __file__], "--after: applies only to a guided search: add --guided"),
         (["--guided", "--after", __file__], "is not a schedule"),
     ],
 )

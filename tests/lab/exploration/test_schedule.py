@@ -102,7 +102,7 @@ def test_a_schedule_of_another_protocol_is_refused() -> None:
     violation = play(world, steps).violation
     assert violation is not None
     text = msgspec.json.encode(to_schedule(world, definition, steps, violation)).replace(b'"Request"', b'"Enquiry"')
-    with pytest.raises(ConfigurationError, match=r"steps\[\d+\]: is no step of toy: 'Enquiry'"):
+    with pytest.raises(ConfigurationError, match=r"steps\[\d+\]: is not a step of toy: 'Enquiry'"):
         steps_in(msgspec.json.decode(text, type=Schedule), definition, world)
 
 
@@ -147,5 +147,5 @@ def test_messages_are_abbreviated() -> None:
 def test_what_only_the_table_of_states_believes_is_no_violation() -> None:
     """If a snapshot left out what decides, states would be taken for each other; then the nodes themselves are asked."""
     believed = Found(Violation("commits differ", "or so it seems"), [(3, CALL)])
-    with pytest.raises(StrettoError, match="some snapshot leaves out what decides"):
+    with pytest.raises(StrettoError, match="snapshot omits state"):
         confirmed(toy(), World(toy(), BOUNDS), believed)

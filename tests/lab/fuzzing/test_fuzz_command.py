@@ -65,8 +65,8 @@ def test_protocols_run_without_a_fault_that_they_cannot_have(capsys: pytest.Capt
     ("options", "reason"),
     [
         (["--protocol", "nopaxos", "--faults", "member"], "'member' needs a protocol without sequencers"),
-        (["--faults", "sequencer_restart"], "'sequencer_restart' strikes sequencers, and the protocol has none"),
-        (["--faults", "kill", "--durability", "memory"], "'kill' strikes disks"),
+        (["--faults", "sequencer_restart"], "'sequencer_restart' needs sequencers, and the protocol has none"),
+        (["--faults", "kill", "--durability", "memory"], "'kill' needs disks"),
         (["--faults", "fire"], "fire"),
     ],
 )

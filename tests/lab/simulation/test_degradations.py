@@ -88,9 +88,9 @@ def test_weather_is_part_of_the_command_and_checked() -> None:
     spec = msgspec.structs.replace(SPEC, weather=("cpu_quota", "slow_links"))
     assert "--degrade cpu_quota,slow_links" in spec.validate().command()
     for names, reason in (
-        (("hail",), "'hail' is no weather"),
-        (("new_address",), "a simulation does not have 'new_address': nodes have no addresses"),
-        (("slow_disks",), "'slow_disks' concerns disks, and there are none"),
+        (("hail",), "'hail' is not a degradation"),
+        (("new_address",), "a simulation does not support 'new_address': simulated nodes have no IP addresses"),
+        (("slow_disks",), "'slow_disks' needs disks, and there are none"),
     ):
         with pytest.raises(ConfigurationError, match=reason):
             msgspec.structs.replace(SPEC, weather=names).validate()

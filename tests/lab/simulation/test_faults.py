@@ -403,8 +403,8 @@ def test_the_same_seed_strikes_in_the_same_way(durability: str) -> None:
 
 
 def test_impossible_faults_are_refused() -> None:
-    with pytest.raises(ConfigurationError, match="'losses' is not a fault; there are loss, "):
+    with pytest.raises(ConfigurationError, match="'losses' is not a fault; choose from loss, "):
         check_names(["loss", "losses"], "memory")
-    with pytest.raises(ConfigurationError, match="'power_cut' strikes disks, and there are none with durability 'memory'"):
+    with pytest.raises(ConfigurationError, match="'power_cut' needs disks, and there are none with durability 'memory'"):
         check_names(["loss", "power_cut"], "memory")
     check_names(["loss", "power_cut"], "disk")

@@ -429,11 +429,14 @@ def test_wrong_specifications_are_refused_by_name() -> None:
         ({"replicas": 4}, "replicas: 4 replicas are listed"),
         ({"sessions": 0}, "sessions: 0 is too small"),
         ({"faults": ("fire",)}, "faults: 'fire' is not a fault"),
-        ({"faults": ("kill",)}, "faults: 'kill' strikes disks"),
+        ({"faults": ("kill",)}, "faults: 'kill' needs disks"),
         ({"strengths": {"loss": Strength()}}, "strengths: 'loss' is not among the faults of this run"),
         ({"faults": ("loss",), "strengths": {"loss": Strength(severity=2)}}, "strengths.loss.severity: 2.* is outside 0 to 1"),
         ({"faults": ("loss",), "strengths": {"loss": Strength(frequency=nan)}}, "strengths.loss.frequency: nan is not a finite number"),
-        ({"faults": ("loss",), "strengths": {"loss": Strength(frequency=0)}}, "strengths.loss: frequency and duration are more than 0"),
+        (
+            {"faults": ("loss",), "strengths": {"loss": Strength(frequency=0)}},
+            "strengths.loss: frequency and duration must be greater than 0",
+        ),
         ({"costs": Costs(burst=0)}, "costs: burst"),
         ({"links": Links(Delay("uniform", -5))}, "links.transit.base_ns: -5 is too small"),
     ):

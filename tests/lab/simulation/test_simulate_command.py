@@ -53,7 +53,7 @@ def test_files_replay_to_the_byte_in_another_process(tmp_path: Path) -> None:
     ("arguments", "message"),
     [
         (["--faults", "fire"], "faults: 'fire' is not a fault"),
-        (["--faults", "power_cut"], "faults: 'power_cut' strikes disks, and there are none"),
+        (["--faults", "power_cut"], "faults: 'power_cut' needs disks, and there are none"),
         (["--faults", "loss", "--set", "strengths.crash.frequency=2"], "strengths.crash.frequency: there is no such setting"),
         (["--faults", "loss", "--set", "strengths.loss.severity=2"], "strengths.loss.severity: 2.0 is outside 0 to 1"),
         (["--replicas", "4"], "replicas: 4 replicas"),

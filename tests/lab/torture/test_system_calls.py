@@ -50,7 +50,7 @@ def test_a_kind_is_chosen_by_its_beginning():
     assert {kind.split(":")[0] for kind in kinds("memory")} == set(CALLS)
     stored = set(kinds("disk")) - set(kinds("memory"))
     assert stored == {f"replica:{call}:{error}" for call in STORING for error in ERRORS[call].split()}
-    with pytest.raises(ConfigurationError, match="'replica:accept' is none of replica, observer, "):
+    with pytest.raises(ConfigurationError, match="'replica:accept' matches no PROCESS:CALL:ERROR, such as replica:"):
         kinds("memory", ["replica:accept"])
 
 

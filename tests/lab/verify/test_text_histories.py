@@ -94,7 +94,7 @@ def test_a_write_that_failed_did_not_happen() -> None:
         (["0 :invoke :write 1x"], "line 1: cannot read '1x'"),
         (["0 :invoke :erase nil"], "line 1: :erase is none of :append, :cas"),
         (["0 :invoke :append 1"], "line 1: a register has no operation 'append'"),
-        (["0 :invoke :cas 3"], r"line 1: :cas has a value \[from to\]"),
+        (["0 :invoke :cas 3"], r"line 1: :cas needs a value \[from to\]"),
         (["0 :invoke :write [{1 2}]"], "line 1: :write contains a map"),
         (["0 :invoke :read nil", "0 :ok :read {1 2}"], "line 2: :read returned a map"),
         (["0 :invoke :cas [1 2 3]"], "line 1: cas takes 2 values, not 3"),

@@ -39,11 +39,11 @@ from stretto.lab.exploration.world import World
     show_default=True,
     help="How many states to keep; a million take about 0.5 GB.",
 )
-@click.option("--guided", is_flag=True, help="Random walks with a bias, for worlds too large to be searched whole.")
+@click.option("--guided", is_flag=True, help="Take biased random walks, for bounds too large to search exhaustively.")
 @click.option("--after", type=click.Path(path_type=Path), help="With --guided: begin each walk at the end of the schedule in this file.")
 @seed_option("The seed of the first walk; the other walks have the seeds after it.")
 @click.option("--save", type=click.Path(dir_okay=False, path_type=Path), help="Write the schedule of a violation to this file.")
-@click.option("--replay", type=click.Path(path_type=Path), help="Replay the schedule of such a file, and do nothing else.")
+@click.option("--replay", type=click.Path(path_type=Path), help="Replay a schedule that --save wrote, instead of searching.")
 @json_option
 def command(
     protocol: str,
@@ -61,14 +61,14 @@ def command(
     """Drive the real nodes of a protocol through every order of events, within bounds.
 
     Messages arrive in any order, several times, or never; timers fire at any time; replicas crash and restart. The checks run after every
-    step. Exit status 1 if one failed, with the steps that lead to it. Ctrl-C prints the result until then.
+    step. Exit status 1 if one failed, with the steps that lead to it. Ctrl-C prints the result so far.
     """
     if replay is not None:
         return _replay(replay, as_json)
     if save is not None and not save.absolute().parent.is_dir():
         raise ConfigurationError(f"cannot be written: there is no directory {save.absolute().parent}", file=save)
     if after is not None and not guided:
-        raise ConfigurationError("begins the walks of a guided search: add --guided", key="--after")
+        raise ConfigurationError("applies only to a guided search: add --guided", key="--after")
     bounds = parse_bounds(text)
     if catalog.protocol(protocol).sequencer is not None and not bounds.sequencers:
         bounds = msgspec.structs.replace(bounds, sequencers=1)
@@ -118,7 +118,7 @@ def _drive(search: Search | GuidedSearch, seconds: float, console: Console) -> b
                 if left <= 0:
                     break
         except KeyboardInterrupt:
-            console.print("interrupted; this is the result until then")
+            console.print("interrupted; this is the result so far")
             return True
     return False
 

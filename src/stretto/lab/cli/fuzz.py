@@ -52,12 +52,12 @@ def run_spec(spec: SimulationSpec) -> SimulationResult:
     type=NumberRange(min=0, min_open=True),
     help="For how long to start runs.  [default: 60; no limit with --runs or --operations]",
 )
-@click.option("--runs", type=click.IntRange(min=1), help="How many runs at most.")
+@click.option("--runs", type=click.IntRange(min=1), help="The maximum number of runs.")
 @click.option(
     "--operations",
     "budget",
     type=click.IntRange(min=1),
-    help="Counts the calls of all runs together: start runs until they have this many. For those of each run, see --operations-per-run.",
+    help="Start runs until they have this many calls in total. See also --operations-per-run.",
 )
 @seed_option("The seed of the first run; the other runs have the seeds after it.")
 @workers_option
@@ -68,16 +68,16 @@ def run_spec(spec: SimulationSpec) -> SimulationResult:
     "--corpus",
     "directory",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Keep runs that failed, or reached something new, in this directory; start with those that are there, and try their neighbours.",
+    help="Save runs that failed or added coverage in this directory. Runs already there are repeated first, and then mutated.",
 )
-@click.option("--violations", type=click.IntRange(min=1), default=20, show_default=True, help="End after this many.")
-@click.option("--replicas", type=click.IntRange(min=1), help="Always this many.  [default: drawn]")
-@click.option("--operations-per-run", "operations", type=click.IntRange(min=1), help="Always this many calls.  [default: drawn]")
-@click.option("--durability", type=click.Choice(("memory", "disk")), help="Always this.  [default: drawn]")
-@faults_option("In each run most of these.  [default: some of all]")
-@degrade_option("In each run most of these, or all: what is not healed.  [default: rarely some]")
-@click.option("--overload", is_flag=True, help="In each run, more calls than the replicas can execute.  [default: in some]")
-@settings_option("A setting of stretto simulate, which is not drawn.")
+@click.option("--violations", type=click.IntRange(min=1), default=20, show_default=True, help="Stop after this many violations.")
+@click.option("--replicas", type=click.IntRange(min=1), help="Replicas in each run.  [default: random]")
+@click.option("--operations-per-run", "operations", type=click.IntRange(min=1), help="Calls in each run.  [default: random]")
+@click.option("--durability", type=click.Choice(("memory", "disk")), help="The durability of each run.  [default: random]")
+@faults_option("Faults to choose from; each run has most of them.  [default: a random subset of all]")
+@degrade_option("Lasting degradations to choose from, or all; each run has most of them.  [default: some, in a few runs]")
+@click.option("--overload", is_flag=True, help="Overload the replicas in every run.  [default: in some runs]")
+@settings_option("Fix a setting of stretto simulate for all runs.")
 @json_option
 def command(
     protocol_names: tuple[str, ...],
@@ -97,8 +97,8 @@ def command(
     """Simulate many random fault mixes and look for violations.
 
     Each run draws everything that is not fixed: cluster size, durability, load, faults and their strength, timeouts, limits, delays. A run
-    with a violation is shrunk, and the command that repeats it is printed. --seconds, --runs and --operations end the runs, whichever comes
-    first. Exit status 1 if there was a violation. Ctrl-C ends the runs and prints the totals until then.
+    with a violation is shrunk, and the command that repeats it is printed. --seconds, --runs and --operations limit the runs, whichever
+    comes first. Exit status 1 if there was a violation. Ctrl-C stops the runs and prints the totals so far.
     """
     if fixed["weather"] == ("all",):
         fixed["weather"] = degradations_for(fixed["durability"] or "disk")
@@ -171,7 +171,7 @@ def _run_all(totals: Totals, keeper: corpus.Keeper, hunt: Hunt, limits: Limits, 
                     break
         except KeyboardInterrupt:
             interrupted = True
-            console.print("interrupted; these are the totals until then")
+            console.print("interrupted; these are the totals so far")
         finally:
             hunt.end()
     for finding in hunt.unshrunk()[: violations - len(totals.violations)]:
@@ -200,7 +200,7 @@ def _print(totals: Totals) -> None:
         ("reconciliations", f"{totals.reconciliations:,}"),
         ("restarts", f"{totals.restarts:,}; {totals.recoveries:,} of them with lost state, and back in service"),
         ("undecided", f"{totals.undecided:,} histories"),
-        ("reached", f"{totals.features:,} different rare things"),
+        ("reached", f"{totals.features:,} coverage features"),
         ("violations", Text(str(totals.failed), "bold red" if totals.failed else "bold green")),
     ]
     print_facts(facts)

@@ -66,7 +66,7 @@ dask_option = click.option("--dask", metavar="ADDRESS", help="Simulate on the Da
 """`dask`."""
 
 workers_option = click.option(
-    "--workers", type=click.IntRange(min=1), default=os.cpu_count() or 1, show_default="all cores", help="Processes that simulate."
+    "--workers", type=click.IntRange(min=1), default=os.cpu_count() or 1, show_default="all cores", help="The number of worker processes."
 )
 """`workers`."""
 
@@ -129,11 +129,11 @@ def seed_option(what: str, default: int | None = None) -> Option[Any]:
 def bench_load_options(client_processes: int, sessions: int, seconds: float) -> Option[Any]:
     """The fields of a `stretto.lab.bench.plan.Plan` that say what load is put on a cluster and for how long, with these defaults."""
     return together(
-        click.option("--client-processes", default=client_processes, show_default=True, help="How many processes make the load."),
+        click.option("--client-processes", default=client_processes, show_default=True, help="How many processes generate the load."),
         click.option("--sessions", default=sessions, show_default=True, help="Calls outstanding at a time, over all client processes."),
         click.option("--rate", "rate_ops_s", type=float, help="An open loop: this many operations a second, due at random times."),
         click.option("--seconds", default=seconds, show_default=True, help="How long to measure."),
-        click.option("--warm-up", "warm_up_s", default=1.0, show_default=True, help="For how many seconds the load runs before that."),
+        click.option("--warm-up", "warm_up_s", default=1.0, show_default=True, help="Seconds of load before the measurement starts."),
         click.option(
             "--operation",
             type=click.Choice(["null", "query", "kv"]),

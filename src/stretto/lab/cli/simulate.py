@@ -53,25 +53,25 @@ def _releases(service: str) -> tuple[Callable[[], StateMachine], Callable[[], St
 @click.command("simulate")
 @protocol_option
 @service_option(NULL_SERVICE)
-@click.option("--replicas", type=int, help="How many.  [default: 3, or as many as the protocol can use]")
+@click.option("--replicas", type=int, help="The number of replicas.  [default: 3, or as many as the protocol can use]")
 @click.option("--clients", type=int, default=1, show_default=True, help="Client nodes.")
-@click.option("--sequencers", type=int, help="How many, for a protocol that has them.  [default: 2, or none]")
+@click.option("--sequencers", type=int, help="The number of sequencers, for a protocol that has them.  [default: 2, or none]")
 @click.option("--sessions", type=int, default=16, show_default=True, help="Calls outstanding at a time, over all clients.")
-@click.option("--operations", type=int, default=1_000, show_default=True, help="Calls in all.")
+@click.option("--operations", type=int, default=1_000, show_default=True, help="The total number of calls.")
 @faults_option(f"Any of {', '.join(FAULTS)}.")
-@degrade_option(f"Any of {', '.join(BEGIN)}, or all. It is not healed, and every call must complete in it.")
+@degrade_option(f"Any of {', '.join(BEGIN)}, or all. Degradations last for the whole run, and every call must still complete.")
 @durability_option
-@seed_option("Decides everything that is random.", 0)
+@seed_option("The seed of all random choices.", 0)
 @click.option("--topology", default="", help="Run over this data-centre network instead of plain links; see stretto network.")
 @click.option("--design", default="serialised", show_default=True, help="How that network multicasts.")
 @click.option("--merge", default="one_tree", show_default=True, help="Where its paths over different roots meet: one_tree or per_root.")
 @click.option("--load", type=float, default=0.0, show_default=True, help="The share of its links that other traffic takes.")
-@click.option("--bursts", default="onoff", show_default=True, help="How that traffic comes: poisson or onoff.")
+@click.option("--bursts", default="onoff", show_default=True, help="The arrival pattern of that traffic: poisson or onoff.")
 @click.option("--jitter-us", type=float, default=0.0, show_default=True, help="The mean jitter of its hosts.")
-@click.option("--costs", "costs_file", type=click.Path(path_type=Path), help="What machines spend, a file of stretto calibrate.")
+@click.option("--costs", "costs_file", type=click.Path(path_type=Path), help="A file of processing costs, from stretto calibrate.")
 @settings_option("A timeout, limit, delay or cost.")
-@click.option("--checks/--no-checks", default=True, show_default=True, help="Observe every step.")
-@click.option("--trace", "trace_file", type=click.Path(path_type=Path), help="Write everything that happens here, as JSON lines.")
+@click.option("--checks/--no-checks", default=True, show_default=True, help="Check invariants after every step.")
+@click.option("--trace", "trace_file", type=click.Path(path_type=Path), help="Write a trace of all events to this file, as JSON lines.")
 @click.option("--history", "history_file", type=click.Path(path_type=Path), help="Write all calls and returns here, as JSON lines.")
 @json_option
 def command(
@@ -94,9 +94,9 @@ def command(
 ) -> int:
     """Run a cluster in virtual time, with faults, from a seed.
 
-    First calls are made while the faults strike. Then all faults are healed (what crashed for good stays down), and every call must
-    complete. How often a fault strikes, for how long and how hard can be set, as in --set strengths.loss.frequency=0.1. The same options
-    give the same run, and the same trace to the byte. Exit status 1 if a check failed.
+    First calls are made while faults are injected. Then all faults are healed (permanently crashed replicas stay down), and every call must
+    complete. A fault's frequency, duration and severity can be set, as in --set strengths.loss.frequency=0.1. The same options give the
+    same run, and the same trace to the byte. Exit status 1 if a check failed.
     """
     definition = catalog.protocol(protocol)
     if replicas is None:
@@ -148,8 +148,8 @@ def _print(result: SimulationResult, speed: int) -> None:
         ("protocol", f"{spec.protocol}, {spec.replicas} replicas, {spec.clients} clients, {spec.sessions} sessions, seed {spec.seed}"),
         ("durability", spec.durability),
         ("faults", ", ".join(f"{fault} {times:,} times" for fault, times in result.struck.items()) or "none"),
-        ("weather", ", ".join(spec.weather) or "none"),
-        ("crashed for good", ", ".join(map(str, result.crashed)) or "none"),
+        ("degradations", ", ".join(spec.weather) or "none"),
+        ("crashed permanently", ", ".join(map(str, result.crashed)) or "none"),
         ("restarts", f"{result.restarts:,}; {result.recoveries:,} of them with lost state, and back in service"),
         ("operations", f"{result.operations:,} with a result" + "".join(f", {n:,} {name}" for name, n in result.failures.items())),
         ("virtual time", f"{result.virtual_seconds:.6f} s, then {_or_none(result.settled_ms)} ms until every call had completed"),

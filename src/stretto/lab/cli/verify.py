@@ -36,7 +36,7 @@ _MAX_CONFIGURATIONS = 3_000_000
     "--plot", "plot_file", type=click.Path(path_type=Path), help="Draw the histories that are not linearizable in this HTML page."
 )
 @click.option("--benchmark", is_flag=True, help="Measure the checker on generated histories instead.")
-@seed_option("Decides the benchmark's histories.", 0)
+@seed_option("The seed of the benchmark's histories.", 0)
 @json_option
 def command(
     files: tuple[Path, ...],
@@ -122,8 +122,8 @@ def _explained(row: Report) -> Iterator[str]:
     """Why a file is not ok."""
     if row.failure is not None:
         last = row.failure.failing
-        beginning = "the shortest beginning that fails" if row.failure.is_shortest else "a beginning that fails"
-        yield f"\n{row.file}: no order explains the answer to process {last.process}:"
+        beginning = "the shortest failing prefix" if row.failure.is_shortest else "a failing prefix"
+        yield f"\n{row.file}: no order explains the result of process {last.process}:"
         yield f"  {last.operation}, called at {last.called:,}, returned at {last.returned:,}"
         yield f"  {beginning} has {row.failure.prefix:,} operations; those on {', '.join(row.failure.keys)} are enough"
     if row.undecided:

@@ -62,7 +62,7 @@ class Bounds(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ConfigurationError(f"{getattr(self, name)} is neither 0 nor 1", key=f"bounds.{name}")
         most_crashes = self.replicas // 2 if self.starting else self.replicas - 1
         if self.begins > self.starting and self.crashes > most_crashes:
-            reason = f"{self.crashes} can lose everything, and then an operator rightly begins an empty cluster; at most {most_crashes}"
+            reason = f"{self.crashes} can lose everything, which lets an operator bootstrap an empty cluster; at most {most_crashes}"
             raise ConfigurationError(reason, key="bounds.crashes")
         if self.operations > MAX_OPERATIONS:
             raise ConfigurationError(f"{self.operations} is too large; at most {MAX_OPERATIONS}", key="bounds.operations")

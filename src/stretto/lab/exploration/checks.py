@@ -145,7 +145,7 @@ def _with_served(past: Past, facts: Facts) -> Past:
     if served is None or served in past.served:
         return past
     if any(served[:2] == other[:2] for other in past.served):
-        raise Violation("incarnation used twice", f"replica {served.address} serves as one that it was before it lost its state")
+        raise Violation("incarnation used twice", f"replica {served.address} serves with an incarnation from before it lost its state")
     return past._replace(served=tuple(sorted((*past.served, served))))
 
 
@@ -155,7 +155,7 @@ def _with_life(past: Past, facts: Facts) -> Past:
         return past
     if past.life:
         raise Violation(
-            "two first starts", f"a replica in service is of the life {facts.hashes[0].hex()[:8]}, others of {past.life.hex()[:8]}"
+            "two first starts", f"a replica in service has cluster ID {facts.hashes[0].hex()[:8]}, others have {past.life.hex()[:8]}"
         )
     return past._replace(life=facts.hashes[0])
 

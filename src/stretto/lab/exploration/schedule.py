@@ -143,8 +143,8 @@ def confirmed(definition: ProtocolDefinition, world: World, found: Found) -> tup
     played = play(fresh, steps)
     if played.violation is None:
         raise StrettoError(
-            f"{found.violation}: found among states that were recognised by their snapshots, but the nodes themselves do not come to it;"
-            " some snapshot leaves out what decides what its node does"
+            f"{found.violation}: found by the search, but a replay from the start does not reproduce it;"
+            " a node's snapshot omits state that affects its behaviour"
         )
     return fresh, played
 
@@ -174,7 +174,7 @@ def steps_in(schedule: Schedule, definition: ProtocolDefinition, world: World) -
         try:
             steps.append(Step(kept.node, _event(kept, types, world)))
         except (KeyError, msgspec.ValidationError) as error:
-            raise ConfigurationError(f"is no step of {definition.name}: {error}", key=f"steps[{number}]") from None
+            raise ConfigurationError(f"is not a step of {definition.name}: {error}", key=f"steps[{number}]") from None
     return steps
 
 
@@ -234,10 +234,10 @@ def _described_event(world: World, before: State, step: Step) -> str:
     if step.event == CALL:
         return f"{node} calls {world.calls(before, step.node)[0].decode()}"
     if kind in (ENDED, LEAVING):
-        return f"{node} is told that {_node_name(world, int(timer))} {'has ended' if kind == ENDED else 'is leaving'}"
+        return f"{node} is notified that {_node_name(world, int(timer))} {'has exited' if kind == ENDED else 'is leaving'}"
     if is_start(step.event):
         remembers = world.durable and step.node < world.bounds.replicas
-        mistaken = ", as if for the first time" if kind == MISTAKE[0] else ""
+        mistaken = ", with a mistaken bootstrap" if kind == MISTAKE[0] else ""
         return f"{node} crashes and starts again, {'with its disk' if remembers else 'with lost state'}{mistaken}"
     return f"timer {timer!r} of {node} fires{', after a long silence' if kind == LATE else ''}"
 

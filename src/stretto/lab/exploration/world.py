@@ -337,7 +337,7 @@ class World:
             if step is None:
                 return
             if step.violation is not None:
-                raise StrettoError(f"{definition.name}: before anything goes wrong: {step.violation}")
+                raise StrettoError(f"{definition.name}: violation during the fault-free start: {step.violation}")
             current[index : index + 1] = [step.after]
             sent.extend(step.sent)
 

@@ -31,7 +31,7 @@ def load(directory: Path) -> list[Entry]:
     try:
         directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise ConfigurationError(f"cannot be made: {error.strerror}", file=directory) from None
+        raise ConfigurationError(f"cannot be created: {error.strerror}", file=directory) from None
     return [_read(file) for file in sorted(directory.glob("*.json"))]
 
 

@@ -188,9 +188,9 @@ class Simulation:
         deadline_ns = began_ns + self.spec.settle_ns
         if self.load.outstanding:
             self.load.end()
-            self._run_until(deadline_ns, lambda: f"{self.load.outstanding} calls that were pending when all was healed")
+            self._run_until(deadline_ns, lambda: f"{self.load.outstanding} calls that were pending when the faults were healed")
         self.load.begin_afresh()
-        self._run_until(deadline_ns, lambda: "fresh calls, made when all was healed,")
+        self._run_until(deadline_ns, lambda: "fresh calls, made when the faults were healed,")
         called_ns = self.world.now_ns
         if self.spec.checks:
             self.world.at(self.world.now_ns, self._poll_commits)

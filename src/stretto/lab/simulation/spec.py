@@ -141,7 +141,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             reason = f"{self.dead} of {self.replicas} replicas are not a minority; 0 to {(self.replicas - 1) // 2}"
             raise ConfigurationError(reason, key="dead")
         if not 0 <= self.queries <= 1:
-            raise ConfigurationError(f"{self.queries} is no share; 0 to 1", key="queries")
+            raise ConfigurationError(f"{self.queries} is not a fraction; use 0 to 1", key="queries")
         if self.sequencers < 0:
             raise ConfigurationError(f"{self.sequencers} is too small; 0 or more", key="sequencers")
         check_names(self.faults, self.durability, self.sequencers)
@@ -152,7 +152,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             if not 0 <= self.strengths[name].severity <= 1:
                 raise ConfigurationError(f"{self.strengths[name].severity} is outside 0 to 1", key=f"strengths.{name}.severity")
             if min(self.strengths[name].frequency, self.strengths[name].duration) <= 0:
-                raise ConfigurationError("frequency and duration are more than 0", key=f"strengths.{name}")
+                raise ConfigurationError("frequency and duration must be greater than 0", key=f"strengths.{name}")
         self.config().validate_each()
         if self.cloud and self.fabric.topology:
             raise ConfigurationError(f"{self.cloud} and the topology {self.fabric.topology} are two networks; choose one", key="cloud")
@@ -163,7 +163,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ConfigurationError(f"{value} is too small; 0 or more", key=name)
         for costs in (self.costs, self.client_costs, self.sequencer_costs):
             if min(costs.burst, costs.datagram_messages, costs.queue) < 1:
-                raise ConfigurationError("burst, datagram_messages and queue are 1 or more", key="costs")
+                raise ConfigurationError("burst, datagram_messages and queue must be 1 or more", key="costs")
         return self
 
     def command(self) -> str:

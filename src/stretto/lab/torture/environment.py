@@ -76,7 +76,7 @@ def environment(
     if sequencers and NO_MULTICAST in kinds:
         skipped[NO_MULTICAST] = f"the protocol {protocol} depends on multicast"
     if degradations and RESTORE in kinds:
-        skipped[RESTORE] = "the calls of the weather cannot pause"
+        skipped[RESTORE] = "the calls that --degrade makes cannot be paused"
 
     def made_for(wanted: Sequence[Need], make: Callable[[], T]) -> T | None:
         """Make what kinds with these needs need, if there are any. If the machine does not allow it, skip them."""

@@ -112,7 +112,7 @@ class Gateways:
                 connection, _ = await connect(f"redis://{_HOST}:{next(ports)}")
                 return connection
             await asyncio.sleep(_POLL_SECONDS)
-        raise ClusterUnavailable("no gateway answers")
+        raise ClusterUnavailable("no gateway is reachable")
 
     async def start(self, number: int) -> None:
         """Start a gateway, and wait until it serves."""

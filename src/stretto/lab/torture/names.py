@@ -55,7 +55,7 @@ def own_names(file: Path, addresses: Mapping[str, str]) -> Iterator[Names]:
     """
     names = Names(file, addresses)
     if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNS) != 0:
-        raise NoNetwork(f"a mount namespace cannot be made: {os.strerror(ctypes.get_errno())}")
+        raise NoNetwork(f"a mount namespace cannot be created: {os.strerror(ctypes.get_errno())}")
     for command in (("mount", "--make-rslave", "/"), ("mount", "--bind", str(file), str(_HOSTS))):
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode != 0:

@@ -28,7 +28,7 @@ async def restore(cluster: LocalCluster, load: Load) -> None:
             while load.service.answered == answered:
                 await asyncio.sleep(_POLL_SECONDS)
     except TimeoutError:
-        raise ClusterFailure(f"restore: the clients have had no answer for {RETURN_SECONDS:g} seconds") from None
+        raise ClusterFailure(f"restore: the clients have had no reply for {RETURN_SECONDS:g} seconds") from None
 
 
 def _begin_again(cluster: LocalCluster) -> None:

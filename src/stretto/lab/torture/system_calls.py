@@ -116,7 +116,7 @@ def kinds(durability: str, wanted: Sequence[str] = ()) -> list[str]:
     found = [f"{process}:{call}:{error}" for process, names in calls.items() for call in names for error in ERRORS[call].split()]
     for start in wanted:
         if not any(f"{kind}:".startswith(f"{start}:") for kind in found):
-            reason = f"{start!r} is none of {', '.join(calls)}, and does not go on with one of its calls and errors, as in {found[0]}"
+            reason = f"{start!r} matches no PROCESS:CALL:ERROR, such as {found[0]}; the processes are {', '.join(calls)}"
             raise ConfigurationError(reason, key="--faults")
     return [kind for kind in found if not wanted or any(f"{kind}:".startswith(f"{start}:") for start in wanted)]
 
@@ -186,7 +186,7 @@ class Sweep:
         if not goes_on:
             self._leader()  # without disks, the leader needs both others to recover
             self._replace(process, target)
-            return Tried(kind, injected, "it does not go on after the leader's death")
+            return Tried(kind, injected, "it did not resume after the leader was killed")
         return Tried(kind, injected, None if injected else "the process has not made this call")
 
     def _replace(self, process: str, target: Target) -> None:
@@ -205,10 +205,10 @@ class Sweep:
     def _why_ended(self, call: str, target: Target) -> str | None:
         """None if it was right to end."""
         if target.replica is None:
-            return "it has ended"
+            return "it has exited"
         last = self._cluster.last_line(target.replica)
         is_right = (call in STORING and "cannot be" in last) or (call == "mmap" and "ran out of memory" in last)
-        return None if is_right else f"it has ended: {last}"
+        return None if is_right else f"it has exited: {last}"
 
     def _goes_on(self, target: Target) -> bool:
         ends = monotonic() + _GOING_ON_S

@@ -74,7 +74,7 @@ def _operation(call: Event, model: Model) -> Any:
     elif call.function not in _CONDITIONS:
         raise ValueError(f":{call.function} is none of {', '.join(f':{name}' for name in sorted(_READS | _WRITES | _CONDITIONS))}")
     elif not isinstance(call.value, tuple):
-        raise ValueError(f":{call.function} has a value [from to]")
+        raise ValueError(f":{call.function} needs a value [from to]")
     else:
         arguments = call.value
     if call.key is not NO_KEY:

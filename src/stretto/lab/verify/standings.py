@@ -77,11 +77,11 @@ class StandingObserver:
     def _check_start(self, index: int, incarnation: int, life: bytes) -> None:
         start = self._starts[index]
         if self._served.setdefault((index, incarnation), start) != start:
-            raise Violation("incarnation used twice", f"replica {index} serves as one that it was before it lost its state")
+            raise Violation("incarnation used twice", f"replica {index} serves with an incarnation from before it lost its state")
         if self._life is None:
             self._life = life
         if life != self._life:
-            raise Violation("two first starts", f"replica {index} is of life {life.hex()[:8]}, others are of {self._life.hex()[:8]}")
+            raise Violation("two first starts", f"replica {index} has cluster ID {life.hex()[:8]}, others have {self._life.hex()[:8]}")
 
     def _check_time(self, index: int, replica: Replica) -> None:
         """Along a log, the time at which entries are executed never goes back."""
@@ -120,4 +120,6 @@ class StandingObserver:
         outcome = state.outcome_at(position)
         known, other = self._outcomes.setdefault((position, state.log.hash_at(position)), (outcome, index))
         if outcome != known:
-            raise Violation("outcomes differ", f"replicas {other} and {index} have equal logs and other results up to position {position}")
+            raise Violation(
+                "outcomes differ", f"replicas {other} and {index} have equal logs and different results up to position {position}"
+            )

@@ -128,12 +128,12 @@ def check_names(names: Sequence[str], durability: str, sequencers: int = 0) -> N
     """Raises ConfigurationError if there is no fault of one of these names, or if it needs disks or sequencers and there are none."""
     for name in names:
         if name not in FAULTS:
-            raise ConfigurationError(f"{name!r} is not a fault; there are {', '.join(FAULTS)}", key="faults")
+            raise ConfigurationError(f"{name!r} is not a fault; choose from {', '.join(FAULTS)}", key="faults")
         if name not in faults_for("disk", sequencers):
-            reason = "needs a protocol without sequencers" if sequencers else "strikes sequencers, and the protocol has none"
+            reason = "needs a protocol without sequencers" if sequencers else "needs sequencers, and the protocol has none"
             raise ConfigurationError(f"{name!r} {reason}", key="faults")
         if name not in faults_for(durability, sequencers):
-            raise ConfigurationError(f"{name!r} strikes disks, and there are none with durability {durability!r}", key="faults")
+            raise ConfigurationError(f"{name!r} needs disks, and there are none with durability {durability!r}", key="faults")
 
 
 class Faults:

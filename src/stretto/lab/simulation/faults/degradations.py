@@ -111,7 +111,7 @@ def check_names(names: Sequence[str], durability: str) -> None:
     check_degradations(names, simulated=True)
     for name in names:
         if name not in degradations_for(durability):
-            raise ConfigurationError(f"{name!r} concerns disks, and there are none with durability {durability!r}", key="weather")
+            raise ConfigurationError(f"{name!r} needs disks, and there are none with durability {durability!r}", key="--degrade")
 
 
 def begin_degradations(names: Sequence[str], targets: FaultTargets, timeouts: Timeouts, seed: str) -> None:
