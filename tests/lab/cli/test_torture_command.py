@@ -236,7 +236,7 @@ def test_wrong_use_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], p
 def test_the_service_is_watched_in_each_weather(capsys: pytest.CaptureFixture[str], place: Path) -> None:
     """Whether it goes on in time depends on this machine; that it is said does not."""
     names = ("slow_operations", "cpu_quota", "slow_disks")
-    for seconds in (8, 24, 80):  # on a busy machine, one spell may take the whole of a short run
+    for seconds in (8, 24, 80):  # on a busy machine, one period may take the whole of a short run
         status = run([*TORTURE, "--seconds", str(seconds), "--seed", "1", "--degrade", ",".join(names), "--json"])
         report = json.loads(capsys.readouterr().out)
         assert (report["verdict"], report["lost"], report["died"]) == ("ok", 0, {})

@@ -115,7 +115,7 @@ def naively_reached(world: World) -> set[bytes]:
 @pytest.mark.parametrize(
     ("replica", "bounds"),
     [
-        (ToyReplica, Bounds(clients=1, operations=1, timers=0)),  # with timers, a client that has ended still has its patience here
+        (ToyReplica, Bounds(clients=1, operations=1, timers=0)),  # with timers, a client that has ended still has its RTO here
         (ToyReplica, Bounds(clients=1, operations=2, timers=0)),
         (AllMustAcknowledge, Bounds(clients=1, operations=2, timers=0)),
     ],

@@ -170,7 +170,7 @@ class CannotBeCopied(ToyReplica):
 
 
 class ToyClient(SessionClient):
-    """Multicasts its requests; the first reply is the answer."""
+    """Multicasts its requests; the first reply is the result."""
 
     def transmit(self, sent: SentRequest) -> None:
         self.port.multicast(sent.request)

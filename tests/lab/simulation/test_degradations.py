@@ -1,4 +1,4 @@
-"""Weather in virtual time: it does what its name says, lasts until the end, and progress is demanded in it."""
+"""Simulated degradations: each has its effect and lasts for the whole run, and the service must make progress."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_a_replica_that_is_deaf_to_clients_hears_the_replicas() -> None:
 
 
 def test_it_is_not_healed_before_progress_is_demanded() -> None:
-    """A single server that hears no client cannot serve; if that is a fault, it can in the end."""
+    """A single server that is unreachable from clients cannot serve. A fault would be healed in the end; a degradation is not."""
     alone = msgspec.structs.replace(SPEC, protocol="unreplicated", replicas=1, operations=20)
     deaf = simulate(msgspec.structs.replace(alone, weather=("deaf_to_clients",)), UNREPLICATED, NullMachine).violation
     assert deaf is not None

@@ -44,7 +44,7 @@ class Keeper:
 
 
 class Asker:
-    """Records the answers and their times."""
+    """Records the replies and their times."""
 
     def __init__(self, port: Port) -> None:
         self.port = port

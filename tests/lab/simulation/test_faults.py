@@ -129,7 +129,7 @@ class Stricter:
         return [record.time_ns % INTERVAL_NS - 20_000 for record in self.of(Delivered)]
 
     def heard(self, source: Address, since_ns: int, until_ns: int) -> int:
-        """The highest number of a beacon that anyone heard in that time."""
+        """The highest number of a beacon that any node received in that time."""
         deliveries = (record for record in self.of(Delivered) if record.source == source and since_ns <= record.time_ns <= until_ns)
         return max((record.message["number"] for record in deliveries), default=0)
 
@@ -385,7 +385,7 @@ def test_slow() -> None:
 
 
 def test_many_strikes_come_right_after_a_report() -> None:
-    """Beacons report every 10 ms, so a tenth of all strikes would come within 1 ms by chance."""
+    """Beacons report every 10 ms, so a tenth of all faults would come within 1 ms by chance."""
     run = Stricter("slow", strength=Strength(duration=0.05))
     reported = [record.time_ns for record in run.reported("twenty")]
     injected = [record.time_ns for record in run.of(FaultBegun)]

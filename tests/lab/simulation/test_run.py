@@ -48,7 +48,7 @@ ONE = SimulationSpec("unreplicated", replicas=1, sessions=3, operations=60, sett
 
 
 class Tape:
-    """A state machine that keeps all operations, and answers with how many there are."""
+    """A state machine that keeps all operations, and replies with how many there are."""
 
     def __init__(self) -> None:
         self.operations: list[bytes] = []
@@ -82,7 +82,7 @@ class Twice(Server):
 
 
 class Forgetful(Server):
-    """Answers before it commits, and rolls one answered operation back."""
+    """Replies before it commits, and rolls one acknowledged operation back."""
 
     forgot = False
 
@@ -96,7 +96,7 @@ class Forgetful(Server):
 
 
 class Liar(Server):
-    """Answers one request with a wrong result."""
+    """Replies to one request with a wrong result."""
 
     def accept(self, request: Request) -> None:
         if self.state.log.last == 20:
@@ -228,7 +228,7 @@ def traced(spec: SimulationSpec) -> tuple[bytes, SimulationResult]:
 
 @pytest.fixture(params=["memory", "disk"])
 def everything(request: pytest.FixtureRequest) -> SimulationSpec:
-    """A run with every fault that there is, none of them strong; but without keys, since sealed messages are not traced."""
+    """A run with every fault that there is, none of them strong; but without keys, since encrypted messages are not traced."""
     faults = tuple(name for name in faults_for(request.param) if name != ATTACKER)
     strengths = dict.fromkeys(faults, Strength(frequency=0.1, duration=0.1))
     spec = SimulationSpec("speculative", replicas=5, clients=2, operations=100, think_ns=1_000_000, seed=5)
@@ -337,7 +337,7 @@ def test_a_power_cut_loses_nothing_that_was_acknowledged() -> None:
 
 
 def run_with_fault(fault: str, durability: Literal["memory", "disk"] = "memory", frequency: float = 5) -> SimulationResult:
-    """A run of the key-value store with only this fault, which strikes a few times. The run found no violation."""
+    """A run of the key-value store with only this fault, which is injected a few times. The run found no violation."""
     strengths = {fault: Strength(frequency)}
     spec = msgspec.structs.replace(RESTARTS, service=KEY_VALUE_STORE, durability=durability, faults=(fault,), strengths=strengths)
     result = simulation_of(spec).run()
@@ -365,7 +365,7 @@ def test_newer_code_is_rolled_out() -> None:
 
 
 def test_skipped_operations_have_not_happened() -> None:
-    """The run compares what clients hear with the log."""
+    """The run compares the clients' results with the log."""
     assert "operation skipped" in run_with_fault("skip", frequency=0.2).events
 
 

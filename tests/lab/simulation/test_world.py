@@ -26,7 +26,7 @@ class Ping(Message, frozen=True, array_like=True, tag=1, gc=False):
 
 
 class Recorder:
-    """A node that records what happens to it, and when, and answers nothing."""
+    """A node that records what happens to it, and when, and never replies."""
 
     def __init__(self, port: Port) -> None:
         self.port = port

@@ -21,7 +21,7 @@ from stretto.services.service import ServiceMachine
 
 
 class StalledStore:
-    """Answers nothing until 100 calls have arrived. It executes each append `times` times, and then raises `error`, if any."""
+    """Sends no reply until 100 calls have arrived. It executes each append `times` times, and then raises `error`, if any."""
 
     def __init__(self, times, error):
         self.released = asyncio.Event()

@@ -61,7 +61,7 @@ def test_a_call_of_which_nothing_left_did_not_happen(network: Network, cluster: 
         store = client.service(KeyValueStore)
         store.put(b"a", b"1")
         network.configure(CLIENTS, "address del 10.83.84.254/24 dev eth0")
-        time.sleep(0.05)  # an answer to an earlier question may still be about to leave
+        time.sleep(0.05)  # a reply to an earlier request may still be about to leave
         with pytest.raises(ClusterUnavailable, match="the operation was not sent"):
             client.within(500).service(KeyValueStore).put(b"a", b"2")
         network.configure(CLIENTS, "address add 10.83.84.254/24 dev eth0")
@@ -89,7 +89,7 @@ def test_a_replica_whose_interface_is_made_again_joins_its_group(network: Networ
 
 @pytest.mark.thorough
 def test_calls_of_all_sizes_pass_a_path_that_carries_less_than_it_seems_to(network: Network, cluster: LocalCluster) -> None:
-    """Packets that are too large vanish, those of TCP too. That is learned, and told."""
+    """Oversized packets are dropped, including TCP's. That is detected and logged."""
     for host in (CLIENTS, *(replica_port(index) for index in range(3))):
         network.configure(host, "link set eth0 gso_max_segs 1")  # so that the switch sees the packets that a wire would carry
     with stretto.connect(cluster.file) as old:

@@ -21,7 +21,7 @@ RATE = 2_000
 
 
 class Store:
-    """A key-value store that answers at once. `tamper` says how often each call is executed: once by default."""
+    """A key-value store that replies at once. `tamper` says how often each call is executed: once by default."""
 
     def __init__(self, tamper: Callable[[list[object]], int] = lambda call: 1) -> None:
         self.machine = ServiceMachine(KeyValueStore)

@@ -1,4 +1,4 @@
-"""Real replicas that hear no client, or no multicast: service goes on, and they say so."""
+"""Real replicas that clients or multicasts do not reach: the service continues, and they report the condition."""
 
 from __future__ import annotations
 

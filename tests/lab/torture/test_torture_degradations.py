@@ -1,4 +1,4 @@
-"""Weather for real processes: names and links that change, and how spells are watched."""
+"""Degradations of real processes: changing names and links, and the measurement of outages."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_names_change_for_this_process_and_its_children_alone(tmp_path: Path) ->
 
 
 def reaches(network: Network, address: str) -> bool:
-    """Whether a host answers at this address: it refuses the connection."""
+    """Whether a host replies at this address: it refuses the connection."""
 
     async def connect() -> bool:
         try:

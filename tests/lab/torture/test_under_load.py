@@ -34,7 +34,7 @@ class Answers:
         return sorted(time for time in self.times if begin <= time < end)
 
     def longest_gap(self, begin: float, end: float) -> float:
-        """The longest time without an answer."""
+        """The longest time without a reply."""
         return max(later - earlier for earlier, later in pairwise([begin, *self.between(begin, end), end]))
 
 

@@ -1,4 +1,4 @@
-"""The call observer detects every kind of wrong or lost answer to a client."""
+"""The call observer detects every kind of wrong or lost reply to a client."""
 
 from __future__ import annotations
 

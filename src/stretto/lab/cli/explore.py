@@ -93,7 +93,7 @@ def command(
 
 
 def _guided(definition: ProtocolDefinition, bounds: Bounds, durable: bool, seed: int, after: Path | None) -> GuidedSearch:
-    """A guided search from the start, or from the end of a schedule of the same protocol, whatever bounds that was found within."""
+    """Create a guided search from the start, or from the end of a saved schedule of the same protocol, regardless of its bounds."""
     if after is None:
         return GuidedSearch(definition, bounds, durable, seed)
     schedule = _read(after)
@@ -106,7 +106,7 @@ def _guided(definition: ProtocolDefinition, bounds: Bounds, durable: bool, seed:
 
 
 def _drive(search: Search | GuidedSearch, seconds: float, console: Console) -> bool:
-    """Search until it ends, or time is up; or until Ctrl-C: whether that came."""
+    """Search until the search ends, time is up, or Ctrl-C is pressed. Returns whether it was interrupted."""
     deadline = monotonic() + seconds
     columns = ("{task.description}", BarColumn(), TimeElapsedColumn())
     with Bars(*columns, console=console) as progress:

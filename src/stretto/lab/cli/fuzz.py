@@ -127,7 +127,7 @@ def command(
 
 
 def _check_faults(fixed: Fixed, protocols: Sequence[ProtocolDefinition]) -> None:
-    """Say which protocols run without a fault that they cannot have. Raises ConfigurationError if none of them can have it."""
+    """Report protocols that do not support a requested fault. Raises ConfigurationError if none of them supports it."""
     for name in fixed.faults:
         able = [protocol for protocol in protocols if name in faults_for("disk", protocol.usual_sequencers)]
         check_names([name], fixed.durability or "disk", (able or protocols)[0].usual_sequencers)
@@ -136,7 +136,7 @@ def _check_faults(fixed: Fixed, protocols: Sequence[ProtocolDefinition]) -> None
 
 
 class Limits(NamedTuple):
-    """What ends the runs, whichever comes first: seconds of real time, how many runs, how many calls in all of them."""
+    """The limits of a fuzzing run: seconds of real time, runs, and total calls. The first one reached stops it."""
 
     seconds: float
     runs: int | None
@@ -153,7 +153,7 @@ class Limits(NamedTuple):
 
 
 def _run_all(totals: Totals, keeper: corpus.Keeper, hunt: Hunt, limits: Limits, violations: int) -> bool:
-    """Run until a limit is reached, or there are enough violations; or until Ctrl-C: whether that came."""
+    """Run until a limit is reached, enough violations are found, or Ctrl-C is pressed. Returns whether it was interrupted."""
     interrupted = False
     console = Console(stderr=True)
     columns = ("{task.description}", BarColumn(), TimeElapsedColumn())

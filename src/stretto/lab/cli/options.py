@@ -1,4 +1,4 @@
-"""Options that several commands of the laboratory have. Each gives its command a parameter, named in its docstring."""
+"""Options shared by the laboratory's commands. Each docstring names the parameter that the option adds."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _SEEDS = 1 << 32
 
 
 class CommaSeparated(click.ParamType[Any]):
-    """The type of an option that takes values with commas between them; with `choices`, those, or `all`."""
+    """An option type for comma-separated values. With `choices`, it accepts only those, or `all`."""
 
     def __init__(self, kind: type, choices: Sequence[str] = ()) -> None:
         self.name = f"{kind.__name__},..."
@@ -26,7 +26,7 @@ class CommaSeparated(click.ParamType[Any]):
         self._choices = choices
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """The values, as a tuple. Fails, as click does, for one that is wrong."""
+        """Parse the values into a tuple. An invalid one is a usage error."""
         if not isinstance(value, str):
             return value
         if value == "all" and self._choices:
@@ -43,10 +43,10 @@ class CommaSeparated(click.ParamType[Any]):
 
 
 class NumberRange(click.FloatRange):
-    """The type of an option that takes a number of a range. It refuses "nan", which a comparison with the ends of the range lets pass."""
+    """An option type for a number in a range. Unlike click's own, it rejects "nan"."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """The number. Fails, as click does, for one that is wrong."""
+        """Parse the number. An invalid one is a usage error."""
         number: float = super().convert(value, param, ctx)
         if isnan(number):
             self.fail(f"{value!r} is not a number", param, ctx)
@@ -97,7 +97,7 @@ def faults_option(what: str) -> Option[Any]:
 
 
 def degrade_option(what: str) -> Option[Any]:
-    """`weather`, a tuple of names."""
+    """`weather`, a tuple of names of degradations. The parameter is named after the field of `SimulationSpec`."""
     return click.option("--degrade", "--weather", "weather", type=CommaSeparated(str), default="", metavar="NAME,...", help=what)
 
 
@@ -115,7 +115,7 @@ def plot_option(what: str) -> Option[Any]:
 
 
 def seed_option(what: str, default: int | None = None) -> Option[Any]:
-    """`seed`, a random one if there is no default; `what` it decides."""
+    """`seed`, which is random if there is no default. `what` is the help text."""
 
     def drawn(_context: click.Context, _parameter: click.Parameter, value: int | None) -> int:
         return SystemRandom().randrange(_SEEDS) if value is None else value

@@ -17,7 +17,7 @@ from stretto.lab.verify.transactions import Transaction
 
 
 class Report(msgspec.Struct, frozen=True):
-    """What was found about one history. `anomaly` has the transactions as places in the history, from 0 on."""
+    """The result for one history. `anomaly` identifies transactions by their zero-based indices in the history."""
 
     file: str
     verdict: str

@@ -23,14 +23,15 @@ class Bounds(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `crashes`: how many times a replica or sequencer crashes and restarts;
     - `stamps`: how many numbers a sequencer assigns after the start: each copy of a request gets a number of its own;
     - `checkpoints`: after how many operations a replica takes a checkpoint and compacts its log; 0 if it takes none;
-    - `sessions`: for how many sessions replicas have room, so that later ones make them drop others; 0 for more than there are;
-    - `starting`: 1 if the world begins with the first start of all replicas, 0 if after it;
+    - `sessions`: the size of the replicas' session table, so that later sessions evict earlier ones; 0 for no eviction;
+    - `starting`: 1 if the world begins with the cluster's bootstrap, 0 if after it;
     - `deadlines`: 1 if replicas take requests in the order of deadlines, each of which may come at any time: clocks may be wrong;
-    - `mistakes`: 1 if a replica that crashed may also be started as if for the first time, by mistake;
-    - `begins`: how many times an operator runs `stretto begin`, at any time. With `starting`, no replica begins without that;
-    - `notices`: 1 if a replica may be told that any other member has ended, rightly or not. Each notice counts as a timer.
+    - `mistakes`: 1 if a replica that crashed may also be bootstrapped again by mistake;
+    - `begins`: how many times an operator runs `stretto begin`, at any time. With `starting`, no replica bootstraps without that;
+    - `notices`: 1 if a replica may get an exit notification, true or false, about any other member. Each one counts as a timer.
 
-    Nothing else is bounded: messages may be lost, duplicated, late, and in any order, and replicas may stop for good, any number of times.
+    Nothing else is bounded: messages may be lost, duplicated, late, and in any order, and replicas may stop permanently, any number of
+    times.
     """
 
     replicas: int = 3
@@ -50,7 +51,7 @@ class Bounds(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     notices: int = 0
 
     def validate(self) -> Bounds:
-        """These bounds, if they make sense. Raises ConfigurationError with the key and what would be right."""
+        """Check these bounds and return them. Raises ConfigurationError with the key and the valid values."""
         for name in self.__struct_fields__:
             least = 1 if name in ("replicas", "clients", "operations") else 0
             if getattr(self, name) < least:

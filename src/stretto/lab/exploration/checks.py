@@ -38,7 +38,7 @@ class Facts(NamedTuple):
 
 
 class Served(NamedTuple):
-    """That a replica is in service: its address, its incarnation, and how often it has started without its state."""
+    """A replica in service: its address, its incarnation, and how often it has started without its state."""
 
     address: int
     incarnation: int
@@ -46,7 +46,7 @@ class Served(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """How a call ended: with the operations in its result, and the view that gave it if the answer named one; or with an error."""
+    """The outcome of a call: the operations in its result, and the view that gave it if the reply named one; or an error."""
 
     operations: Operations | None
     view: int | None
@@ -60,7 +60,7 @@ class Past(NamedTuple):
     - `accepted`: the results that clients have, each with the view that gave it;
     - `hashes`: the summary hash of each position that was ever committed, empty if it was compacted by the step that committed it;
       `committed`: the operations there;
-    - `life`: the hash at position 0 of the logs of all replicas that were ever in service; empty if none was;
+    - `life`: the cluster ID, which is the hash at position 0 of the logs of all replicas that were ever in service; empty if none was;
     - `served`: which incarnations were in service, in order.
     """
 
@@ -140,7 +140,7 @@ def with_facts(past: Past, facts: Facts) -> Past:
 
 
 def _with_served(past: Past, facts: Facts) -> Past:
-    """A replica that lost its state is in service only as a new incarnation: it has not promised what the former one has."""
+    """A replica that lost its state may serve only as a new incarnation, since it has forgotten the previous one's promises."""
     served = facts.served
     if served is None or served in past.served:
         return past
@@ -150,7 +150,7 @@ def _with_served(past: Past, facts: Facts) -> Past:
 
 
 def _with_life(past: Past, facts: Facts) -> Past:
-    """The hash at position 0 names the first starts of all replicas, so a replica with another one has started for the first time twice."""
+    """Check the cluster ID. It covers the first incarnations of all replicas, so a different one shows a second bootstrap."""
     if not facts.serving or facts.start > 0 or facts.hashes[0] == past.life:
         return past
     if past.life:

@@ -1,7 +1,7 @@
 """The guided search: seeded walks through a world that is too large for an exhaustive search, biased towards errors in protocols.
 
 Uniformly random schedules rarely find errors in recovery. The following do: walks of few steps; votes that are delayed while the other
-nodes continue; a crash right after a vote, and a quick recovery that only some replicas hear of; votes that arrive together and complete a
+nodes continue; a crash right after a vote, and a quick recovery that only some replicas learn of; votes that arrive together and complete a
 quorum; and old messages that still arrive. The search knows no protocol: for it, a vote is one kind of message from one node to another. So
 each walk delays random kinds for a random time.
 """
@@ -35,7 +35,7 @@ Choice: TypeAlias = tuple[int, Event]
 
 
 class Habits(NamedTuple):
-    """How one walk chooses. `steps`: its length; `phase`: for how many steps the same kinds are delayed. The others are probabilities:
+    """The biases of one walk. `steps`: its length; `phase`: for how many steps the same kinds are delayed. The others are probabilities:
 
     - `delay`: a kind is delayed; `timer`, `late`, `call`, `crash`: such a step is taken;
     - `crash_after_delayed`: a node crashes right after it has sent a delayed message;

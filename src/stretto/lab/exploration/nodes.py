@@ -37,11 +37,10 @@ MessageId: TypeAlias = int
 StateId: TypeAlias = int
 
 OwnEvent: TypeAlias = tuple[str, str]
-"""What a node does by itself: (TIMER or LATE, the timer's name), (ENDED or LEAVING, a member's address), CALL, or one of the starts after a
-crash."""
+"""An event other than a message: (TIMER or LATE, a timer's name), (ENDED or LEAVING, a member's address), CALL, or a restart."""
 
 Event: TypeAlias = "MessageId | OwnEvent"
-"""What happens to a node: a message arrives, or an event of its own."""
+"""An input of a node: a message arrives, or an event of its own."""
 
 TIMER = "timer"
 LATE = "late timer"
@@ -50,10 +49,10 @@ LEAVING = "leaving"
 CALL: OwnEvent = ("call", "")
 RESTART: OwnEvent = ("restart", "")
 MISTAKE: OwnEvent = ("bootstrap", "")
-"""A replica crashes and is started again: correctly, or as if for the first time."""
+"""A replica crashes and restarts: correctly, or with a mistaken bootstrap."""
 
 LOWER = "lower"
-"""After a start, the random numbers of a node are higher than those of its earlier incarnations; after one that is called so, lower."""
+"""After a restart, a node's random numbers are higher than those of its earlier incarnations; with this marker, they are lower."""
 
 
 def is_start(event: Event) -> bool:
@@ -62,7 +61,7 @@ def is_start(event: Event) -> bool:
 
 
 def possible_starts(*, starting: bool, mistakes: bool) -> tuple[OwnEvent, ...]:
-    """How a replica that crashed may start again. The order of random numbers matters only between two first starts."""
+    """The ways in which a crashed replica may restart. The order of random numbers matters only between two bootstraps."""
     kinds = (RESTART, MISTAKE) if mistakes else (RESTART,)
     return tuple((kind, order) for kind, _ in kinds for order in (("", LOWER) if starting or mistakes else ("",)))
 
@@ -106,7 +105,7 @@ class CountedRandom(Random):
         return self.getrandbits(16) / (1 << 16)
 
     def _randbelow(self, n: int) -> int:
-        """What `randrange` and `choice` use. The usual one draws until a number is small enough, which takes for ever if they count up."""
+        """The source of `randrange` and `choice`. The default uses rejection sampling, which never ends with numbers that count up."""
         return self.getrandbits(n.bit_length()) % n
 
     def __reduce__(self) -> Any:
@@ -118,7 +117,7 @@ _MIDDLE = 8
 
 
 class RecordingPort:
-    """A port that notes what its node asks of the world. See `stretto.core.node.Port`.
+    """A `stretto.core.node.Port` that records its node's output.
 
     `records`: what was persisted; `memory`: identifies the state that a later incarnation makes of the records; None until it is needed.
     """
@@ -152,12 +151,12 @@ class RecordingPort:
         return self.now_ns
 
     def send(self, destination: Address, message: Message) -> None:
-        """Note it, unless it only tells a time: timers may fire at any time here."""
+        """Record the message, unless it only carries a time: timers may fire at any time here."""
         if not message.tells_time_only:
             self.outbox.append((destination, message))
 
     def multicast(self, message: Message) -> None:
-        """Note a copy for each replica except the sender."""
+        """Record a copy for each replica except the sender."""
         for index in range(self._group):
             if index != self.address:
                 self.outbox.append((index, message))
@@ -169,7 +168,7 @@ class RecordingPort:
         """Do nothing."""
 
     def set_timer(self, name: str, delay_ns: int) -> None:
-        """Note that it is set. It may fire at any time; with no delay, it fires at the end of the event, which is a burst."""
+        """Record the timer. It may fire at any time; with no delay, it fires at the end of the event, which is a burst."""
         if delay_ns:
             self.at_burst_end.pop(name, None)
             self.timers.add(name)
@@ -178,12 +177,12 @@ class RecordingPort:
             self.at_burst_end[name] = None
 
     def cancel_timer(self, name: str) -> None:
-        """Forget it."""
+        """Remove the timer."""
         self.timers.discard(name)
         self.at_burst_end.pop(name, None)
 
     def persist(self, record: Message) -> None:
-        """Keep it for a later incarnation. An event is a burst, and all its records are on disk when it is over."""
+        """Keep the record for a later incarnation. An event is a burst, and all its records are on disk when it is over."""
         self.records.append(record)
         self.memory = None
 
@@ -191,7 +190,7 @@ class RecordingPort:
         """Nothing is kept."""
 
     def compact(self, records: Sequence[Message]) -> None:
-        """Keep only these."""
+        """Replace all records with these."""
         self.records = list(records)
         self.memory = None
 
@@ -200,15 +199,15 @@ class RecordingPort:
         raise AssertionError(membership)
 
     def stop(self, reason: str, *, distrust: bool = False) -> None:
-        """Note it."""
+        """Record the reason."""
         self.stopped = reason
 
     def report(self, event: str, **details: Any) -> None:
-        """Nothing: what happens is known from the steps."""
+        """Ignore the report: the steps show all events."""
 
 
 class Actor:
-    """A node and what belongs to it. `calls`: the operations that a client has yet to call; `busy`: the one that it waits for."""
+    """A node and its port. `calls`: the operations that a client has yet to call; `busy`: the one that it waits for."""
 
     def __init__(self, port: RecordingPort, node: Node | None, calls: Sequence[bytes] = ()) -> None:
         self.port = port
@@ -279,7 +278,7 @@ class NodeTable:
     code of the node as the last step left it, and the search can return only to states that were reached while `remember` was set.
 
     Parameters: `config`, of the cluster; `durable`, whether replicas have a disk; `starts`, how a replica that crashed may start again;
-    `notices`, whether replicas may be told that members have ended.
+    `notices`, whether replicas may get exit notifications.
     """
 
     def __init__(
@@ -323,7 +322,7 @@ class NodeTable:
         return step
 
     def first_operator(self, address: Address) -> Step:
-        """An operator who begins a cluster, and accepts any loss."""
+        """An operator who bootstraps a cluster, and accepts any loss."""
         port = self._port(address, incarnation=0)
         step = self._outcome(lambda: Actor(port, Beginning(port, self._config.n, lost=True)), None, None)
         assert step is not None

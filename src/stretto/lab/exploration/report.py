@@ -1,4 +1,4 @@
-"""What `stretto explore` reports."""
+"""The reports of `stretto explore`."""
 
 from __future__ import annotations
 

@@ -153,13 +153,13 @@ def confirmed(definition: ProtocolDefinition, world: World, found: Found) -> tup
 
 
 def to_schedule(world: World, definition: ProtocolDefinition, steps: Steps, violation: Violation) -> Schedule:
-    """What `from_file` reads again."""
+    """Convert the steps to a schedule that can be saved."""
     kept = KeptViolation(violation.kind, violation.description)
     return Schedule(definition.name, world.bounds, world.durable, kept, [to_kept(step) for step in steps])
 
 
 def to_kept(step: Step) -> KeptStep:
-    """A step as it stands in a file."""
+    """Convert a step to its form in a file."""
     if isinstance(step.event, Sent):
         return KeptStep(step.node, "message", source=step.event.source, message=described(step.event.message))
     kind, timer = step.event
@@ -186,7 +186,7 @@ def _event(kept: KeptStep, types: dict[str, type[Message]], world: World) -> Sen
     return Sent(kept.source, world.address_of(kept.node), msgspec.convert(msgspec.to_builtins(parts), kind))
 
 
-# For people
+# Descriptions
 
 
 def described_steps(world: World, played: Played) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """The world that is explored: all nodes, the messages sent, the history, and the possible next events.
 
 **The network forgets nothing.** A message may arrive at any time, several times, or never. So loss, duplication and reordering are not
-steps of their own and have no bounds. The same holds for a replica that stops for good: it takes no further step.
+steps of their own and have no bounds. The same holds for a replica that stops permanently: it takes no further step.
 
 Two reductions, both sound for the checks after each step:
 
@@ -41,8 +41,7 @@ from stretto.lab.exploration.nodes import (
 from stretto.lab.verify.violation import Violation
 
 State: TypeAlias = tuple[int, ...]
-"""The place of each node; then how many timers have fired, how many nodes have crashed, and the past. Places and past are numbers in the
-world's tables."""
+"""The slot of each node, the numbers of fired timers and of crashes, and the past. Slots and past are indices into the world's tables."""
 
 _TIMERS, _CRASHES, _PAST = -3, -2, -1
 _WARM_UP_ROUNDS = 50
@@ -76,10 +75,10 @@ class Move(NamedTuple):
 
 
 class World:
-    """The nodes of a protocol within bounds, after a start without faults, or at the first start of all replicas.
+    """The nodes of a protocol within bounds, after a start without faults, or at the cluster's bootstrap.
 
     At a start without faults all replicas come into service, each client opens a session with one operation, and all operations are
-    committed; then the messages sent until then are dropped. Operators are the last nodes; their questions may arrive at any time.
+    committed; then the messages sent until then are dropped. Operators are the last nodes; their requests may arrive at any time.
 
     Parameters: `durable`, whether replicas have a disk; `remember`: see `NodeTable`; `reduce`: whether the two
     reductions are used. Raises StrettoError if the protocol does not complete the start.
@@ -109,7 +108,7 @@ class World:
         self._most_stamped = bounds.stamps + max(self.nodes.states[self.node(self.start, index)].stamped for index in range(self.size))
         self.nodes.remember = remember
 
-    # What may happen
+    # Possible events
 
     def moves(self, state: State) -> Iterator[tuple[int, Move]]:
         """The moves of all nodes, each with the index of its node."""
@@ -123,7 +122,7 @@ class World:
                 yield index, move
 
     def events(self, state: State, index: int) -> list[Event]:
-        """What may happen to one node next, whether that changes anything or not."""
+        """The possible next events of one node, including those without an effect."""
         timers, crashes = self.bounds.timers - state[_TIMERS], self.bounds.crashes - state[_CRASHES]
         return self._events_at(self._places[state[index]], timers, crashes)
 
@@ -187,7 +186,7 @@ class World:
         return [*allowed, *sorted(place.inbox)]
 
     def _moves_at(self, number: int, timers: int, crashes: int) -> Iterator[Move]:
-        """The moves of a node at a place, with that much left of the bounds; shorter ones first."""
+        """The moves of the node in a slot, within the remaining bounds; shorter ones first."""
         place = self._places[number]
         waiting: deque[tuple[StateId, int, int, tuple[Event, ...]]] = deque([(place.state, 0, 0, ())])
         silent = {(place.state, 0, 0)}
@@ -395,7 +394,7 @@ def _settled(replicas: list[Facts | None]) -> bool:
 
 
 def _spent(event: Event) -> tuple[int, int]:
-    """What an event uses up of the bounds: timers, crashes."""
+    """The numbers of timers and crashes that an event uses up."""
     if isinstance(event, int) or event == CALL:
         return 0, 0
     return (0, 1) if is_start(event) else (1, 0)

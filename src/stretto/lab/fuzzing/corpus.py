@@ -1,4 +1,4 @@
-"""Runs that are kept, one JSON file each: those that failed, and those that reached something that no run before them had reached."""
+"""The corpus: one JSON file for each run that failed or added coverage."""
 
 from __future__ import annotations
 
@@ -61,9 +61,9 @@ def save(directory: Path, kind: str, entry: Entry) -> None:
 
 
 class Keeper:
-    """Decides which runs are kept. Those that reached something new go into the plan; and both kinds into `directory`, if there is one.
+    """Selects runs for the corpus. Runs with new coverage go into the plan; they and failed runs are saved in `directory`, if given.
 
-    `seen`: everything that the runs have reached.
+    `seen`: the coverage of all runs so far.
     """
 
     def __init__(self, plan: Plan, directory: Path | None) -> None:

@@ -34,8 +34,7 @@ _SHRUNK_PER_KIND = 3
 _GRACE_SECONDS = 60
 """The seconds after the deadline for new runs in which those that failed may still be shrunk."""
 _SHRINKING_SECONDS = 300
-"""The seconds for which one may be shrunk, whatever the deadline is: a run without progress takes minutes, and there may be
-hundreds of smaller ones."""
+"""The time limit for shrinking one violation, in seconds. A run without progress takes minutes, and hundreds may be tried."""
 
 
 class Finding(msgspec.Struct):
@@ -64,7 +63,7 @@ def _start_worker(interrupted: Event) -> None:
 
 
 def _end_with_parent() -> None:
-    """If the parent is killed, nothing else tells its workers: each of them holds both ends of the pipe from which it reads its tasks."""
+    """Exit when the parent does. A worker holds both ends of its task pipe, so it would see no end of file if the parent were killed."""
     parent = parent_process()
     if parent is not None:
         parent.join()
@@ -148,7 +147,7 @@ class Hunt:
         return list(self._unshrunk.values())
 
     def end(self) -> None:
-        """End the worker processes, each after its current run; or at once, if that has been given up, or Ctrl-C comes meanwhile."""
+        """Stop the worker processes, each after its current run; or at once, if that has been given up, or Ctrl-C comes meanwhile."""
         try:
             self._interrupted.set()
             if self._gave_up:

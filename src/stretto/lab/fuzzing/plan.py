@@ -1,4 +1,4 @@
-"""Which run comes next: those of the corpus first, then new ones drawn from consecutive seeds, and neighbours of interesting runs."""
+"""The order of runs: those of the corpus first, then new ones drawn from consecutive seeds, and neighbours of interesting runs."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ def _without_disks(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
 
 
 def _fewer_degradations(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
-    """None; all but one."""
+    """Try no degradations, then all but one."""
     if spec.weather:
         yield {"weather": ()}
     for left_out in spec.weather if len(spec.weather) > 1 else ():
@@ -96,7 +96,7 @@ def _fewer_replicas(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
 
 
 def _less(name: str, least: int, spec: SimulationSpec) -> Iterator[dict[str, Any]]:
-    """The least of a number; a half; a little less, which for a time is not a nanosecond."""
+    """Try a number's minimum, its half, and a small reduction (more than a nanosecond for a time)."""
     number = getattr(spec, name)
     for smaller in dict.fromkeys((least, number // 2, number * 3 // 4, number - least)):
         if least <= smaller < number:

@@ -32,12 +32,12 @@ from stretto.lab.support.distributions import log_uniform
 
 
 class Fixed(msgspec.Struct, frozen=True):
-    """What is the same in all runs instead of drawn, so that they concentrate on one part of the protocol.
+    """Settings that are the same in all runs, so that they concentrate on one part of the protocol.
 
     - `replicas`, `operations`, `durability`: None if they are drawn;
     - `faults`: the possible faults, of which each run has most, with their usual strength; empty if faults are drawn. A run is without
       those that do not go with its protocol or its durability;
-    - `weather`: the same for weather;
+    - `weather`: the same for degradations;
     - `overload`: whether every run is overloaded;
     - `settings`: dotted name to value, as in `SimulationSpec.with_settings`.
     """
@@ -130,7 +130,7 @@ def draw_spec(
         weather=_draw_degradations(random, fixed.weather, durability),
         queries=random.choice((0.0, 0.0, 0.5, 1.0)),
     )
-    if "cpu_quota" in spec.weather:  # what comes while a machine stands still must have room, or hardly anything else gets in
+    if "cpu_quota" in spec.weather:  # the queue must hold the input that arrives during throttling, or little else gets in
         limits = msgspec.structs.replace(spec.limits, max_pending_requests=Limits().max_pending_requests)
         spec = msgspec.structs.replace(spec, costs=msgspec.structs.replace(costs, queue=Costs().queue), limits=limits)
     return _with_extras(spec, possible, random, fixed, has_deadlines=has_deadlines).with_settings(fixed.settings)
@@ -165,7 +165,7 @@ def _with_extras(spec: SimulationSpec, possible: list[str], random: Random, fixe
 
 
 def _overloaded(spec: SimulationSpec, random: Random, operations: int | None) -> SimulationSpec:
-    """The same with so many callers, and such slow operations, that the outstanding calls fill several time slices.
+    """A copy with so many callers, and such slow operations, that the outstanding calls fill several time slices.
 
     In half of the runs, the calls' timeout is about the time that the backlog takes, so that requests are given up while they wait.
     Faults are rarer, since a backlog forms only while the cluster serves.
@@ -173,7 +173,7 @@ def _overloaded(spec: SimulationSpec, random: Random, operations: int | None) ->
     sessions = random.randint(20, 60)
     backlog_ns = round(spec.timeouts.ns("sync_interval") * log_uniform(random, 8, 60))
     timeouts = spec.timeouts
-    if random.random() < 0.5 and not spec.weather:  # in bad weather, even a single call may take longer
+    if random.random() < 0.5 and not spec.weather:  # under a degradation, even a single call may take longer
         timeout_ms = max(backlog_ns / 1e6 * random.uniform(0.5, 2), 10 * timeouts.client_retransmit_ms)
         timeouts = msgspec.structs.replace(timeouts, request_timeout_ms=round(timeout_ms, 3))
     rarer = {name: msgspec.structs.replace(drawn, frequency=round(drawn.frequency / 5, 4)) for name, drawn in spec.strengths.items()}
@@ -197,7 +197,7 @@ def _likelihood(fixed: Fixed) -> float:
 
 
 def _with_seconds(spec: SimulationSpec, faults: tuple[str, ...], random: Random, fixed: Fixed) -> SimulationSpec:
-    """The same with these faults of time, and with a few callers who spread their calls over many seconds.
+    """A copy with these faults of time, and with a few callers who spread their calls over many seconds.
 
     Other faults are rarer and timeouts are the usual ones, or the run would take minutes.
     """
@@ -219,19 +219,19 @@ def _with_seconds(spec: SimulationSpec, faults: tuple[str, ...], random: Random,
 
 
 def _with_fault(spec: SimulationSpec, name: str, random: Random, fixed: Fixed) -> SimulationSpec:
-    """The same with one more fault. Its strength is drawn, unless the faults are fixed."""
+    """A copy with one more fault. Its strength is drawn, unless the faults are fixed."""
     strength = {} if fixed.faults else {name: _draw_strength(random)}
     return msgspec.structs.replace(spec, faults=(*spec.faults, name), strengths=spec.strengths | strength)
 
 
 def _without(spec: SimulationSpec, names: tuple[str, ...]) -> SimulationSpec:
-    """The same without these faults."""
+    """A copy without these faults."""
     strengths = {name: known for name, known in spec.strengths.items() if name not in names}
     return msgspec.structs.replace(spec, faults=tuple(name for name in spec.faults if name not in names), strengths=strengths)
 
 
 def _crowded(spec: SimulationSpec, random: Random, operations: int | None) -> SimulationSpec:
-    """The same with more callers, so that most requests have several operations.
+    """A copy with more callers, so that most requests have several operations.
 
     An operation then costs a tenth, so there are ten times as many if `operations` does not fix how many.
     """
@@ -269,11 +269,11 @@ def _draw_disk(random: Random, pace: float) -> DiskTimes:
 
 
 _SURVIVED = ("slow_operations", "slow_disks", "slow_links", "cpu_quota", "wrong_clocks")
-"""The weather that is drawn if none is fixed. Not all protocols serve a client whom the leader does not hear."""
+"""The degradations that are drawn if none are fixed. Not all protocols serve a client that cannot reach the leader."""
 
 
 def _draw_degradations(random: Random, fixed: tuple[str, ...], durability: str) -> tuple[str, ...]:
-    """Most runs have none, unless it is fixed which there may be."""
+    """Draw a run's degradations. Most runs have none, unless they are fixed."""
     likely = 0.7 if fixed else 0.08
     drawn = tuple(name for name in degradations.degradations_for(durability) if random.random() < likely)
     return tuple(name for name in drawn if name in (fixed or _SURVIVED))

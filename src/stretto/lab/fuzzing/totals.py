@@ -13,8 +13,8 @@ class Totals(msgspec.Struct):
     """The report of `stretto fuzz`.
 
     - `seed`: of the first run; `seconds`: of real time, in all;
-    - `faults`: how often each fault struck;
-    - `features`: how many different rare things were reached;
+    - `faults`: how often each fault was injected;
+    - `features`: the number of distinct coverage features;
     - `undecided`: how many histories exceeded the linearizability checker's budget.
     """
 

@@ -1,4 +1,4 @@
-"""What the sequential models of the ready-made services have in common.
+"""Shared parts of the sequential models of the ready-made services.
 
 A history has no times. So the models cover only calls whose results do not depend on the time: in a history of minutes, a lease of an hour
 does not end. They compare only the parts of results that time does not change.
@@ -59,14 +59,12 @@ class StepsModel:
         self._comparable = comparable or {}
 
     def operation(self, name: str, arguments: Sequence[Any]) -> Any:
-        """See Model."""
         try:
             return self.decode(self._codec.encode(name, arguments), None)[0]
         except (AttributeError, TypeError) as error:
             raise ValueError(str(error)) from None
 
     def decode(self, operation: bytes, result: bytes | None) -> tuple[Any, Any]:
-        """See Model."""
         try:
             name, arguments = self._codec.call(operation)
         except msgspec.DecodeError as error:
@@ -82,32 +80,27 @@ class StepsModel:
         return (name, *arguments), self._comparable[name](decoded) if name in self._comparable else decoded
 
     def initial(self) -> Any:
-        """See Model."""
         return self._initial
 
     def step(self, state: Any, operation: Any) -> Answer:
-        """See Model."""
         return self._steps[operation[0]](state, *operation[1:])
 
     def is_query(self, operation: Any, result: Any) -> bool:
-        """See Model."""
         return operation[0] in self._queries or result is False or isinstance(result, type)
 
     def overwrites(self, operation: Any, result: Any) -> bool:
-        """See Model. Every change depends on the state before."""
+        """Every change depends on the state before."""
         return False
 
     def parts(self, operation: Any, result: Any, keys: Sequence[Any]) -> Mapping[Any, Query]:
-        """See Model. No operation has several keys."""
+        """No operation has several keys."""
         raise NotImplementedError
 
     def describe(self, operation: Any, result: Any) -> str:
-        """See Model."""
         text = f"{operation[0]}({', '.join(map(str, operation[1:]))})"
         return text if result is UNKNOWN else f"{text}: {result.__name__ if isinstance(result, type) else result}"
 
     def describe_state(self, state: Any) -> str:
-        """See Model."""
         return str(state)
 
 

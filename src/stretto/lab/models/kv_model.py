@@ -30,7 +30,7 @@ class KeyValueModel:
         self._codec = ServiceCodec(KeyValueStore)
 
     def operation(self, name: str, arguments: Sequence[Any]) -> Any:
-        """See Model. Text is encoded as UTF-8."""
+        """Text is encoded as UTF-8."""
         encoded = tuple(argument.encode() if isinstance(argument, str) else argument for argument in arguments)
         try:
             self._codec.encode(name, encoded)
@@ -39,7 +39,6 @@ class KeyValueModel:
         return (name, *encoded)
 
     def decode(self, operation: bytes, result: bytes | None) -> tuple[Any, Any]:
-        """See Model."""
         try:
             name, arguments = self._codec.call(operation)
         except (msgspec.DecodeError, AttributeError) as error:
@@ -53,29 +52,25 @@ class KeyValueModel:
         return (name, *arguments), tuple(value) if isinstance(value, list) else value
 
     def key(self, operation: Any) -> bytes | None:
-        """See Model."""
         return None if operation[0] == "scan" else operation[1]
 
     def initial(self) -> Value:
-        """See Model."""
         return self._initial
 
     def step(self, state: Value, operation: Any) -> Answer:
-        """See Model."""
         return _STEPS[operation[0]](state, *operation[1:])
 
     def is_query(self, operation: Any, result: Any) -> bool:
-        """See Model. It is also true of operations that failed, deletes of missing keys, and compare_and_sets that changed nothing."""
+        """True also for operations that failed, deletes of missing keys, and compare_and_sets that changed nothing."""
         return operation[0] in ("get", "scan") or result is False or isinstance(result, type)
 
     def overwrites(self, operation: Any, result: Any) -> bool:
-        """See Model."""
         if operation[0] == "put":
             return result in (None, UNKNOWN) and _put(None, *operation[1:])[0] is None
         return operation[0] == "delete" and result is UNKNOWN
 
     def parts(self, operation: Any, result: Any, keys: Sequence[Any]) -> Mapping[Any, Query]:
-        """See Model. A scan is a get of each key with the prefix, up to the last key that it returned if it reached its limit."""
+        """A scan is a get of each key with the prefix, up to the last key that it returned if it reached its limit."""
         _, prefix, limit = operation
         impossible = {prefix: (("get", prefix), result)}  # no get has such a result
         if not 1 <= limit <= MAX_SCAN:
@@ -92,13 +87,11 @@ class KeyValueModel:
         return gets
 
     def describe(self, operation: Any, result: Any) -> str:
-        """See Model."""
         name, *arguments = operation
         text = f"{name}({', '.join(map(_short, arguments))})"
         return text if result is UNKNOWN or (result is None and name == "put") else f"{text}: {_short(result)}"
 
     def describe_state(self, state: Value) -> str:
-        """See Model."""
         return _short(state)
 
 

@@ -10,7 +10,7 @@ from stretto.lab.models.common import HOUR_MS, Answer, Items, StepsModel, get, p
 from stretto.services.service import ServiceCodec
 
 State: TypeAlias = tuple[int, Items]
-"""The last token; and by name and token, the places and the value of each holder."""
+"""The last token; and by name and token, the permits and the value of each holder."""
 
 _encode = ServiceCodec(Locks).encode
 

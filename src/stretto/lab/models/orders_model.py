@@ -20,7 +20,7 @@ class _Customer(NamedTuple):
 
 class _OrdersModel(StepsModel):
     def decode(self, operation: bytes, result: bytes | None) -> tuple[Any, Any]:
-        """See Model. A history does not show the activation, so a refused call becomes an operation of its own."""
+        """A history does not show the activation, so a refused call becomes an operation of its own."""
         call, outcome = super().decode(operation, result)
         return (("refused", *call[1:]) if outcome is NotActive else call), outcome
 

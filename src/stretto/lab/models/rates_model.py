@@ -1,6 +1,6 @@
-"""Model and workload of the rate limits: what is missing in one bucket, of which nothing is refilled.
+"""Model and workload of the rate limits. The model tracks one bucket's deficit, without refills.
 
-It knows buckets whose tokens take whole hours each. So what is refilled within a history, which has minutes, decides nothing.
+It covers buckets that take hours to refill one token, so refills do not matter in a history of minutes.
 """
 
 from __future__ import annotations

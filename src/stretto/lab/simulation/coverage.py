@@ -12,7 +12,7 @@ _NUMBERS = re.compile(r"\d+")
 
 
 class Coverage:
-    """Takes every report. `active` names the faults that are active at the moment.
+    """Collects the events that nodes report. `active` names the faults that are active at the moment.
 
     - `events`: how often each kind of event was reported; the kind includes the event's reason, without the numbers in it;
     - `features`: which event followed which, under which fault, and about how often. They distinguish runs.

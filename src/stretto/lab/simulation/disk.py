@@ -36,7 +36,7 @@ class _File:
 
 
 class Disk:
-    """The directory of one replica: it implements `stretto.storage.files.Files` for the store, and can be struck by faults.
+    """The directory of one replica: it implements `stretto.storage.files.Files` for the store, and supports fault injection.
 
     - `slowdown`, `delay_ns`: every operation takes this many times as long, and this much longer;
     - `full`: writes fail; `failing`: the next sync fails.
@@ -57,7 +57,7 @@ class Disk:
         self._removed: dict[str, _File] = {}
         self._undos: list[Change] = []
 
-    # What the store does
+    # Called by the store
 
     def names(self) -> list[str]:
         return list(self._files)
@@ -119,7 +119,7 @@ class Disk:
     def _spend(self) -> None:
         self._spent_ns += int(self._sync_ns() * self.slowdown) + self.delay_ns
 
-    # What its machine does
+    # Called by the machine
 
     def take_spent_ns(self) -> int:
         """How long the operations since the last call of this take, in nanoseconds."""
@@ -143,7 +143,7 @@ class Disk:
             self._tear(file)
 
     def _tear(self, file: _File) -> None:
-        """Of the data since the last sync, keep nothing, all, a beginning, or any sectors."""
+        """Of the data since the last sync, keep nothing, all, a prefix, or any sectors."""
         content, durable, random = file.content, file.durable, self._random
         kind = random.randrange(4)
         if kind == 3:
@@ -165,7 +165,7 @@ class Disk:
             file.durable = len(file.content)
 
     def copy(self) -> dict[str, bytes]:
-        """What is durable, by the names of the files."""
+        """The durable content of each file, by name."""
         return {name: bytes(file.content[: file.durable]) for name, file in self._files.items()}
 
     def restore(self, copy: Mapping[str, bytes]) -> None:

@@ -149,6 +149,6 @@ class DurableMachine(Machine):
             watch(self)
 
     def _fail(self, failure: StorageFailure) -> None:
-        """The process ends; it does not try again."""
+        """The process exits without a retry."""
         self.report("disk failed", reason=str(failure))
         self.crash()

@@ -1,4 +1,4 @@
-"""Sealed frames in a simulated cluster: the same seals as on real sockets, between the machines and the network.
+"""Encrypted frames in a simulated cluster, through the same secure channels as on real sockets.
 
 A machine's address stands for its endpoint. Each incarnation of a machine is a process of its own, with its own keys.
 """
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class EncryptedDelivery:
-    """Carries the datagrams of `world`, sealed. `members`: how many replicas and sequencers there are.
+    """Carries the datagrams of `world`, encrypted. `members`: how many replicas and sequencers there are.
 
     `recorded`: takes each datagram, if it is set.
     """
@@ -44,7 +44,7 @@ class EncryptedDelivery:
             self.carry(source, destination, sealed, leaves_ns)
 
     def carry(self, place: Address, destination: Address, sealed: bytes, leaves_ns: int) -> None:
-        """Let the network carry these bytes. An attacker may say any `place` that they come from."""
+        """Pass these bytes to the network. An attacker may forge their `origin`."""
         if self.recorded is not None:
             self.recorded.append(Recorded(place, destination, sealed))
 
@@ -81,7 +81,7 @@ class EncryptedDelivery:
 
 
 class _Process:
-    """The seals of one incarnation of a machine. See `stretto.security.channels.ChannelOwner`."""
+    """The secure channels of one incarnation of a machine. See `stretto.security.channels.ChannelOwner`."""
 
     def __init__(self, post: EncryptedDelivery, machine: Machine, keys: Keyring | ClientKey, members: int, random: Random) -> None:
         self.incarnation = machine.incarnation

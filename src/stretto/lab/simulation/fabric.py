@@ -46,7 +46,7 @@ class Fabric(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     switch_us: float = 0.0
 
     def validate(self) -> Fabric:
-        """Check these settings and return them. Raises ConfigurationError with the key and what would be right."""
+        """Check these settings and return them. Raises ConfigurationError with the key and the valid values."""
         if self.topology:
             named(self.topology)
         Design(self.design, self.merge)

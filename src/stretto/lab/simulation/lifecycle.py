@@ -1,7 +1,7 @@
 """Starts, crashes and incarnations of simulated replicas, and which replicas have lost their state.
 
-Protocols tolerate that at most f replicas have lost their state at the same time, including those that crashed for good and those that have
-not recovered yet. Faults must not exceed this; `Lifecycle` keeps the count.
+Protocols tolerate that at most f replicas have lost their state at the same time, including those that crashed permanently and those that
+have not recovered yet. Faults must not exceed this; `Lifecycle` keeps the count.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Lifecycle:
         self.is_settled: Callable[[], bool] = lambda: True
         """Whether no change of the members is under way. Until then, no loss of state counts as recovered."""
 
-    # Which replicas a fault may strike
+    # Possible targets of faults
 
     def running(self) -> list[Machine]:
         """The replicas that are not down."""
@@ -125,7 +125,7 @@ class Lifecycle:
         self._gone.add(machine.address)
 
     def restart(self, machine: Machine) -> None:
-        """Start a replica's next incarnation from its disk, unless it is running, has crashed for good or left, or its disk fails.
+        """Start a replica's next incarnation from its disk, unless it is running, has crashed permanently or left, or its disk fails.
 
         Damaged state does not survive: what is on the disk may come from it.
         """
@@ -147,7 +147,7 @@ class Lifecycle:
         self._begin(machine, Start(records=records, written=machine.found), kept_state)
 
     def is_gone(self, machine: Machine) -> bool:
-        """Whether a replica has crashed for good."""
+        """Whether a replica has crashed permanently."""
         return machine.address in self._gone
 
     def join(self, machine: Machine, start: Start) -> None:
@@ -180,9 +180,9 @@ class Lifecycle:
             machine.recall()
 
     def bootstrap_mistakenly(self, machine: Machine) -> None:
-        """Start a replica that lost its state as if for the first time. It must recover when it learns that this is wrong.
+        """Bootstrap a replica that lost its state. It must recover when it learns that this is wrong.
 
-        If it has been in service meanwhile, it starts correctly: it has records on its disk, so this is no first start.
+        If it has been in service meanwhile, it starts correctly: it has records on its disk, so this is not a bootstrap.
         """
         if machine.served or machine not in self.replicas:
             return self.restart(machine)
@@ -194,9 +194,9 @@ class Lifecycle:
         return self._begin(machine, Start(bootstrap=True, unattended=True), False)
 
     def restart_from_copy(self, machine: Machine) -> None:
-        """Start a replica that is down from an old copy of its data, as if that were its newest. It must stop when it learns that.
+        """Restart a replica from a stale data directory. It must stop when it detects that.
 
-        Only those that were up since then can tell it, so none of them may crash meanwhile.
+        Only replicas that have been up since the copy was made can reveal it, so none of them may crash meanwhile.
         """
         records = machine.recall()
         self.restarts += 1
@@ -206,7 +206,10 @@ class Lifecycle:
         self._begin(machine, Start(records=records, written=machine.found), False)
 
     def had_to_stop(self, machine: Machine) -> bool:
-        """Called when a replica has stopped itself. Returns whether it had to: since its data is an old copy, or its state is damaged."""
+        """Called when a replica has stopped itself.
+
+        Returns whether it had to: since its data directory is stale, or its state is damaged.
+        """
         if machine.address not in self._must_stop:
             return False
         self._forgive(machine)

@@ -26,7 +26,7 @@ class ClosedLoop:
     """`sessions` callers, spread evenly over the client nodes.
 
     Parameters: `think_ns`, the mean pause between a return and the caller's next call; `queries`, the share of calls that may be answered
-    without a place in the log; `observer`, which sees every call and return, or None.
+    without a log entry; `observer`, which sees every call and return, or None.
 
     `on_result(machine, called_ns)` is called when a call that was made at that time has its result.
     """

@@ -6,7 +6,7 @@ address in the world, by which the network, the faults and the observers know it
     spare machine   ---a process that waits---> member of the next epoch ---> of the one after it ---> spare machine, empty
 
 The operator's command ends with the first call that completes among the new members. A majority of them must have the state then. From that
-moment on they tolerate their own number of failures, and often those strike at once, at the members that had the state first.
+moment on they tolerate their own number of failures, and often those occur at once, at the members that had the state first.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class Members:
         self._asked: tuple[int, tuple[HostPort, ...]] | None = None
         """The change that an operator wants: the epoch that it is to end, and the next members."""
         self._over: set[Address] = set()
-        """The members that know that the cluster goes on without them."""
+        """The members that know that they were removed."""
         self._followed_ns: dict[Address, int] = {}
         """By address, when a client has learned of its epoch."""
         self._ended = 0
@@ -94,9 +94,9 @@ class Members:
         """How many members have failed at the end of a command, and were not started again yet."""
         self._random = Random(0)
         self._asking: set[Address] = set()
-        """The members whose hosts have heard from a later epoch, and ask for its members."""
+        """The members whose hosts have received a message from a later epoch, and ask for its members."""
         self.answers_hosts = True
-        """Whether a host of an earlier epoch that asks for the present members gets an answer."""
+        """Whether a host of an earlier epoch that asks for the present members gets a reply."""
         lifecycle.is_settled = self.is_settled
         world.members = self
 
@@ -124,7 +124,7 @@ class Members:
         return all(self._epochs[replica.address] == self.changes and not replica.node.state.is_sealed for replica in staying)
 
     def recreate(self) -> None:
-        """The first members begin another life of the cluster. No change may be under way."""
+        """Re-create the cluster with its first members. No change may be under way."""
         for process in self._waiting:
             process.crash()
         del self._groups[1:], self._memberships[1:]
@@ -140,17 +140,17 @@ class Members:
         return self._epochs[machine.address]
 
     def address_of(self, sender: Machine, node: Address) -> Address:
-        """The address in the world of whom the node of this machine means."""
+        """Translate an address that this machine's node uses to an address in the world."""
         group = self._groups[self._epochs[sender.address]]
         return group[node] if 0 <= node < len(group) else node
 
     def node_at(self, receiver: Machine, address: Address) -> Address:
-        """The opposite: as whom the node of this machine knows who has this address."""
+        """Translate an address in the world to the one that this machine's node uses."""
         group = self._groups[self._epochs[receiver.address]]
         return group.index(address) if address in group else address
 
     def arrival(self, source: Address) -> Callable[[Machine], Action]:
-        """What happens, by receiver, when a datagram arrives that `source` sends now."""
+        """The handler, by receiver, for the arrival of a datagram that `source` sends now."""
         epoch = self._epochs[source]
         return lambda receiver: partial(self._arrive, receiver, epoch)
 
@@ -175,21 +175,21 @@ class Members:
         if self.answers_hosts and membership is not None and not asked.crashed:
             self.succeed(member, membership)
 
-    # What hosts do when the members have changed
+    # Hosts, after a membership change
 
     def succeed(self, machine: Machine, membership: Membership) -> None:
-        """See `stretto.core.node.Port`. Raises Violation if these are members of a former life."""
+        """See `stretto.core.node.Port`. Raises Violation if these are members of a previous cluster."""
         if membership.life not in (replica.node.state.life for replica in self._lifecycle.replicas) and machine not in self._replicas:
             raise Violation("members of a former life", f"node {machine.address} follows {membership}")
         self._world.at(self._world.now_ns, self._go_on, machine, membership)
 
     def _go_on(self, machine: Machine, membership: Membership) -> None:
-        """The burst is over. The node goes on, or another one in its place, as soon as everything is on disk."""
+        """After the burst, continue with the node or its successor as soon as everything is on disk."""
         if not machine.crashed:
             machine.submit(self._move, machine, membership)
 
     def _move(self, machine: Machine, membership: Membership) -> None:
-        """Only now does the epoch exist: a leader whose disk fails first has told nobody. Raises Violation if it has other members."""
+        """Only now does the epoch exist: a leader whose disk fails first has sent nothing. Raises Violation if it has other members."""
         if membership.epoch == len(self._groups):
             self._groups.append(tuple(self._places.index(place) for place in membership.replicas))
             self._memberships.append(membership)
@@ -206,7 +206,7 @@ class Members:
             self._over.add(address)
         else:
             former = machine.node
-            self._over.discard(address)  # with an old file, it may have heard of an epoch without it
+            self._over.discard(address)  # with an old file, it may have learned of an epoch without it
             incarnation = carried_over(former.remembered, self._epochs[address], membership, self._places[address])
             self._epochs[address], self._incarnations[address] = epoch, incarnation
             written = machine.found if incarnation and former.standing is None else None
@@ -219,7 +219,7 @@ class Members:
             self._succeed(machine, start, has_state)
 
     def _retire(self, _first: Any = None, _second: Any = None) -> None:
-        """Switch off who is no member any more, once a majority of the present members has the state."""
+        """Switch off removed members, once a majority of the present members has the state."""
         group, membership = self._groups[-1], self._memberships[-1]
         assert membership is not None
         present = [replica for replica in self._lifecycle.running() if self._epochs[replica.address] == self.changes]
@@ -234,16 +234,16 @@ class Members:
             self._world.at(self._world.now_ns + _LOOK_NS, self._retire)
 
     def completed(self, machine: Machine, start: Start) -> Start:
-        """How a member starts again that has crashed: in the epoch in which it was."""
+        """The start parameters of a crashed member, which resumes in its last epoch."""
         membership = self._memberships[self._epochs[machine.address]]
         if membership is None:
             return start
-        if not start.records:  # what the file says of an incarnation is of data that is gone
+        if not start.records:  # the incarnation in the file belongs to data that is gone
             self._incarnations[machine.address] = 0
             return replace(start, membership=membership, written=None)
         return replace(start, membership=membership, incarnation=self._incarnations[machine.address])
 
-    # What operators do
+    # Operators' actions
 
     def give_old_file(self, machine: Machine, random: Random) -> None:
         """Let a member that is down, and has no data, start in any epoch so far that has named it."""
@@ -272,7 +272,7 @@ class Members:
         return tuple(coming[0].address if address == leaving else address for address in group)
 
     def change(self, wanted: Sequence[Address]) -> None:
-        """Ask the leader for these members, again and again: it may refuse, or give the change up, as long as there are other faults."""
+        """Ask the leader for these members, repeatedly: it may refuse, or give the change up, as long as there are other faults."""
         self._asked = self.changes, tuple(self._places[address] for address in wanted)
         self._ask_all(self._asked, _ATTEMPTS)
 

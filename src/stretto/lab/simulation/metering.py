@@ -23,7 +23,7 @@ class MeteredMachine(Wrapper):
         return self._execute(operation, time_ns, entropy)
 
     def query(self, operation: bytes) -> bytes | None:
-        """The machine's result, or None if the operation needs a place in the log. Only a result is charged."""
+        """The machine's result, or None if the operation needs a log entry. Only a result is charged."""
         result: bytes | None = self._query(operation) if self._query else None
         if result is not None:
             self._host.executes(None)

@@ -33,7 +33,7 @@ class Network(Protocol):
 
 
 class Recorded(NamedTuple):
-    """A datagram as somebody sees it who watches the network: where it comes from, where it goes, and its bytes."""
+    """A captured datagram: its source, its destination, and its bytes."""
 
     place: Address
     destination: Address
@@ -77,7 +77,7 @@ class Links(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     The copies of a multicast have the same transit time and differ by the skew. So the ratio of `skew` to the time between two multicasts
     decides how often replicas receive them in different orders.
 
-    Other disturbances of a copy have a constant rate (unlike faults, which strike and heal):
+    Other disturbances of a copy have a constant rate (unlike faults, which begin and end):
 
     - `loss`: the probability that it does not arrive, of multicasts and of everything else;
     - `reorder`: the probability that a copy of a multicast is delayed, independently of other copies, so that later ones overtake it;
@@ -103,7 +103,7 @@ class Links(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return bool(self.loss or self.reorder)
 
     def validate(self) -> Links:
-        """Check these links and return them. Raises ConfigurationError with the key and what would be right."""
+        """Check these links and return them. Raises ConfigurationError with the key and the valid values."""
         for name in ("loss", "reorder"):
             if not 0 <= (probability := getattr(self, name)) <= 1:
                 raise ConfigurationError(f"{probability} is not a probability; 0 to 1", key=f"links.{name}")
@@ -133,7 +133,7 @@ class DirectNetwork:
 
 
 class DisturbedNetwork:
-    """A network with the `loss` and `reorder` of `links`, always or in spells. It has its own random source."""
+    """A network with the `loss` and `reorder` of `links`, always or in alternating periods. It has its own random source."""
 
     def __init__(self, network: Network, links: Links, random: Random) -> None:
         self.at_once = network.at_once

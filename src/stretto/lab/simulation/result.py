@@ -38,7 +38,7 @@ class SimulationResult(msgspec.Struct, frozen=True):
     - `view_changes`, `reconciliations`: the highest count of any replica; `rolled_back_operations`: the sum over all replicas;
     - `crashed`: the replicas that are down at the end; `restarts`: how often replicas restarted; `recoveries`: how many of these restarts
       were with lost state and came back into service;
-    - `struck`: how often each fault struck; `events`: how often nodes reported each event;
+    - `struck`: how often each fault was injected; `events`: how often nodes reported each event;
     - `features`: see `stretto.lab.simulation.coverage`;
     - `history`: the verdict of the linearizability checker, which may be "unknown"; None if it was not asked;
     - `metrics`: the metrics of each replica, by index.

@@ -46,10 +46,12 @@ CLIENT_ADDRESSES: Address = 1 << 20
 
 _POLL_NS = 1_000_000
 _QUIET_NS = 200_000_000
-"""The time without calls before a restore, in nanoseconds. What hosts have asked each other is answered by then."""
+"""The time without calls before a restore, in nanoseconds. Requests between hosts have completed by then."""
 _STEPS_TO_A_LOOK = 7
-"""The number of steps between two checks of invariants, which the node makes that has taken the last step. A state that breaks them mostly
-stays so, and the explorer looks at each state."""
+"""The number of steps between two invariant checks, made by the node that took the last step.
+
+A broken invariant usually stays broken, and the explorer checks every state.
+"""
 _MIN_EVENTS = 5_000_000
 _EVENTS_PER_OPERATION = 2_000
 _CONFIGURATIONS = 100_000
@@ -59,15 +61,15 @@ _MOVING_CLOCKS = frozenset(("clocks_set", "wrong_clock", "paused_vm"))
 
 
 class DamageCopied(Exception):
-    """Another replica may have copied a damaged state. Perhaps more than f have it now: the run ends, and says nothing.
+    """Another replica may have copied a damaged state. Perhaps more than f have it now: the run ends without a verdict.
 
-    The pieces of a checkpoint may come from several replicas, and each piece is read from the state as it is then. So the damage may be in
-    a checkpoint from before it, and in one whose last piece an undamaged replica has sent.
+    The chunks of a checkpoint may come from several replicas, and each chunk is read from the state as it is then. So the damage may be in
+    a checkpoint from before it, and in one whose last chunk an undamaged replica has sent.
     """
 
 
 class _LivesAlike(Exception):
-    """Clients cannot tell the restored cluster from the former one, as once in 16,384 restores. The run ends, and says nothing."""
+    """The restored cluster has the same cluster tag as the previous one, as once in 16,384 restores. The run ends without a verdict."""
 
 
 def _world_of(
@@ -181,8 +183,10 @@ class Simulation:
         self._faults.heal()
 
     def _settle(self) -> int:
-        """Replicas that crashed for good stay down; all others are running. Now every call must complete, pending and new ones, its
-        result must be committed, and every running replica must have committed it. Returns when the last call ended.
+        """Replicas that crashed permanently stay down; all others are running.
+
+        Now every call must complete, pending and new ones, its result must be committed, and every running replica must have committed it.
+        Returns when the last call ended.
         """
         began_ns = self.world.now_ns
         deadline_ns = began_ns + self.spec.settle_ns
@@ -205,7 +209,7 @@ class Simulation:
         return called_ns
 
     def _restore(self, at_ns: int) -> None:
-        """End the cluster at `at_ns`, and begin it again on the first machines, with a backup that has all calls.
+        """Stop the cluster at `at_ns`, and restore it on the first machines from a backup that has all calls.
 
         A client goes on if it knows the last members, and the new cluster has as many. The others are restarted, as the manual says.
         """
@@ -278,7 +282,7 @@ class Simulation:
         return any(machine.node.state.configuration.version < 2 for machine in running)
 
     def _is_changing(self) -> bool:
-        """Whether some members have not begun the last epoch, or former ones have not ended, or an operator still asks for others."""
+        """Whether some members have not begun the last epoch, or removed ones have not exited, or an operator still asks for others."""
         return self._members is not None and not self._members.may_change
 
     def _uncommitted(self) -> str:
@@ -291,7 +295,7 @@ class Simulation:
     # Building and watching
 
     def _changing_members(self, observer: ObserverDefinition, waiting: range, newest: Callable[[], StateMachine]) -> Members:
-        """What replaces members by spare machines. `waiting`: the addresses of the processes that wait to join."""
+        """Create the object that replaces members by spare machines. `waiting`: the addresses of the processes that wait to join."""
         processes = [self._waiting_host(address, spare, self._protocol) for spare, address in enumerate(waiting)]
         for host in (*self._replicas[self.spec.replicas :], *processes):
             host.crash()
@@ -305,7 +309,7 @@ class Simulation:
         return Members(self.world, self.lifecycle, self.spec.config(), self._replicas, processes, observer, install, self._succeed)
 
     def _begin_faults(self, network: FaultyNetwork, workload: Workload) -> Faults:
-        """Schedule the slow and the dead replicas, the weather and the faults."""
+        """Schedule the slow and the dead replicas, the degradations and the faults."""
         spec, world = self.spec, self.world
         self._replicas[spec.replicas - 1 - spec.dead].slowdown_ns += spec.slow_ns
         for host in self._replicas[spec.replicas - spec.dead : spec.replicas]:
@@ -317,7 +321,7 @@ class Simulation:
         return Faults({fault: spec.strength_of(fault) for fault in spec.faults}, targets, f"{spec.seed}/faults")
 
     def _begin_checks(self) -> None:
-        """Let observers see the reports, the logs and the disks of this life of the cluster."""
+        """Let observers see the reports, the logs and the disks of the current cluster."""
         self.world.on_report = self._reported
         nodes, restored = [replica.node for replica in self.lifecycle.replicas], None if self._backup is None else self._restored
         self._logs = LogObserver(nodes, self._newest, self._calls.committed, restored)
@@ -341,7 +345,7 @@ class Simulation:
             self.lifecycle.crash_for_good(machine)
 
     def _waiting_host(self, address: Address, spare: Address, protocol: ProtocolDefinition) -> Machine:
-        """Where a process waits to become the member `spare`. Every third has no disk, as if a former member's data were in the way."""
+        """Where a process waits to become the member `spare`. Every third has no disk, as if a removed member's data were in the way."""
         if self.spec.durability == "disk" and spare % 3:
             return self._replica_host(address, protocol, spare)
         return self.world.add(Machine(self.world, address, self.spec.client_costs, Random(f"{self.spec.seed}/{address}")))
@@ -442,7 +446,7 @@ class Simulation:
         if event == "checkpoint installed" and self.lifecycle.damaged:
             raise DamageCopied
         if event == "cluster's time taken from the clocks" and self._timed_calls is None and _MOVING_CLOCKS & set(self.spec.faults):
-            if self._had_time or self._calls.executed:  # clients may stamp with the former time, even if no call is committed yet
+            if self._had_time or self._calls.executed:  # clients may use timestamps of the previous time, even if no call is committed yet
                 self._timed_calls = len(self._calls.executed)
             self._had_time = True
         if event == "outcomes differ" and "damaged_state" not in self.spec.faults:
@@ -474,7 +478,7 @@ class Simulation:
             self._standings.after_step(machine.address)
 
     def _is_failed_undo(self, error: Exception) -> bool:
-        """Whether a replica could not undo a change, since its state was damaged. Its process ends with a line about that."""
+        """Whether a replica could not undo a change, since its state was damaged. Its process logs that and exits."""
         return bool(self.lifecycle.damaged) and any(frame.name == "roll_back" for frame in traceback.extract_tb(error.__traceback__))
 
     def _found(self, error: Exception) -> FoundViolation:

@@ -55,7 +55,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     - `protocol`, `service`: names, as in a cluster's configuration;
     - `replicas`, `clients`: how many nodes of each; `sessions`: how many calls are outstanding, over all clients;
-    - `queries`: which share of the calls may be answered without a place in the log, if they change nothing;
+    - `queries`: which share of the calls may be answered without a log entry, if they change nothing;
     - `operations`: how many calls are made in all; `keys`: how many different keys they use, if the service has keys; `think_ns`: the mean
       time between a return and the next call of that session;
     - `order`: as in a cluster's configuration, but by arrival if nothing else is said, so that runs do not change over half-way;
@@ -63,13 +63,13 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
       first leader, of the last follower, of the first client, or those of most replicas). It steps there at `wrong_from_ns`, and back
       after `wrong_for_ns` unless that is 0;
     - `clock_drift_ppm`: the most by which each clock is too fast or too slow, in millionths;
-    - `durability`: as in a cluster's configuration; with "disk", each replica has a disk, which faults can strike too;
+    - `durability`: as in a cluster's configuration; with "disk", each replica has a disk, which faults can affect too;
     - `identity_files`: with "memory", whether a restarted replica still knows the first incarnations, as one with a data directory does;
-    - `dead`: how many replicas, the last ones, stop for good when all have come into service; `slow_ns`: additional time for each burst of
-      the last of the others;
+    - `dead`: how many replicas, the last ones, stop permanently when all have come into service; `slow_ns`: additional time for each burst
+      of the last of the others;
     - `sequencers`: how many nodes number the requests, for a protocol that has sequencers;
     - `faults`: names from `stretto.lab.simulation.faults.FAULTS`; `strengths`: their strengths, if not the usual ones;
-    - `weather`: names from `stretto.lab.support.degradations`; it lasts for the whole run;
+    - `weather`: names from `stretto.lab.support.degradations`; they last for the whole run;
     - `fault_ns`: faults are healed after this virtual time, or when the operations have ended; `settle_ns`: the virtual time in which
       every call must then complete;
     - `checks`: observe every step. Messages are then encoded and decoded too, so that nodes share no object;
@@ -130,7 +130,7 @@ class SimulationSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.strengths.get(fault, Strength())
 
     def validate(self) -> SimulationSpec:
-        """Check this specification and return it. Raises ConfigurationError with the key and what would be right."""
+        """Check this specification and return it. Raises ConfigurationError with the key and the valid values."""
         for name, value in self._settings():
             if isinstance(value, float) and not isfinite(value):
                 raise ConfigurationError(f"{value} is not a finite number", key=name)

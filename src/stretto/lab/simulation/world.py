@@ -79,9 +79,9 @@ class World:
     or None; `tracer`, which gets the trace records, or None. Callbacks may be set: `watch`, after every step of a node; `watch_disk`, when
     a burst of a machine with a disk is over and its records are on the disk; `on_report`, with the address, event and details of every
     report; `on_crash`, with each machine that crashes; `tap`, with the source, destination and messages of each datagram that a node sends.
-    `watchdog_ns`: a replica that works on one thing for longer tells the others at this interval that it is busy, as
-    `stretto.runtime.server.watchdog` does; 0 if it does not. `post`: seals all datagrams, if the cluster has keys; this needs a codec.
-    `members`: which machine is which member, if that changes; this cannot be sealed.
+    `watchdog_ns`: a replica that works on one thing for longer notifies the others at this interval that it is busy, as
+    `stretto.runtime.server.watchdog` does; 0 if it does not. `post`: encrypts all datagrams, if the cluster has keys; this needs a codec.
+    `members`: which machine is which member, if that changes; it cannot be combined with `post`.
     """
 
     def __init__(self, network: Network, group: Sequence[Address], codec: Codec | None = None, tracer: Tracer | None = None) -> None:
@@ -200,7 +200,7 @@ class Machine:
     """Whether the disk shows that the replica has been in service."""
 
     first: tuple[int, ...] | None = None
-    """What an identity file would hold: the first incarnations of all replicas, once this one has been in service."""
+    """The content of an identity file: the first incarnations of all replicas, once this one has been in service."""
 
     def __init__(self, world: World, address: Address, costs: Costs, random: Random) -> None:
         self.address = address
@@ -238,11 +238,11 @@ class Machine:
         self._at_burst_end: dict[str, int] = {}
         self._clock_rate = 1.0
         self._min_clock_ns = 0
-        """Its clock after the last execution. A fault that strikes during that burst must not turn the clock back."""
+        """Its clock after the last execution. A fault during that burst must not turn the clock back."""
         self._clock_set_ns = (0, 0)
         """When its rate was last changed, in the world's time and in its own."""
 
-    # What its host does
+    # Called by the host
 
     def start(self, factory: Callable[[Port], Node]) -> None:
         """Begin an incarnation: build the node, which may act at once."""
@@ -256,7 +256,7 @@ class Machine:
         self._finish(0)
 
     def end_node(self) -> None:
-        """Forget what waits for the node, and its timers: in the present step, another node takes its place."""
+        """Drop the node's queued input and timers: another node replaces it in the current step."""
         self._queue.clear()
         self._outbox.clear()
         self._deadlines.clear()
@@ -509,7 +509,7 @@ class Machine:
             world.at(world.now_ns + 2 * world.watchdog_ns, self._say_busy, incarnation, (world.now_ns, done_ns))
 
     def _say_busy(self, incarnation: int, times: tuple[int, int]) -> None:
-        """Tell the other replicas that this one works, unless it stands still besides."""
+        """Notify the other replicas that this one is busy, unless it is also paused."""
         world, (since_ns, done_ns) = self._world, times
         if incarnation != self.incarnation or world.now_ns >= done_ns:
             return

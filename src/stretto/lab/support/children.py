@@ -1,4 +1,4 @@
-"""Child processes of a measurement: they do not receive Ctrl-C, and they are always ended."""
+"""Child processes of a measurement: they do not receive Ctrl-C, and they are always stopped."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from multiprocessing.context import SpawnProcess
 
 @contextmanager
 def interrupts_blocked() -> Iterator[None]:
-    """Processes started inside never receive Ctrl-C. Their parent does, and ends them."""
+    """Processes started inside never receive Ctrl-C. Their parent does, and stops them."""
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
     try:
         yield
@@ -19,7 +19,7 @@ def interrupts_blocked() -> Iterator[None]:
 
 
 def end(processes: Sequence[SpawnProcess]) -> None:
-    """End processes, with SIGKILL if SIGTERM does not suffice."""
+    """Stop processes, with SIGKILL if SIGTERM does not suffice."""
     for process in processes:
         process.terminate()
     for process in processes:

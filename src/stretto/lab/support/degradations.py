@@ -1,7 +1,7 @@
-"""Weather: lasting adverse conditions that production systems meet. The service has to make progress in them.
+"""Degradations: lasting adverse conditions that production systems meet. The service must make progress under them.
 
-Faults are healed before progress is demanded; weather is not. `stretto torture` makes it for real processes, `stretto simulate` and
-`stretto fuzz` in virtual time.
+Unlike faults, they are not healed before progress is checked. `stretto torture` applies them to real processes; `stretto simulate` and
+`stretto fuzz` apply them in virtual time.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from stretto.core.errors import ConfigurationError
 
 
 class Degradation(NamedTuple):
-    """One kind of weather: a sentence, and why it cannot be made in a simulation, or for real processes; empty if it can."""
+    """A degradation's description, and the reasons, if any, why the simulator or torture does not support it."""
 
     what: str
     not_simulated: str = ""
@@ -39,16 +39,16 @@ DEGRADATIONS = {
     "new_interface": Degradation("The network interface of a replica is removed and re-created.", _NO_ADDRESSES),
     "unknown_name": Degradation("The name of one replica does not resolve, while another replica and clients start.", _NO_ADDRESSES),
 }
-"""Every kind of weather by its name."""
+"""All degradations, by name."""
 
 
 def possible_degradations(*, simulated: bool) -> tuple[str, ...]:
-    """The names of the weather that can be made in a simulation, or for real processes."""
+    """The names of the degradations that the simulator, or else torture, supports."""
     return tuple(name for name in DEGRADATIONS if not _reason_against(name, simulated))
 
 
 def check_degradations(names: Iterable[str], *, simulated: bool) -> None:
-    """Raise ConfigurationError if there is no weather of one of these names, or if it cannot be made there, with the reason."""
+    """Raise ConfigurationError, with the reason, if a degradation is unknown or unsupported."""
     for name in names:
         if name not in DEGRADATIONS:
             raise ConfigurationError(f"{name!r} is not a degradation; choose from {', '.join(DEGRADATIONS)}", key="--degrade")

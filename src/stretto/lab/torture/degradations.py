@@ -1,6 +1,7 @@
-"""How each kind of `stretto.lab.support.degradations` is made for real processes, and how the service goes on in it.
+"""Applies `stretto.lab.support.degradations` to real processes, and measures the service's availability under them.
 
-The spells of weather follow one another. After each of them the load is watched until all is calm, so what is missing then is the spell's.
+Periods of degradation do not overlap. After each, the load is watched until the cluster has recovered, so that an outage is attributed to
+the right period.
 """
 
 from __future__ import annotations
@@ -28,16 +29,16 @@ from stretto.lab.torture.stalls import Cause, Span
 from stretto.runtime.local.cluster import LocalCluster
 
 LONGEST_MS = 1_000.0
-"""The time for which the service may be gone after a spell, and during one, besides what that explains."""
+"""The longest allowed outage during or after a period, beyond the time that its degradation explains."""
 _CALM_SECONDS = 1.5
 _CATCHING_UP_SECONDS = 10.0
-"""The time that a replica may take to execute what the others have executed in a spell. Other faults may keep it from that."""
+"""The time that a replica gets to catch up after a period. Other faults may prevent that."""
 _POLL_SECONDS = 0.01
 _END_SECONDS = 5.0
 
 
 class Scene(NamedTuple):
-    """What weather is made with: the place, and calls by the load's client or by a new one. `wait_for` calls, too, for up to a minute."""
+    """The environment and the clients that a degradation uses. `wait_for` is like `execute`, with a timeout of a minute."""
 
     place: Environment
     execute: Execute
@@ -47,12 +48,12 @@ class Scene(NamedTuple):
 
 
 Making: TypeAlias = AbstractAsyncContextManager["Service | None"]
-"""Makes weather while it is entered. Gives what its own callers observed, if they must be served as well as all others."""
+"""A context manager that applies a degradation. It yields the statistics of its own callers, if those must be served too."""
 
 
 @asynccontextmanager
 async def _repeated(action: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
-    """Do something again and again. At the end, wait until the last time is over."""
+    """Repeat an action until the block ends, and then wait for the last repetition."""
     over = asyncio.Event()
 
     async def repeat() -> None:
@@ -68,7 +69,7 @@ async def _repeated(action: Callable[[], Awaitable[None]]) -> AsyncIterator[None
 
 
 def _alternating(begin: Callable[[], object], end: Callable[[], object], for_s: float, rest_s: float) -> AbstractAsyncContextManager[None]:
-    """Begin and end something again and again: it lasts `for_s` seconds each time, and then rests."""
+    """Alternate between `begin` and `end`: on for `for_s` seconds, off for `pause_s` seconds."""
 
     async def once() -> None:
         await asyncio.to_thread(begin)
@@ -100,7 +101,7 @@ async def _call(service: Service, execute: Execute, operation: bytes) -> None:
 
 @asynccontextmanager
 async def _slow_operations(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
-    """Operations of 50 ms to 1 s of processor time, with as long a rest after each."""
+    """Operations of 50 ms to 1 s of processor time, with as long a pause after each."""
     seconds, service = period.between(0.05, 1), Service()
     operation = scene.workload.compute(seconds)
 
@@ -182,7 +183,7 @@ async def _cpu_quota(scene: Scene, period: Period, target: int) -> AsyncIterator
 
 @asynccontextmanager
 async def _narrow_path(scene: Scene, period: Period, target: int) -> AsyncIterator[Service]:
-    """Own callers write values of all sizes around the limit. Streams know what the path takes, as they do where routers say so."""
+    """Extra callers write values of all sizes around the limit. TCP is unaffected, as with working path MTU discovery."""
     service, sizes = Service(), count(step=50)
 
     async def write() -> None:
@@ -254,9 +255,9 @@ MAKE: dict[str, Callable[[Scene, Period, int], Making]] = {
 
 
 class PeriodResult(msgspec.Struct, frozen=True):
-    """How one spell went. `replica`: the one that it hit, if it hits one; `lasted_ms`: how long it lasted.
+    """The result of one period. `weather`: the degradation's name; `replica`: its target, if any; `lasted_ms`: its duration.
 
-    `gone_ms`, `gone_after_ms`: the longest time without an answer while it lasted, and after its end.
+    `gone_ms`, `gone_after_ms`: the longest time without a reply while it lasted, and after its end.
     """
 
     weather: str
@@ -267,14 +268,14 @@ class PeriodResult(msgspec.Struct, frozen=True):
 
     @property
     def is_bad(self) -> bool:
-        """Whether the service was gone for longer than this weather explains."""
+        """Whether the service was unavailable for longer than the degradation explains."""
         return self.gone_after_ms > LONGEST_MS or self.gone_ms > LONGEST_MS + DEGRADATION_KINDS[self.weather].stops_ms
 
 
 class Degrader:
-    """Makes spells of weather, one after the other, and watches the load's `service`. `seen` is how they went.
+    """Applies one period of degradation after another, and watches the load's `service`. `seen` has the results.
 
-    `impaired`, `over` and `note` are those of the faults, which may strike at the same time.
+    `impaired`, `over` and `note` are shared with the faults, which may be injected at the same time.
     """
 
     def __init__(self, scene: Scene, service: Service, impaired: Impaired, over: asyncio.Event, note: Note) -> None:
@@ -288,7 +289,7 @@ class Degrader:
         self._note = note
 
     async def run(self, planned: Iterable[Period]) -> None:
-        """Make the spells until `over` is set. The weather is good when this returns."""
+        """Apply the periods until `over` is set. No degradation is active when this returns."""
         for period in planned:
             if await happens(self._over, period.rest_ns / 1e9):
                 return
@@ -298,7 +299,7 @@ class Degrader:
             await self._let(period, target)
 
     async def _target_of(self, period: Period) -> int | None:
-        """The replica to hit; None if none may be hit now. (It means nothing if the weather is everywhere.)"""
+        """The replica to hit; None if none may be hit now. (It means nothing if the degradation affects all replicas.)"""
         if not DEGRADATION_KINDS[period.kind].hits_one:
             return period.targets[0]
         targets = period.targets
@@ -331,9 +332,9 @@ class Degrader:
         self._note("weather ended", **msgspec.to_builtins(seen))
 
     async def _calm_down(self) -> None:
-        """Wait for a while, until the service has answered, and until no replica is behind.
+        """Wait for a while, until the service has replied, and until no replica is behind.
 
-        Where the next spell takes the leader away, the service waits for the others to execute what is left of this one.
+        Otherwise, if the next period removed the leader, the service would stall while the others execute this period's backlog.
         """
         began, answered = monotonic(), self._service.answered
         while (passed := monotonic() - began) < _CALM_SECONDS or (self._service.answered == answered and passed < RETURN_SECONDS):

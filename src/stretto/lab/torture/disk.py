@@ -63,12 +63,12 @@ class SmallDisk:
         _control(self.path, _FREEZE)
 
     def go_on(self) -> None:
-        """Let the writes go on, if they wait."""
+        """Resume blocked writes."""
         _control(self.path, _THAW)
 
 
 def _has_grown(file: int, size: int) -> bool:
-    """Let a file take `size` more bytes of the disk, without writing them. Returns False if there is no room for them."""
+    """Let a file take `size` more bytes of the disk, without writing them. Returns False if there is no free space for them."""
     try:
         os.posix_fallocate(file, os.fstat(file).st_size, size)
     except OSError as error:

@@ -31,7 +31,7 @@ _PORT, _GROUP_PORT = 7000, 7100
 
 @dataclass
 class Environment:
-    """A directory, a running cluster, and what faults and weather need. `slower_syncs`: see `stretto.lab.torture.slow_syncs`.
+    """A directory, a running cluster, and the means to inject faults. `slower_syncs`: see `stretto.lab.torture.slow_syncs`.
 
     `skipped` maps each kind that is not possible here to the reason.
     """
@@ -58,7 +58,7 @@ def environment(
     order: Order = "auto",
     has_epochs: bool = True,
 ) -> Iterator[Environment]:
-    """Start a cluster for faults of these kinds and for this weather, and on exit remove everything that was made.
+    """Start a cluster for these faults and degradations, and on exit remove everything that was created.
 
     Inside, this thread is on the clients' host. Faults hit replicas only. Sequencers are numbered after the replicas and have hosts or
     processes of their own. `has_epochs`: whether the protocol's members can change.
@@ -79,7 +79,7 @@ def environment(
         skipped[RESTORE] = "the calls that --degrade makes cannot be paused"
 
     def made_for(wanted: Sequence[Need], make: Callable[[], T]) -> T | None:
-        """Make what kinds with these needs need, if there are any. If the machine does not allow it, skip them."""
+        """Create a resource if any kind has one of these needs. If the machine does not allow it, skip those kinds."""
         needing = [kind for kind, need in needs.items() if need in wanted and kind not in skipped]
         try:
             return make() if needing else None

@@ -40,7 +40,7 @@ from stretto.runtime.local.cluster import ClusterFailure, LocalCluster
 
 _END_SECONDS = 5.0
 _LATE_SECONDS = 0.5
-"""The wait for a process to end because its disk was full, in seconds. It does not end at once."""
+"""The wait for a process to exit because its disk was full, in seconds. It does not exit at once."""
 _POLL_SECONDS = 0.01
 _RESET_SECONDS = 1.0
 """The time between two resets of a replica's connections, in seconds."""
@@ -54,7 +54,7 @@ class Faults:
     """Inject faults into a cluster. `network`, `clocks`, `load` and `overload` are None, and `disks` are empty, if no fault needs them.
 
     `note(event, **details)` is called for each event: `begun` and `ended` for a fault, `back` when a restarted replica serves again, and
-    `died` when a replica's process ends without a fault. Setting `over` ends the run early; it is also set when a replica dies.
+    `died` when a replica's process exits without a fault. Setting `over` ends the run early; it is also set when a replica dies.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Faults:
         self.recoveries_ns: list[int] = []
         """Time from each restart until the replica served again. Restarts that another fault interrupted are not counted."""
         self.died: dict[int, str] = {}
-        """The replicas whose process ended without a fault, with the last line of their logs."""
+        """The replicas whose process exited without a fault, with the last line of their logs."""
         self.failed: list[str] = []
         """The errors of an administrator's commands that should have succeeded."""
         self.causes: list[Cause] = []
@@ -109,7 +109,7 @@ class Faults:
                 while (target := self.impaired.target_of(fault)) is None:
                     if await happens(self._over, _POLL_SECONDS):
                         return
-                self.impaired.begin(fault.kind, target, ends=KINDS[fault.kind].ends)  # now, or weather could take the same replica
+                self.impaired.begin(fault.kind, target, ends=KINDS[fault.kind].ends)  # now, or a degradation could pick it too
                 lasting.create_task(self._restore() if fault.kind == RESTORE else self._inject(fault, target))
 
     async def watch(self) -> None:

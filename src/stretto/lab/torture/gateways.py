@@ -101,11 +101,11 @@ class Gateways:
                 return encode(result)
 
     def within(self, milliseconds: float) -> Gateways:
-        """How long a call may take is for the gateways to say."""
+        """Ignore the timeout: the gateways have their own."""
         return self
 
     async def _connect(self, ports: Iterator[int]) -> Connection:
-        """A connection to the first of these gateways that answers."""
+        """A connection to the first of these gateways that is reachable."""
         deadline = monotonic() + _CONNECT_SECONDS
         while monotonic() < deadline:
             with suppress(ConfigurationError, OSError):
@@ -136,7 +136,7 @@ class Gateways:
         self._idle.clear()
 
     def close(self) -> None:
-        """End all connections and gateways."""
+        """Close all connections, and stop the gateways."""
         self._disconnect()
         for process in self._processes:
             process.signal(signal.SIGKILL)

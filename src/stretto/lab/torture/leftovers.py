@@ -5,7 +5,7 @@
     TMP/stretto-torture-xxxxxxxx/...                 mounts
     namespaces stretto-torture-xxxxxxxx-...
 
-A run that is killed leaves these behind. The next run finds a directory whose owner has ended, and removes everything that it names.
+A run that is killed leaves these behind. The next run finds a directory whose owner has exited, and removes everything that it names.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def own_directory() -> Iterator[Path]:
 
 
 def remove_leftovers() -> list[Path]:
-    """Remove everything left by runs of this user whose process has ended. Returns their directories."""
+    """Remove everything left by runs of this user whose process has exited. Returns their directories."""
     removed = []
     for directory in sorted(Path(gettempdir()).glob(f"{_PREFIX}*")):
         owner = PidFile(directory / _OWNER)

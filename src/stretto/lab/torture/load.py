@@ -29,7 +29,7 @@ _KEYS, _KEYS_LAST_NS = 3, 2_000_000_000
 PAGE = 128
 """Tokens per page. It is small because each append copies the whole page."""
 _STALL_NS = 200_000_000
-"""The shortest time without an answer that counts as a stall, in nanoseconds."""
+"""The shortest time without a reply that counts as a stall, in nanoseconds."""
 
 Execute = Callable[..., Awaitable[bytes]]
 """As `AsyncCluster.execute`."""
@@ -44,10 +44,10 @@ class Calls(Protocol):
 
 
 class Caller(Calls, Protocol):
-    """What the load calls with: an `AsyncCluster`, or something like it."""
+    """The load's client: an `AsyncCluster`, or an object with the same interface."""
 
     def within(self, milliseconds: float) -> Calls:
-        """The same, where a call takes no longer than this."""
+        """The same client with this timeout."""
 
 
 Connect = Callable[[], AbstractAsyncContextManager[Caller]]
@@ -90,7 +90,7 @@ def was_not_sent(error: Exception) -> bool:
 
 
 class Watch:
-    """The longest time without an answer since `began_ns`, and when it ended."""
+    """The longest time without a reply since `began_ns`, and when it ended."""
 
     def __init__(self, began_ns: int) -> None:
         self.began_ns = began_ns
@@ -98,16 +98,16 @@ class Watch:
         self.longest_ended_ns = began_ns
 
     def look(self, last_ns: int, now_ns: int) -> None:
-        """The last answer came at `last_ns`."""
+        """The last reply came at `last_ns`."""
         silent_ns = now_ns - max(last_ns, self.began_ns)
         if silent_ns > self.longest_ns:
             self.longest_ns, self.longest_ended_ns = silent_ns, now_ns
 
 
 class Service:
-    """Counts answers and measures the longest time without one. Times are nanoseconds since the load began.
+    """Counts replies and measures the longest time without one. Times are nanoseconds since the load began.
 
-    `whole` watches from the beginning; `watch` begins another. `stalls`: the long times between two answers.
+    `whole` watches from the beginning; `watch` begins another. `stalls`: the long times between two replies.
     """
 
     def __init__(self) -> None:
@@ -139,7 +139,7 @@ class Service:
         self.last_error = f"{type(error).__name__}: {error}"
 
     def look(self) -> int:
-        """Take the time since the last answer into account, even if no answer has ended it yet. Returns the time."""
+        """Take the time since the last reply into account, even if no reply has ended it yet. Returns the time."""
         now_ns = self.now_ns
         for watch in self._watches:
             watch.look(self._last_ns, now_ns)
@@ -152,7 +152,7 @@ class Service:
         return watch
 
     def end_watch(self, watch: Watch) -> int:
-        """Watch no longer. Returns how long it was, in nanoseconds."""
+        """Stop a watch. Returns its duration in nanoseconds."""
         now_ns = self.look()
         self._watches.remove(watch)
         return now_ns - watch.began_ns

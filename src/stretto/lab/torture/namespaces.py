@@ -102,7 +102,7 @@ class Network:
             self._on_switch("tc", "qdisc", "replace", "dev", host, *shape.split())
 
     def speed_up(self) -> None:
-        """Let the links carry what comes."""
+        """Remove the bandwidth limits."""
         for host in self._hosts:
             self._on_switch("tc", "qdisc", "delete", "dev", host, "root")
 
@@ -152,7 +152,7 @@ class Network:
         netns.run(*netns.command(self._namespace("switch")), *command, text=text)
 
     def _apply(self) -> None:
-        """Install all rules in one transaction, in place of the former ones."""
+        """Install all rules in one transaction, replacing the previous ones."""
         rules = "\n".join(rule for cut in self._cuts.values() for rule in cut)
         chain = f"chain forward {{\ntype filter hook forward priority 0\n{rules}\n}}"
         table = f"table bridge stretto\ndelete table bridge stretto\ntable bridge stretto {{\n{chain}\n}}\n"

@@ -1,4 +1,4 @@
-"""Faults that are no faults: what administrators and their tools do to a process on an ordinary day. None may be noticed by anybody."""
+"""Routine disturbances by administrators and their tools. Clients must not notice any of them."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _few_files(cluster: LocalCluster, replica: int) -> Iterator[None]:
 
 @contextmanager
 def _hung_log(cluster: LocalCluster, replica: int) -> Iterator[None]:
-    """In place of the log is a pipe that nobody reads: opening it waits, as on a disk that hangs."""
+    """Replace the log with a pipe that has no reader, so that opening it blocks as on a hung disk."""
     log = cluster.logs[replica]
     former, pipe = log.with_suffix(".former"), log.with_suffix(".pipe")
     os.link(log, former)
@@ -119,4 +119,4 @@ ORDINARY: dict[str, Day] = {
     "hangup": _hangups,
     "backup": _backup,
 }
-"""What begins and ends each of these faults at a replica, by their names."""
+"""The context manager that applies each of these faults to a replica, by name."""

@@ -1,4 +1,4 @@
-"""A restore as the manual describes it, under clients that go on. Their calls pause meanwhile, so the backup has every answered one."""
+"""Restores the cluster as the manual describes, while clients keep running. Calls pause, so the backup has every acknowledged one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _POLL_SECONDS = 0.01
 
 
 async def restore(cluster: LocalCluster, load: Load) -> None:
-    """Begin the cluster again with a backup, and wait until the load has an answer. Raises ClusterFailure."""
+    """Restore the cluster from a backup, and wait until the load has a reply. Raises ClusterFailure."""
     async with load.paused():
         try:
             await asyncio.to_thread(_begin_again, cluster)

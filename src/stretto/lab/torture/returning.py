@@ -16,12 +16,12 @@ _POLL_SECONDS = 0.01
 
 
 async def metrics_of(cluster: LocalCluster, index: int) -> dict[str, Any] | None:
-    """The metrics of a replica, or None if it does not answer."""
+    """The metrics of a replica, or None if it does not reply."""
     return await asyncio.to_thread(metrics_or_none, cluster.config, index, _ANSWER_SECONDS)
 
 
 async def until_all_run(cluster: LocalCluster) -> None:
-    """Wait until each replica has answered a question or ended, for `RETURN_SECONDS` at most. It need not be in service."""
+    """Wait until each replica has replied to a request or exited, for `RETURN_SECONDS` at most. It need not be in service."""
     ends = monotonic() + RETURN_SECONDS
     for index in range(cluster.config.n):
         while monotonic() < ends and cluster.state(index) == "running" and await metrics_of(cluster, index) is None:

@@ -1,8 +1,9 @@
-"""The schedule of faults and of weather: which kind, which replica, when. Drawn from a seed, and limited to what the protocol promises to
-survive. Pure.
+"""The schedule of faults and degradations: kinds, targets and times.
 
-The draws do not depend on the run, so a seed gives the same strikes again. Their times do depend on it: if none of a strike's targets may
-be hit, the strike waits until one may.
+It is drawn from a seed, and limited to what the protocol promises to survive. This module does no I/O.
+
+The draws do not depend on the run, so a seed gives the same faults again. Their times do depend on it: if none of a fault's targets may be
+hit, the fault waits until one may.
 """
 
 from __future__ import annotations
@@ -20,12 +21,11 @@ _REST_NS = (20 * MILLISECOND, 1_500 * MILLISECOND)
 
 
 Need: TypeAlias = Literal["nothing", "durability", "disks", "network", "shaping", "names", "epochs"]
-"""What making a fault or weather needs: replicas that keep their state on disk, and disks that we control; our switch, links that it can
-slow down, and names that we can change; a protocol whose members can change."""
+"""A prerequisite of a fault or degradation: durable replicas, our own disks, switch, traffic shaping or names, or membership changes."""
 
 
 class Kind(NamedTuple):
-    """One kind of fault: what it does, its longest duration, and what it needs. `ends`: it ends the process."""
+    """One kind of fault: what it does, its longest duration, and what it needs. `ends`: it stops the process."""
 
     what: str
     longest_ns: int
@@ -46,7 +46,7 @@ RESTORE = "restore"
 OVERLOAD = "overload"
 NO_MULTICAST = "no_multicast"
 BACKGROUND = (OVERLOAD, NO_MULTICAST)
-"""The faults that impair no replica. Other faults go on meanwhile, and the cluster must keep answering."""
+"""The faults that impair no replica. Other faults continue meanwhile, and the cluster must keep serving."""
 OF_ALL = (POWER_CUT, RESTORE)
 """The faults that hit all replicas at once."""
 KINDS = {
@@ -83,7 +83,7 @@ SLOWEST_SYNC_MS = 400.0
 
 
 class DegradationKind(NamedTuple):
-    """One kind of `stretto.lab.support.degradations` among real processes: what making it needs, and what it does.
+    """The prerequisite and the effects of one degradation of real processes.
 
     `hits_one`: it impairs one replica; `restarts`: whose process is restarted; `stops_ms`: for how long it stops the service by itself.
     """
@@ -107,7 +107,7 @@ DEGRADATION_KINDS = {
     "new_interface": DegradationKind("network", hits_one=True),
     "unknown_name": DegradationKind("names", hits_one=True, restarts=True),
 }
-"""Every kind of weather that real processes can meet, by its name."""
+"""The degradations that torture supports, by name."""
 
 
 class ScheduledFault(NamedTuple):
@@ -127,7 +127,7 @@ class ScheduledFault(NamedTuple):
 
 
 def scheduled_faults(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[ScheduledFault]:
-    """Endless strikes. Every kind occurs once before any kind occurs again, so that a short run covers most of them."""
+    """An endless schedule of faults. Every kind occurs once before any kind occurs again, so that a short run covers most of them."""
     random = Random(seed)
     while True:
         for kind in random.sample(kinds, len(kinds)):
@@ -143,7 +143,7 @@ def scheduled_faults(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator
 
 
 class Period(NamedTuple):
-    """One time of one kind of weather. It begins `rest_ns` after the former one has calmed down, and lasts `lasts_ns`.
+    """One period of one degradation. It begins `rest_ns` after the recovery from the previous one, and lasts `lasts_ns`.
 
     If it hits one replica, that is the leader with `leader`, or else the first of `targets`, that may be hit. `strength`: from 0 to 1.
     """
@@ -161,7 +161,7 @@ class Period(NamedTuple):
 
 
 def periods(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[Period]:
-    """Endless spells. Every kind occurs once before any kind occurs again."""
+    """An endless schedule of periods. Every kind occurs once before any kind occurs again."""
     random = Random(f"{seed}/weather")
     while True:
         for kind in random.sample(kinds, len(kinds)):
@@ -185,15 +185,15 @@ class Impaired:
     def __init__(self, replicas: int) -> None:
         self.f = (replicas - 1) // 2
         self.faulty: dict[int, str] = {}
-        """The kind of the current fault, or weather, of each replica under one. A replica has one at a time."""
+        """The current fault or degradation of each affected replica. A replica has one at a time."""
         self.ended: set[int] = set()
-        """The replicas whose process a fault has ended, or may end."""
+        """The replicas whose process a fault has stopped, or may stop."""
         self.recovering: set[int] = set()
         """The replicas that were restarted and have not served since."""
         self._replicas = range(replicas)
 
     def target_of(self, fault: ScheduledFault) -> int | None:
-        """The replica that the strike may hit now; None if it has to wait. (The target of a fault of all means nothing.)"""
+        """The replica that the fault may hit now; None if it has to wait. (The target of a fault of all means nothing.)"""
         impaired = self.faulty.keys() | self.recovering
         excluded = self.faulty.keys() if fault.disturbs and fault.kind != RESTORE else impaired
         if fault.kind in OF_ALL:
@@ -201,12 +201,12 @@ class Impaired:
         return next((target for target in fault.targets if target not in excluded and len(impaired | {target}) <= self.f), None)
 
     def may_hit(self, replica: int) -> bool:
-        """Whether weather that impairs one replica may hit this one now."""
+        """Whether a degradation that impairs one replica may hit this one now."""
         impaired = self.faulty.keys() | self.recovering
         return replica not in impaired and len(impaired) < self.f
 
     def begin(self, kind: str, target: int, *, ends: bool = False) -> None:
-        """Record that the fault has begun. `ends`: it ends the process, or may end it."""
+        """Record that the fault has begun. `ends`: it stops the process, or may end it."""
         for replica in self._replicas if kind in OF_ALL else (target,):
             self.faulty[replica] = kind
             self.ended |= {replica} if ends else set()

@@ -34,7 +34,7 @@ class Span(NamedTuple):
 
 
 class Cause(NamedTuple):
-    """A fault or a spell of weather, and when it lasted."""
+    """A fault or a period of degradation, and its time span."""
 
     name: str
     span: Span

@@ -1,7 +1,7 @@
-"""Every system call may fail: strace lets those of one process fail, kind after kind, while the process is used.
+"""Injects system call errors into one process with strace, one kind at a time, while the process is in use.
 
 After each kind, the leader is killed. The process must live then, and go on: one that is alive and mute is worse than a dead one. Only a
-replica may end, if it cannot store its data or its node gets no memory.
+replica may exit, if it cannot store its data or its node gets no memory.
 """
 
 from __future__ import annotations
@@ -66,10 +66,10 @@ CALLS = {
 _PROVOKED_BY = {"bind": "recvmmsg"}
 """Calls that a process makes only while another call always fails: it binds new sockets when it cannot read its own."""
 STORING = ("fdatasync", "write")
-"""The calls with which a replica stores its data. With durability "disk", it ends if they fail."""
+"""The calls with which a replica stores its data. With durability "disk", it exits if they fail."""
 
 _INJECTIONS = 3
-"""The number of calls that have failed when a kind has been tried enough."""
+"""The number of injected errors that suffices for one kind."""
 _INJECTING_S = 5.0
 """The time after which one failed call is enough, in seconds."""
 _FIRST_INJECTION_S = 60.0
@@ -77,9 +77,9 @@ _FIRST_INJECTION_S = 60.0
 _GOING_ON_S = 60.0
 """The time within which a process must go on after the leader's death, in seconds."""
 _ENDING_S = 10.0
-"""The time that a replica may take to end after it has failed to store its data, in seconds."""
+"""The time that a replica may take to exit after it has failed to store its data, in seconds."""
 _NO_MEMORY_S = 2.0
-"""The time that a replica may take to end if its node has got no memory, in seconds. It must not be killed beside the leader."""
+"""The time that a replica may take to exit if its node has got no memory, in seconds. It must not be killed beside the leader."""
 _LARGE = 40_000
 """The bytes of a call that goes over TCP."""
 _PAUSE_S = 0.02
@@ -89,7 +89,10 @@ _DETACH_S = 5.0
 
 
 class Tried(msgspec.Struct):
-    """What became of a process. `kind`: process, call and error; `injected`: how often the call failed; `bad`: why this is not ok."""
+    """The result of one kind of error.
+
+    `kind`: process, call and error; `injected`: how often the call failed; `bad`: the failure, if any.
+    """
 
     kind: str
     injected: int
@@ -97,14 +100,14 @@ class Tried(msgspec.Struct):
 
 
 class Target(NamedTuple):
-    """A process, and what uses it: each of `uses` raises if it is not answered. `replica`: its index, if it is one."""
+    """A process under test. Each of `uses` sends it a request, and raises without a reply. `replica`: its index, if it is one."""
 
     pid: int
     uses: tuple[Callable[[], object], ...]
     replica: int | None = None
 
     def use(self) -> bool:
-        """Use it in all ways. Returns whether all were answered."""
+        """Run all of `uses`. Returns whether each got a reply."""
         answered = [_is_answered(use) for use in self.uses]  # first all, since each uses it in another way
         return all(answered)
 
@@ -131,7 +134,7 @@ def check_tracing() -> None:
 
 
 class Sweep:
-    """Tries kinds of errors on the processes of one cluster, which replicates a Redis. `close` ends those that it has started.
+    """Tries kinds of errors on the processes of one cluster, which replicates a Redis. `close` stops those that it has started.
 
     `execute`: makes a call of the cluster.
     """
@@ -139,11 +142,11 @@ class Sweep:
     def __init__(self, cluster: LocalCluster, execute: Callable[[bytes], bytes]) -> None:
         self._cluster = cluster
         self._execute = execute
-        self._others: dict[str, ExitStack] = {}  # what ends each process that is no member
+        self._others: dict[str, ExitStack] = {}  # stops each process that is not a member
         self._targets: dict[str, Target] = {}
 
     def close(self) -> None:
-        """End everything that was started here."""
+        """Stop everything that was started here."""
         for opened in self._others.values():
             opened.close()
 
@@ -203,7 +206,7 @@ class Sweep:
         self._cluster.pid_files[replica].wait(_GOING_ON_S)
 
     def _why_ended(self, call: str, target: Target) -> str | None:
-        """None if it was right to end."""
+        """Describe the process's exit; None if the exit was allowed."""
         if target.replica is None:
             return "it has exited"
         last = self._cluster.last_line(target.replica)
@@ -228,7 +231,7 @@ class Sweep:
             sleep(_PAUSE_S)
         return None
 
-    # What is tried
+    # Targets
 
     def _replica(self, index: int) -> Target:
         pid = self._cluster.pid_files[index].pid()
@@ -324,7 +327,7 @@ class Sweep:
 
     @contextmanager
     def _failing(self, pid: int, call: str, error: str) -> Iterator[Callable[[], int]]:
-        """Inside, every third of these calls fails. Yields what counts them."""
+        """Make every third of these calls fail within the block. Yields a function that counts the failures."""
         found = self._cluster.directory / "trace"
         found.write_bytes(b"")
         failing = {call: f"error={error}:when=1+3"} | ({_PROVOKED_BY[call]: "error=ENOMEM"} if call in _PROVOKED_BY else {})
@@ -336,7 +339,7 @@ class Sweep:
             tracer.send_signal(signal.SIGINT)
             try:
                 tracer.wait(_DETACH_S)
-            except subprocess.TimeoutExpired:  # it waits for a thread of a process that has ended
+            except subprocess.TimeoutExpired:  # it waits for a thread of a process that has exited
                 tracer.kill()
                 tracer.wait()
 
@@ -354,7 +357,7 @@ def _count(trace: Path, call: str) -> int:
 
 
 def _lives(pid: int) -> bool:
-    """Whether the process has not ended, not even as a zombie."""
+    """Whether the process is running. A zombie is not."""
     try:
         return Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()[0] not in "ZX"
     except OSError:

@@ -29,7 +29,7 @@ _PAUSE_S = 0.01
 
 
 def transact(connect: Connect, groups: Mapping[str, ClusterConfig], history: Path, client: int, seed: int) -> None:
-    """Make transactions until this process is killed, or the one that started it has ended."""
+    """Make transactions until this process is killed, or the one that started it has exited."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     asyncio.run(_transact(connect, groups, history, client, seed))
 

@@ -1,7 +1,8 @@
-"""Users of the ready-made services, and what their calls must not contradict: that a lock has one holder at a time, that no job is lost or
-done twice, that counters are exact, that no change of a record is lost, and that limits are kept.
+"""Users of the ready-made services, and the invariants of their calls.
 
-Most leases are too short for a holder to count on. Their tokens tell the order: a holder with a higher one got the lock later. One lock has
+A lock has one holder at a time, no job is lost or done twice, counters are exact, no change of a record is lost, and rate limits hold.
+
+Most leases are too short for a holder to count on. Their tokens show the order: a holder with a higher one got the lock later. One lock has
 longer leases and is never given back: nobody may get it while its holder counts on it by its own clock.
 """
 
@@ -27,7 +28,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 ReadyMade = combine(Locks, Queues, Counters, RateLimits, Records)
-"""What the replicas replicate."""
+"""The replicated service: all ready-made services in one."""
 
 USERS = 24
 _NAMES = ("red", "green", "blue")
@@ -39,7 +40,7 @@ _DIES = 0.1
 """The share of cases in which a user neither gives a lock back nor finishes a job, as if it had died."""
 _PAUSE_S = 0.02
 _TOKENS, _REFILL_MS = 2, 500
-"""Of each bucket: so few that users want more."""
+"""The capacity of each bucket, small enough for users to exhaust it."""
 _CLOCKS_MS = 500
 """By how much the cluster's time may differ between the first and the last call, and more."""
 
@@ -55,7 +56,7 @@ class Call(msgspec.Struct):
 
 
 class Users:
-    """They hold locks, put and do jobs, count, replace records and take tokens, through one client. `history`: all their calls."""
+    """Users that hold locks, put and do jobs, count, replace records and take tokens, through one client. `history`: all their calls."""
 
     def __init__(self, cluster: AsyncCluster, seed: int) -> None:
         self.history: list[Call] = []
@@ -118,7 +119,7 @@ class Users:
         return job
 
     async def _replace(self, name: str) -> None:
-        """Write a record that counts how often it was written, unless somebody else does meanwhile."""
+        """Write a record that counts how often it was written, unless another user does meanwhile."""
         record, _ = await self._call(Records.present_record, name) or (None, None)
         count, version = (0, 0) if record is None else (int(record.value), record.version)
         await self._call(Records.write_record, name, b"%d" % (count + 1), version)
@@ -138,7 +139,7 @@ class Users:
 
 
 def contradictions(history: Sequence[Call]) -> list[str]:
-    """What users saw and could not have seen of services that are right, in words. The history ends with `Users.end`."""
+    """Describe each violated invariant. The history must end with the calls of `Users.end`."""
     calls = defaultdict[str, list[Call]](list)
     for call in history:
         calls[call.method].append(call)
@@ -213,7 +214,7 @@ def _undone(history: Iterable[Call]) -> set[int]:
 
 
 def _out_of_order(what: str, given: Iterable[tuple[int, int, int]]) -> Iterator[str]:
-    """Of numbers that are given one after the other: those that came too early.
+    """Find the numbers of an increasing sequence that were issued too early.
 
     With each number: when its user had it, and the time before which no higher one can have been given.
     """

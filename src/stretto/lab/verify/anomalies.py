@@ -46,7 +46,7 @@ MEANING = {
 
 
 class Dependency(msgspec.Struct, frozen=True):
-    """Why one transaction comes before another. Both are places in the history."""
+    """Why one transaction comes before another. Both are indices in the history."""
 
     before: int
     after: int
@@ -55,7 +55,7 @@ class Dependency(msgspec.Struct, frozen=True):
 
 
 class Anomaly(msgspec.Struct, frozen=True):
-    """Why a history is not strictly serializable: one of the kinds in `MEANING`, and the transactions that show it, in a circle."""
+    """Why a history is not strictly serializable: one of the kinds in `MEANING`, and the transactions that show it, in a cycle."""
 
     kind: str
     dependencies: tuple[Dependency, ...]
@@ -89,7 +89,7 @@ class _Analysis:
                 self._orders[read.key] = read.value or ()
 
     def _reads(self) -> Iterator[tuple[int, Read]]:
-        """What each transaction that has happened saw of others: its first read of each list, if it had not appended to that before."""
+        """The external reads of each committed transaction: its first read of each list, unless it had appended to that list before."""
         for place, transaction in enumerate(self._history):
             known = set()
             for step in transaction.steps if transaction.outcome == "ok" else ():
@@ -119,7 +119,7 @@ class _Analysis:
         return None
 
     def _direct(self) -> Iterator[Anomaly]:
-        """What a single read shows."""
+        """Find an anomaly that a single read shows."""
         for place, transaction in enumerate(self._history):
             if transaction.outcome == "ok" and (reason := _disagreement(transaction)):
                 yield Anomaly("internal", (Dependency(place, place, "", reason),))

@@ -1,6 +1,6 @@
 """A picture of why a history is not strictly serializable, on one self-contained HTML page.
 
-Each row is a transaction of the circle, with a bar from its call to its return. The arrows lead from each to one that must come later, and
+Each row is a transaction of the cycle, with a bar from its call to its return. The arrows lead from each to one that must come later, and
 say why.
 """
 
@@ -41,7 +41,7 @@ def _section(title: str, history: Sequence[Transaction], anomaly: Anomaly) -> st
 
 
 def _drawing(history: Sequence[Transaction], anomaly: Anomaly) -> str:
-    """The drawing as an SVG element. Its time axis is stretched so that all bars have room for their texts."""
+    """The drawing as an SVG element. Its time axis is stretched so that all bars have space for their texts."""
     rows = list(dict.fromkeys(place for edge in anomaly.dependencies for place in (edge.before, edge.after)))
     begins, ends, width = _spread([history[place] for place in rows])
     height = _TOP + len(rows) * _ROW

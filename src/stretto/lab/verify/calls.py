@@ -1,7 +1,7 @@
 """Compares the calls of all clients with the committed log: no accepted result is lost or wrong, no operation is executed twice, and the
 log respects real time.
 
-An operation is identified by its place: the session and number of its request, and its index there.
+An operation is identified by the session and number of its request, and its index there.
 """
 
 from __future__ import annotations
@@ -41,15 +41,14 @@ class CallObserver:
     entries before it. And no operation that is still uncommitted may have returned before the call of the committed operation, because
     it can no longer be placed before that operation in the log.
 
-    Calls without a place in the log are left to `queries`. The log has references to large results (`stretto.core.results`), and clients
-    have the results. An operation that changed nothing may be sent again if its large result is lost: its last request is the one that
-    counts.
+    Calls without a log entry are left to `queries`. The log has references to large results (`stretto.core.results`), and clients have the
+    results. An operation that changed nothing may be sent again if its large result is lost: its last request is the one that counts.
     """
 
     def __init__(self, machine: Callable[[], StateMachine]) -> None:
         self.history: list[Operation] = []
         self._reference = machine()
-        self._former_order: list[Operation] = []  # that of the lives before a restore
+        self._former_order: list[Operation] = []  # the order before the last restore
         self._time_ns = 0  # at which the last committed entry was executed
         self._begin_log()
 
@@ -66,13 +65,13 @@ class CallObserver:
         self._latest_call_ns = -1
 
     def on_restore(self) -> None:
-        """The cluster begins again with a backup of all that is committed. No call is outstanding."""
+        """The cluster is restored from a backup of all that is committed. No call is outstanding."""
         self._former_order = self.order()
         self._set_memory_alarm(False)
         self._begin_log()
 
     def restored(self, life: bytes, summary: bytes) -> None:
-        """The first position of the new life is committed, with this hash. It stands for the backup."""
+        """The first position of the restored cluster is committed, with this hash. It stands for the backup."""
         if isinstance(self._reference, RestoredMachine):
             self._reference.restored(self._time_ns, int.from_bytes(life))
         self.queries.committed(1, summary)
@@ -161,7 +160,7 @@ class CallObserver:
         return whole, references_to(in_log, has_changed) if are_large(in_log) else in_log
 
     def _check_once(self, place: Place) -> None:
-        """The operation at this place has changed the state. Its client must not send it in another request."""
+        """The operation with this ID has changed the state. Its client must not send it in another request."""
         operation = self._sent.get(place)
         if operation is not None:
             self._effective.add(id(operation))
@@ -205,7 +204,7 @@ class CallObserver:
             self._reference.set_memory_alarm(is_raised)
 
     def _skip(self, position: int, session: int, number: int) -> None:
-        """The operations of this request never take effect from here on, and their callers hear that; unless they took effect before."""
+        """The operations of this request never take effect from here on, and their callers learn that; unless they took effect before."""
         if (session, number, 0) not in self._committed:
             self._skipped.setdefault((session, number), position)
         for index in count():

@@ -27,7 +27,7 @@ GiveUp: TypeAlias = Callable[[int], bool]
 """Called with the number of searched configurations. Returns whether to stop the search."""
 
 DEFAULT_CONFIGURATIONS = 2_000_000
-"""Configurations that are tried before the answer is "unknown". They take about a minute and up to 700 MB."""
+"""Configurations that are tried before the verdict is "unknown". They take about a minute and up to 700 MB."""
 _EXPLANATION = 50_000
 _FIRST_TRY = 20_000
 _FIRST_TRY_PER_ENTRY = 20

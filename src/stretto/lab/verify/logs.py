@@ -68,8 +68,8 @@ class LogObserver:
     `distrusted`: the replicas whose state was damaged on purpose; their states and results count for nothing.
 
     Parameters: `replicas`; `machine`, which makes a new state machine; `on_committed`, which is called once for each position, in order,
-    with the hash there, the entry and its results, when the first replica has committed it. `on_restored`, for a cluster that
-    begins with a backup: it is called in place of that for position 1, with the life and the hash.
+    with the hash there, the entry and its results, when the first replica has committed it. `on_restored`, for a cluster that is restored
+    from a backup: it is called instead for position 1, with the cluster ID and the hash.
     """
 
     first_check = 100
@@ -134,9 +134,9 @@ class LogObserver:
             self.check_state(index)
 
     def began_again(self, index: int, replica: Replica, remembers: bool) -> None:
-        """Record that the replica has restarted with a new node, which has taken no step. With `remembers` it must have its former state.
+        """Record that the replica has restarted with a new node, which has taken no step. With `remembers` it must have its previous state.
 
-        The burst in which the former node ended may be included or not, but only as a whole. It may have forgotten what is committed.
+        The burst in which the previous node ended may be included or not, but only as a whole. It may have forgotten what is committed.
         """
         former = self._seen.get(index)
         self._seen[index] = seen = _Seen(replica)
@@ -279,7 +279,7 @@ def _commits_after(position: int, replica: Replica) -> list[Commit]:
 
 
 def _is_same(restored: Outline, former: Outline) -> bool:
-    """Whether this is the former state, except that it may know of less that is committed."""
+    """Whether this is the previous state, except that it may know of less that is committed."""
     return (restored[0], *restored[2:]) == (former[0], *former[2:]) and restored[1] <= former[1]
 
 

@@ -80,11 +80,9 @@ class JointModel:
         return Step(step.process, operation, step.called, step.returned, UNKNOWN if UNKNOWN in results else results)
 
     def initial(self) -> tuple[Any, ...]:
-        """See Model."""
         return (self._model.initial(),) * len(self._places)
 
     def step(self, state: tuple[Any, ...], operation: Any) -> tuple[Any, tuple[Any, ...]]:
-        """See Model."""
         states = list(state)
         results = []
         for place, own in operation:
@@ -93,12 +91,10 @@ class JointModel:
         return tuple(results), tuple(states)
 
     def is_query(self, operation: Any, result: Any) -> bool:
-        """See Model."""
         results = (result,) * len(operation) if result is UNKNOWN else result
         return all(self._model.is_query(own, own_result) for (_, own), own_result in zip(operation, results, strict=True))
 
     def overwrites(self, operation: Any, result: Any) -> bool:
-        """See Model."""
         return False
 
 

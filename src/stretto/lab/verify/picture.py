@@ -105,7 +105,7 @@ class _Drawing:
         return columns
 
     def _spread(self) -> dict[tuple[str, int], float]:
-        """The x coordinate of every column, with enough room for the texts of bars and states."""
+        """The x coordinate of every column, with enough space for the texts of bars and states."""
         widths = [float(_GAP)] * len(self._columns)
         places = {column: place for place, column in enumerate(self._columns)}
         effects = [places["effect", index] for _, index in self._effects]

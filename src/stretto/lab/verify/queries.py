@@ -1,6 +1,6 @@
-"""Checks the calls that are answered without a place in the log: each sees the state after some committed position, in real-time order.
+"""Checks the calls that are answered without a log entry: each sees the state after some committed position, in real-time order.
 
-A call that is answered after position p stands between the entries at p and p+1. Its answer may come before p is committed.
+A call that is answered after position p stands between the entries at p and p+1. Its reply may come before p is committed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Answered(NamedTuple):
 
 
 class QueryObserver:
-    """Its methods raise Violation.
+    """The observer of queries. Its methods raise Violation.
 
     `latest_call_ns`: the latest time of a call that was answered after a committed position; -1 if there is none. So no operation that had
     returned before can be committed from now on. `completed`: the calls that have returned.
@@ -44,7 +44,7 @@ class QueryObserver:
 
     @property
     def pending(self) -> int:
-        """How many answers were given after positions that are not committed yet."""
+        """How many replies were given after positions that are not committed yet."""
         return len(self._pending)
 
     def answered(self, position: int, summary: bytes, operations: Sequence[Operation]) -> None:
@@ -53,7 +53,7 @@ class QueryObserver:
             self._answered[id(operation)] = Answered(operation, position, summary)
 
     def returned(self, operation: Operation) -> bool:
-        """Check a call that has returned. False if it has a place in the log."""
+        """Check a call that has returned. False if it has a log entry."""
         answered = self._answered.pop(id(operation), None)
         if answered is None:
             return False
@@ -95,7 +95,7 @@ class QueryObserver:
                 self._compare(answered, is_now=True)
 
     def _compare(self, answered: Answered, *, is_now: bool) -> None:
-        """Compare an answer with the committed log, and with the reference if that has executed just as much."""
+        """Compare a reply with the committed log, and with the reference if that has executed just as much."""
         operation, position, summary = answered
         self.latest_call_ns = max(self.latest_call_ns, operation.called_ns)
         if position and self._hashes[position] != summary:
@@ -109,7 +109,7 @@ class QueryObserver:
 
 
 def text_of(operation: Operation) -> str:
-    """A call for people: who made it and when, and its answer."""
+    """Describe a call: its caller, its time, and its result."""
     text = f"the call of process {operation.process} at {operation.called_ns} ns, {shortened(operation.operation)}"
     if operation.returned_ns is None:
         return text

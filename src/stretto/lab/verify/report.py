@@ -1,4 +1,4 @@
-"""What `stretto verify` reports: verdicts, and why a history is not linearizable."""
+"""The reports of `stretto verify`: verdicts, and why a history is not linearizable."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Explanation(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """What was found about one history. `undecided`: the keys for which the budget was used up."""
+    """The result for one history. `undecided`: the keys for which the budget was used up."""
 
     file: str
     verdict: str

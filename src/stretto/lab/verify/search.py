@@ -135,7 +135,7 @@ class Timetable:
 
     def _follow(self, events: Sequence[tuple[int, int, int]], steps: Sequence[Step]) -> None:
         places: list[int] = []
-        under_way: list[int] = []  # the open operations that return, in the order of their places
+        under_way: list[int] = []  # the open operations that return, in the order of their returns
         free: list[int] = []
         for _, is_return, index in events:
             if is_return:

@@ -1,5 +1,4 @@
-"""Checks what replicas hold for certain, before it has consequences: which start of theirs this is, how far their log is the leader's, and
-their outcomes and times.
+"""Checks each replica's assumptions before they have consequences: its incarnation, its matched position, its outcomes and times.
 
 A wrong belief of this kind loses operations only in rare schedules, but the belief itself can be seen at once.
 """
@@ -25,7 +24,7 @@ class StandingObserver:
         self.distrusted: Collection[int] = ()
         self._replicas = dict(enumerate(replicas))
         self._epochs: dict[int, int] = defaultdict(int)
-        """By replica, how often the members had changed when it began. Each time, the views begin anew."""
+        """Each replica's epoch. View numbers restart in each epoch."""
         self._seen: dict[int, tuple[Outline, Standing]] = {}
         self._times: dict[int, tuple[int, bytes, int]] = defaultdict(lambda: (0, b"", 0))
         """Of each replica's log, the last position that was seen, the hash there, and the time at which that entry was executed."""
@@ -46,7 +45,7 @@ class StandingObserver:
         self._starts[index] += not remembers
 
     def began_epoch(self, index: int, replica: Replica, epoch: int, remembers: bool) -> None:
-        """The same, in this epoch: so often the members have changed."""
+        """Like `began_again`, for a replica that has entered this epoch."""
         self._epochs[index] = epoch
         self.began_again(index, replica, remembers)
 
@@ -94,7 +93,7 @@ class StandingObserver:
             raise Violation("time went back", reason)
 
     def _note_log(self, replica: Replica, view: tuple[int, int]) -> None:
-        """Within its view, a leader's log only grows; but what a crash has undone is replaced, and nobody has heard of that."""
+        """Record a leader's log. Within a view it only grows, except for entries that a crash undid before they were sent."""
         log, known = replica.state.log, self._leaders.setdefault(view, {})
         for position in range(log.last, log.start - 1, -1):
             summary = log.hash_at(position)
@@ -103,7 +102,7 @@ class StandingObserver:
             known[position] = summary
 
     def _check_matched(self, index: int, replica: Replica, view: tuple[int, int], matched: int) -> None:
-        """What is committed may come from later views, and counts as matched."""
+        """Check the matched position. Committed entries may come from later views, and count as matched."""
         if matched <= replica.state.committed:
             return
         expected = self._leaders.get(view, {}).get(matched)

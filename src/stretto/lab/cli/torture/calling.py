@@ -1,4 +1,4 @@
-"""A program that makes a call for each line of its input, and answers with a line: `python -m stretto.lab.cli.torture.calling FILE`."""
+"""A program that makes a call for each line of its input, and prints the outcome: `python -m stretto.lab.cli.torture.calling FILE`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from stretto import StrettoError, connect
 
 
 def main() -> None:
-    """Answer with "ok", or with the error."""
+    """Print "ok" or the error for each call."""
     with connect(sys.argv[1], request_timeout_ms=2_000) as cluster:
         for _ in sys.stdin:
             try:

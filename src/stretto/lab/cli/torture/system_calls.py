@@ -1,4 +1,4 @@
-"""`stretto torture --system-calls`: the errors of the system, one kind after the other."""
+"""`stretto torture --system-calls`: inject system call errors, one kind at a time."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from stretto.lab.torture.system_calls import Tried
 
 _PATIENCE_MS = 2_000
-"""The time after which a call ends, in milliseconds."""
+"""The timeout of a call, in milliseconds."""
 
 
 class SystemCallsReport(msgspec.Struct):
@@ -29,7 +29,7 @@ class SystemCallsReport(msgspec.Struct):
 
     @property
     def ok(self) -> bool:
-        """Whether every kind has failed at least once, and nothing has ended for it."""
+        """Whether every kind of error was injected at least once, and no process failed because of it."""
         return not any(tried.bad for tried in self.tried)
 
 

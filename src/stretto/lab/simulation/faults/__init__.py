@@ -1,14 +1,15 @@
-"""Faults by name. Each strikes repeatedly until all are healed; its strength, duration and target are drawn from the seed.
+"""Faults by name. Each is injected repeatedly until all are healed; its strength, duration and target are drawn from the seed.
 
 - `loss`, `duplication`, `reordering`, `partition`, `one_way_partition`: of the network;
 - `no_multicast`: all multicasts are lost, while unicast works;
-- `deaf`: a replica hears no client any more; this one is never healed;
+- `deaf`: a replica becomes unreachable from clients; this one is never healed;
 - `pause`, `slow`, `clock_drift`, `wrong_clock`: of machines and links that stay up;
 - `clocks_set`: all wall clocks step together; `sleep`: a machine is suspended; `paused_vm`: a replica's boot clock stands still too;
-- `crash`: a replica stops for good; `restart`: it restarts with lost state; `false_bootstrap`: it restarts with lost state as if for the
-  first time, or is told to begin a cluster, and must recover; these three never affect more than f replicas at a time;
+- `crash`: a replica stops permanently; `restart`: it restarts with lost state; `false_bootstrap`: it restarts with lost state and a
+  mistaken bootstrap, or receives a bootstrap request, and must recover; these three never affect more than f replicas at a time;
 - `sequencer_restart`: sequencers crash and restart with no state, possibly all of them at once;
-- `notice`: replicas get notices of crashes, some of them late, and false notices of members that run. Without it, all crashes are silent;
+- `notice`: replicas get exit notifications after crashes, some of them late, and false ones about running members. Without it, all crashes
+  are silent;
 - `kill`, `power_cut`: crashes of replicas with disks, which keep their state; a write in progress is torn;
 - `terminate`: orderly stops of replicas with disks, which write a final checkpoint;
 - `attacker`: records datagrams and sends them again, also changed and to others. The cluster has keys then;
@@ -17,11 +18,11 @@
   that and stop. Both count as lost state;
 - `roll_out`: replicas restart with newer code of the service, one after the other; `skip`: an operator gives up a request;
 - `low_memory`: a replica nears its memory limit, which raises the memory alarm for a while;
-- `member`: an operator replaces a member by a new process, or lets the cluster grow by two, and shrink again. It does not strike in runs
+- `member`: an operator replaces a member by a new process, or lets the cluster grow by two, and shrink again. It is not injected in runs
   with `attacker`, `old_copy` or `damaged_state`;
 - `old_file`, only with `member`: a member without state restarts in an earlier epoch, and hosts do not learn the present members;
-- `restore`: when the run would end, the cluster begins again with a backup, and the run is repeated. The clients go on, and messages of the
-  former life arrive late.
+- `restore`: when the run would end, the cluster is restored from a backup, and the run is repeated. The clients keep running, and messages
+  of the previous cluster arrive late.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ NO_MULTICAST = "no_multicast"
 LOW_MEMORY = "low_memory"
 
 RESTORE = "restore"
-"""A run with this fault has two lives of the cluster."""
+"""A run with this fault has two clusters: the original and the restored one."""
 
 OF_SECONDS = ("clocks_set", "sleep", "paused_vm")
 """The faults that show only in runs of many seconds."""
@@ -137,9 +138,9 @@ def check_names(names: Sequence[str], durability: str, sequencers: int = 0) -> N
 
 
 class Faults:
-    """Starts and ends the faults of `strengths`, each with its strength. `injected` counts how often each struck.
+    """Starts and ends the faults of `strengths`, each with its strength. `injected` counts how often each was injected.
 
-    In half of the cases, a fault that is due waits until a node reports a rare event, and strikes right after it: protocols are most
+    In half of the cases, a fault that is due waits until a node reports a rare event, and begins right after it: protocols are most
     vulnerable right after a vote or after the start of a view.
     """
 
@@ -160,7 +161,7 @@ class Faults:
 
     @property
     def active(self) -> list[str]:
-        """The names of the faults that are striking."""
+        """The names of the active faults."""
         return list(self._active.values())
 
     def heal(self) -> None:
@@ -170,7 +171,7 @@ class Faults:
             self._end(fault)
 
     def on_restore(self) -> None:
-        """The cluster has begun again with a backup: let the faults strike again."""
+        """Resume fault injection after a restore."""
         self._healed = False
         for fault in self._all:
             fault.on_restore()

@@ -13,7 +13,7 @@ _RECORDED = 500
 
 
 class Attacker(Fault):
-    """Sends recorded datagrams again, also changed, to others, and from other places; and questions that look like a member's."""
+    """Replays recorded datagrams, also with a changed content, source or destination, and forges members' requests."""
 
     def begin(self) -> dict[str, Any] | None:
         """Begin to record, and to send something every 100 us to 10 ms."""

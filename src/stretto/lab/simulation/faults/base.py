@@ -50,7 +50,7 @@ class FaultyNetwork:
 
 
 class FaultTargets:
-    """What faults can strike: the network, the replicas' machines and their lifecycle, and the machines of sequencers and clients.
+    """The targets of faults: the network, the replicas' machines and their lifecycle, and the machines of sequencers and clients.
 
     `draw_operation` draws an operation of the service. `renewed`: the replicas that have newer code of it; None if there is none.
     `members`: None if they do not change.
@@ -84,8 +84,8 @@ class FaultTargets:
 class Strength(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The strength of a fault, relative to its usual strength.
 
-    - `frequency`: the times between two strikes are divided by this;
-    - `duration`: the duration of a strike is multiplied by this;
+    - `frequency`: the times between two injections are divided by this;
+    - `duration`: the duration of each fault is multiplied by this;
     - `severity`, from 0 to 1: the share of the usual range, in orders of magnitude from the mildest on, from which the fault draws.
     """
 
@@ -95,7 +95,7 @@ class Strength(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Fault(ABC):
-    """One kind of fault. `begin` draws the details of a strike, strikes, and returns them; `end` undoes it.
+    """One kind of fault. `begin` draws its details, injects it, and returns the details; `end` heals it.
 
     `end` is not called for a fault that is `for_good`.
     """
@@ -109,12 +109,12 @@ class Fault(ABC):
     """Whether the fault needs sequencers."""
 
     needs_no_sequencer = False
-    """Whether there must be none: they know the replicas from the configuration."""
+    """Whether the fault needs a cluster without sequencers, which know the replicas only from the configuration."""
 
     shortest_ns = SHORTEST_NS
     longest_ns = 200 * MILLISECOND
     max_interval_ns = 20 * MILLISECOND
-    """The longest strike and the longest rest; lengths are drawn log-uniformly from `shortest_ns` on."""
+    """The maximum duration of a fault, and the maximum interval between two. Both are drawn log-uniformly from `shortest_ns` up."""
 
     def __init__(self, targets: FaultTargets, random: Random, severity: float) -> None:
         self.targets = targets
@@ -130,14 +130,14 @@ class Fault(ABC):
 
     @abstractmethod
     def begin(self) -> dict[str, Any] | None:
-        """Strike. Returns the details, for the trace; None if it cannot strike now."""
+        """Inject the fault. Returns its details for the trace, or None if it is not possible now."""
 
     @abstractmethod
     def end(self) -> None:
-        """Stop."""
+        """Heal the fault."""
 
     def on_restore(self) -> None:  # noqa: B027, a hook that few faults need
-        """The cluster has begun again with a backup."""
+        """Called after the cluster has been restored from a backup."""
 
     def draw_strength(self, low: float, high: float) -> float:
         """A random number from `low` up to the limit of the fault's severity (at most `high`), equally likely in each order of
@@ -151,7 +151,7 @@ class MachineFault(Fault):
     machine: Machine
 
     def choose(self, machines: Sequence[Machine]) -> Machine:
-        """Draw the machine to strike."""
+        """Draw the target machine."""
         self.machine = self.random.choice(machines)
         self.target = self.machine.address
         return self.machine

@@ -27,7 +27,7 @@ class ClocksSet(Fault):
         return {"offset_ns": offset_ns}
 
     def end(self) -> None:
-        """Never."""
+        """Do nothing: the fault is permanent."""
 
 
 class Sleep(MachineFault):
@@ -38,7 +38,7 @@ class Sleep(MachineFault):
     max_interval_ns = 5 * SECOND
 
     def candidates(self) -> Sequence[Machine]:
-        """The machines that it may strike."""
+        """The possible target machines."""
         return [*self.targets.replicas, *self.targets.clients]
 
     def begin(self) -> dict[str, Any] | None:

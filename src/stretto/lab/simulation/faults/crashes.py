@@ -17,7 +17,7 @@ REST_NS = 200 * MILLISECOND
 
 
 class Crash(MachineFault):
-    """A replica stops for good, once all have come into service; at most f replicas stop."""
+    """A replica stops permanently, once all have come into service; at most f replicas stop."""
 
     for_good = True
 
@@ -30,11 +30,11 @@ class Crash(MachineFault):
         return {}
 
     def end(self) -> None:
-        """Never."""
+        """Do nothing: the fault is permanent."""
 
 
 class Restart(MachineFault):
-    """A replica crashes, loses its state and restarts; up to f replicas at a time, again and again, also while they recover."""
+    """A replica crashes, loses its state and restarts; up to f replicas at a time, repeatedly, also while they recover."""
 
     max_interval_ns = REST_NS
 
@@ -59,9 +59,9 @@ class Restart(MachineFault):
 
 
 class FalseBootstrap(Restart):
-    """A replica crashes, loses its state, and is started by mistake as if for the first time. It must notice that and recover.
+    """A replica crashes, loses its state, and is bootstrapped again by mistake. It must notice that and recover.
 
-    Not during the first start itself: nobody may choose between two first starts then, and all would have to stop.
+    It is not injected during the real bootstrap: no replica may choose between two bootstraps then, so all would have to stop.
     """
 
     def begin(self) -> dict[str, Any] | None:
@@ -69,21 +69,21 @@ class FalseBootstrap(Restart):
         return None if self.lifecycle.bootstrapping() else super().begin()
 
     def end(self) -> None:
-        """Start it as if for the first time."""
+        """Restart the replica with a mistaken bootstrap."""
         if self.machine.crashed:
             self.lifecycle.bootstrap_mistakenly(self.machine)
 
 
 class LateBegin(Fault):
-    """The order to begin a cluster reaches all replicas, each with its right ticket, though the cluster has begun long ago.
+    """A bootstrap request with a valid nonce reaches each replica, long after the cluster was bootstrapped.
 
-    Those that have state must ignore it, and the others must recover all the same. Not during the first start; see `FalseBootstrap`.
+    Those that have state must ignore it, and the others must recover all the same. Not during the real bootstrap; see `FalseBootstrap`.
     """
 
     for_good = True
 
     def begin(self) -> dict[str, Any] | None:
-        """Give the order. A replica that has not been asked before takes it as the question, and obeys the next one."""
+        """Send the request. A replica that has not issued a nonce yet does so now, and accepts the next request."""
         running = [machine for machine in self.lifecycle.running() if hasattr(machine.node, "startup")]
         if not running or not self.targets.clients or self.lifecycle.bootstrapping():
             return None
@@ -92,7 +92,7 @@ class LateBegin(Fault):
         return {}
 
     def end(self) -> None:
-        """Never: it is done."""
+        """Do nothing: the fault is a single event."""
 
 
 def _order(machine: Machine, operator: Address) -> None:
@@ -107,7 +107,7 @@ class Kill(MachineFault):
 
     @classmethod
     def at_once(cls, lifecycle: Lifecycle) -> int:
-        """All."""
+        """All replicas may be down at once."""
         return len(lifecycle.replicas)
 
     def begin(self) -> dict[str, Any] | None:

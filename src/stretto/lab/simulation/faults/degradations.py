@@ -1,6 +1,6 @@
-"""The weather of `stretto.lab.support.degradations` in virtual time.
+"""The simulator's implementation of `stretto.lab.support.degradations`.
 
-It begins with the run and is not healed, so progress is demanded in it.
+A degradation lasts for the whole run, so the service must make progress under it.
 
 How long something takes is drawn relative to `leader_timeout_ms`: a configuration has to fit its machines and network.
 """
@@ -23,7 +23,7 @@ from stretto.lab.support.distributions import log_uniform
 
 Details: TypeAlias = dict[str, Any]
 Begin: TypeAlias = Callable[[FaultTargets, Random, float], Details]
-"""Begins for good. The last argument is the configuration's `leader_timeout_ms`, as a multiple of the default. Returns the details."""
+"""Starts a degradation. The last argument is `leader_timeout_ms`, as a multiple of the default. Returns the details."""
 
 _HOUR_NS = 3_600_000 * MILLISECOND
 _QUOTA_NS, _PERIOD_NS = 20 * MILLISECOND, 100 * MILLISECOND
@@ -58,7 +58,7 @@ def slow_links(targets: FaultTargets, random: Random, pace: float) -> Details:
 
 
 def deaf_to_clients(targets: FaultTargets, random: Random, pace: float) -> Details:
-    """One replica hears no client."""
+    """One replica is unreachable from clients."""
     deaf = random.choice(targets.replicas).address
     clients = {machine.address for machine in targets.clients}
 
@@ -98,16 +98,16 @@ BEGIN: dict[str, Begin] = {
     "cpu_quota": cpu_quota,
     "wrong_clocks": wrong_clocks,
 }
-"""What makes each kind of weather."""
+"""The function that starts each degradation."""
 
 
 def degradations_for(durability: str) -> tuple[str, ...]:
-    """The names of the weather that there is with this durability."""
+    """The names of the degradations that are possible with this durability."""
     return tuple(name for name in BEGIN if durability == "disk" or name != "slow_disks")
 
 
 def check_names(names: Sequence[str], durability: str) -> None:
-    """Raise ConfigurationError if there is no such weather in a simulation, or if it needs disks and there are none."""
+    """Raise ConfigurationError if a degradation cannot be simulated, or needs disks and there are none."""
     check_degradations(names, simulated=True)
     for name in names:
         if name not in degradations_for(durability):
@@ -115,7 +115,7 @@ def check_names(names: Sequence[str], durability: str) -> None:
 
 
 def begin_degradations(names: Sequence[str], targets: FaultTargets, timeouts: Timeouts, seed: str) -> None:
-    """Begin all weather of these names."""
+    """Start the named degradations."""
     pace = timeouts.leader_timeout_ms / Timeouts().leader_timeout_ms
     for name in names:
         details = BEGIN[name](targets, Random(f"{seed}/{name}"), pace)

@@ -35,7 +35,7 @@ class SlowDisk(DiskFault):
 
 
 class DiskFull(DiskFault):
-    """The disk is full. The replica stops when it tries to write, and restarts when there is room."""
+    """The disk is full. The replica stops when it tries to write, and restarts when there is free space."""
 
     def begin(self) -> dict[str, Any] | None:
         """Fill the disk of a replica that keeps its state."""
@@ -47,7 +47,7 @@ class DiskFull(DiskFault):
         return {}
 
     def end(self) -> None:
-        """Make room, and restart the replica."""
+        """Free the space, and restart the replica."""
         self.machine.disk.full = False
         self.lifecycle.restart(self.machine)
 
@@ -66,7 +66,7 @@ class ScarceRoom(Fault):
         return {"compacts": True}
 
     def end(self) -> None:
-        """Nothing lasts."""
+        """Do nothing: the fault is a single event."""
 
 
 class FailingSync(DiskFault):
@@ -88,10 +88,10 @@ class FailingSync(DiskFault):
 
 
 class OldCopy(DiskFault):
-    """A replica crashes, and starts again with a copy of its disk that was made before. It must notice that and stop.
+    """A replica crashes, and restarts with a stale data directory. It must detect that and stop.
 
-    It notices if the others have heard that more was written since. They hear that once a second, and when it enters a view, so it is
-    restarted until they have.
+    Detection needs peers that know of its later writes. It reports them once a second and when it enters a view, so it is restarted until
+    the peers know.
     """
 
     for_good = True
@@ -100,7 +100,7 @@ class OldCopy(DiskFault):
     """The replica's incarnation and how much it had written, according to the copy of its disk; and the copy."""
 
     def begin(self) -> dict[str, Any] | None:
-        """Restore the copy, if that may be done now and all others know better. If not, restart the replica; copy the disk meanwhile."""
+        """Restore the copy if that is allowed and all peers know of later writes. Otherwise, copy the disk and restart the replica."""
         lifecycle = self.lifecycle
         if self._copy is None:
             candidates = [machine for machine in lifecycle.may_crash() if machine.served]
@@ -123,7 +123,7 @@ class OldCopy(DiskFault):
         return None
 
     def on_restore(self) -> None:
-        """See `Fault`. Directories of the former life are moved away, as the manual says."""
+        """Discard the copy: the manual has operators move the previous cluster's directories away."""
         self._copy = None
 
     def _can_start(self) -> bool:
@@ -135,7 +135,7 @@ class OldCopy(DiskFault):
         return all(not machine.crashed and machine.node.resumption.told.get(self.target, (0, 0)) > written for machine in others)
 
     def end(self) -> None:
-        """Never: the replica stops."""
+        """Do nothing: the replica stops."""
 
 
 class BitFlip(DiskFault):

@@ -1,4 +1,4 @@
-"""Faults that keep members in an epoch that is over. They strike only in runs whose members change."""
+"""Faults that keep members in an epoch that is over. They occur only in runs whose members change."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from stretto.lab.simulation.faults.crashes import Restart
 
 
 class OldFile(Restart):
-    """A member loses its state, and restarts with the file of an earlier epoch. Former members that linger may admit it there."""
+    """A member loses its state, and restarts with the file of an earlier epoch. Removed members that linger may admit it there."""
 
     needs_no_sequencer = True
 
@@ -27,12 +27,12 @@ class OldFile(Restart):
 
 
 class NoNews(Fault):
-    """Hosts that ask for the present members get no answer, as when only TCP is blocked."""
+    """Hosts that ask for the present members get no reply, as when only TCP is blocked."""
 
     needs_no_sequencer = True
 
     def begin(self) -> dict[str, Any] | None:
-        """Drop the answers."""
+        """Drop the replys."""
         if self.targets.members is None:
             return None
         self.targets.members.answers_hosts = False

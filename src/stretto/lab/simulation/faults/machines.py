@@ -111,7 +111,7 @@ class DamagedState(MachineFault):
         return None
 
     def end(self) -> None:
-        """Never: the replica stops, or the next crash ends it."""
+        """Do nothing: the replica stops, or the next crash ends it."""
 
 
 class Skip(MachineFault):
@@ -139,7 +139,7 @@ class Skip(MachineFault):
         return {"session": session, "number": number}
 
     def end(self) -> None:
-        """Never: it is done."""
+        """Do nothing: the fault is a single event."""
 
 
 def _skip(machine: Machine, session: int, number: int) -> None:
@@ -170,7 +170,7 @@ class Member(Fault):
 
 
 class RollOut(MachineFault):
-    """A replica crashes, and restarts with newer code of the service; again and again, until all have it."""
+    """A replica crashes, and restarts with newer code of the service; repeatedly, until all have it."""
 
     max_interval_ns = REST_NS
 

@@ -69,7 +69,7 @@ class Reordering(NetworkFault):
 
 
 class Partition(NetworkFault):
-    """The nodes are split into two sides that do not hear each other. Clients may be on either."""
+    """The nodes are split into two sides that cannot reach each other. Clients may be on either."""
 
     one_way = False
 
@@ -93,13 +93,13 @@ class Partition(NetworkFault):
 
 
 class OneWayPartition(Partition):
-    """One side does not hear the other; the other hears it."""
+    """A partition that drops datagrams in one direction only."""
 
     one_way = True
 
 
 class Deaf(NetworkFault):
-    """A replica hears no client and no sequencer any more, and perhaps does not reach them either. It hears the other replicas.
+    """A replica becomes unreachable from clients and sequencers, possibly in both directions. Other replicas still reach it.
 
     This is never healed: service must go on nevertheless.
     """
@@ -107,7 +107,7 @@ class Deaf(NetworkFault):
     for_good = True
 
     def begin(self) -> dict[str, Any] | None:
-        """Strike once, and not a replica that is alone, or may be again."""
+        """Inject the fault once, unless the cluster has a single replica or may shrink to one."""
         members = self.targets.members
         if self.target != NETWORK or (len(self.targets.replicas) if members is None else members.fewest) == 1:
             return None

@@ -1,4 +1,4 @@
-"""Notices that a member's process has ended (`stretto.core.node.Ended`): true ones, late ones, and false ones."""
+"""Exit notifications (`stretto.core.node.Ended`): true ones, late ones, and false ones."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from stretto.lab.simulation.world import Machine
 from stretto.lab.support.distributions import log_uniform
 
 _LATEST_NS = 50 * MILLISECOND
-"""The longest delay of a notice, in nanoseconds. The member may run again by then."""
+"""The longest delay of a notification, in nanoseconds. The member may run again by then."""
 _NOTICED = 0.8
-"""The probability that one replica gets a notice. The others are left to their timeouts."""
+"""The probability that one replica gets a notification. The others are left to their timeouts."""
 
 
 class Notice(MachineFault):
-    """Replicas are told that a member has ended, although it runs. In a run with this fault, they also get notices of crashes."""
+    """Replicas get an exit notification about a running member. In a run with this fault, real crashes are notified too."""
 
     max_interval_ns = 200 * MILLISECOND
 
@@ -26,13 +26,13 @@ class Notice(MachineFault):
         targets.world.on_crash = lambda machine: self._tell(machine, Ended())
 
     def begin(self) -> dict[str, Any] | None:
-        """Give false notices of one replica or sequencer, or let it say that it is leaving."""
+        """Send false exit notifications about one replica or sequencer, or let it announce that it is leaving."""
         notice = Ended(is_leaving=self.random.random() < 0.5)
         self._tell(self.choose([*self.lifecycle.replicas, *self.targets.sequencers]), notice)
         return {"is_leaving": notice.is_leaving}
 
     def end(self) -> None:
-        """A notice is a single event."""
+        """Do nothing: the fault is a single event."""
 
     def _tell(self, ended: Machine, notice: Ended) -> None:
         world = self.targets.world

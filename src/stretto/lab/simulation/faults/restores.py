@@ -1,4 +1,4 @@
-"""The network delays datagrams until the cluster has begun again with a backup, on the same addresses."""
+"""The network delays datagrams until the cluster has been restored from a backup, on the same addresses."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _Tape: TypeAlias = dict[_Sender, dict[_Kind, list[Message]]]
 
 
 class LateMessages(Fault):
-    """Messages of the former life arrive. Before the restore, this only keeps samples of them.
+    """Messages of the previous cluster arrive. Before the restore, this only keeps samples of them.
 
     A late message does most harm when its receiver waits for just such a one. So most of them overtake a present message of the same type.
     """
@@ -66,7 +66,10 @@ class LateMessages(Fault):
                 world.transmit(source, address, [deepcopy(random.choice(sent[kind]))], world.now_ns)
 
     def _has_former_port(self, address: Address) -> bool:
-        """Whether a datagram of the former life can reach this address. Only members get the same port again when they are restarted."""
+        """Whether a datagram of the previous cluster can reach this address.
+
+        Only members get the same port again when they are restarted.
+        """
         world = self.targets.world
         is_member = address == GROUP or address in world.group or world.machines.get(address) in self.targets.sequencers
         return is_member or (address in self._processes and self._processes[address] == world.machines[address].incarnation)
