@@ -122,7 +122,7 @@ def test_clients_of_redis_lose_nothing_when_replicas_and_gateways_are_killed(cap
 
 
 @pytest.mark.thorough
-def test_without_root_it_is_on_loopback_and_says_what_it_skips(
+def test_without_root_it_uses_loopback_and_reports_skipped_faults(
     capsys: pytest.CaptureFixture[str], place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("stretto.lab.support.netns.os.geteuid", lambda: os.getuid() + 1)
@@ -136,7 +136,7 @@ def test_without_root_it_is_on_loopback_and_says_what_it_skips(
 
 
 @pytest.mark.thorough
-def test_the_table_is_for_people(capsys: pytest.CaptureFixture[str]) -> None:
+def test_report_is_printed_as_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert run([*TORTURE, "--seconds", "1", "--seed", "3", "--faults", "pause"]) == 0
     output = capsys.readouterr()
     assert "seed 3" in output.out
@@ -165,7 +165,9 @@ class Run:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("number", all_if_thorough([signal.SIGINT, signal.SIGTERM], signal.SIGINT))
-def test_it_ends_early_with_what_there_is(place: Path, number: signal.Signals, start_python: Callable[..., subprocess.Popen[str]]) -> None:
+def test_interrupted_run_reports_partial_results(
+    place: Path, number: signal.Signals, start_python: Callable[..., subprocess.Popen[str]]
+) -> None:
     torture = Run(place, start_python, "--seconds", "600", "--seed", "5")
     torture.process.send_signal(number)
     status, report = torture.end()
@@ -177,9 +179,7 @@ def test_it_ends_early_with_what_there_is(place: Path, number: signal.Signals, s
 
 
 @pytest.mark.thorough
-def test_a_replica_that_ends_by_itself_is_reported_and_everything_kept(
-    place: Path, start_python: Callable[..., subprocess.Popen[str]]
-) -> None:
+def test_unexpected_replica_exit_is_reported_and_evidence_kept(place: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
     torture = Run(place, start_python, "--seconds", "600", "--seed", "5", "--faults", "pause")
     pid = int(next(place.rglob("replica-2.pid")).read_text().split()[0])
     os.kill(pid, signal.SIGKILL)
@@ -233,7 +233,7 @@ def test_wrong_use_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], p
 
 
 @pytest.mark.thorough
-def test_the_service_is_watched_in_each_weather(capsys: pytest.CaptureFixture[str], place: Path) -> None:
+def test_availability_is_measured_under_each_degradation(capsys: pytest.CaptureFixture[str], place: Path) -> None:
     """Whether it goes on in time depends on this machine; that it is said does not."""
     names = ("slow_operations", "cpu_quota", "slow_disks")
     for seconds in (8, 24, 80):  # on a busy machine, one period may take the whole of a short run
@@ -284,7 +284,7 @@ def test_batteries_survive_torture(capsys: pytest.CaptureFixture[str], place: Pa
     check_nothing_is_left(place)
 
 
-def test_batteries_are_tortured_alone(capsys: pytest.CaptureFixture[str]) -> None:
+def test_batteries_reject_conflicting_options(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["torture", "--batteries", "--degrade", "all"]) == 2
     assert "--batteries: this run has its own faults" in capsys.readouterr().err
     assert run(["torture", "--batteries", "--groups", "2"]) == 2

@@ -36,7 +36,7 @@ def rows(text: str) -> list[Any]:
     return [json.loads(line) for line in text.splitlines()]
 
 
-def test_a_row_a_file(capsys: pytest.CaptureFixture[str]) -> None:
+def test_one_row_is_printed_per_file(capsys: pytest.CaptureFixture[str]) -> None:
     files = [str(HISTORIES / name) for name in ("register-ok.log", "register-bad.log")]
     assert run(["verify", *files, *REGISTER, "--json"]) == 1
     good, bad = rows(capsys.readouterr().out)
@@ -65,7 +65,9 @@ def test_the_output_explains_the_violation(recorded: Path, tmp_path: Path, capsy
     assert "<svg" in plot.read_text()
 
 
-def test_the_budget(recorded: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exhausted_budget_leaves_the_verdict_unknown(
+    recorded: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(verify, "_MAX_CONFIGURATIONS", 1)
     assert run(["verify", str(recorded), "--json"]) == 1
     [row] = rows(capsys.readouterr().out)
@@ -73,7 +75,7 @@ def test_the_budget(recorded: Path, capsys: pytest.CaptureFixture[str], monkeypa
     assert row["undecided"] or row["failure"]["is_shortest"] is False
 
 
-def test_ctrl_c_keeps_what_there_is(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_keeps_the_verdicts_so_far(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     checked = linearizability.check_steps
 
     def interrupted(*arguments: Any) -> Any:
@@ -104,7 +106,7 @@ def _interrupt(*_: Any) -> Any:
         (b"", ("--model", "cas-register"), "format: histories for the model cas-register are in jepsen or edn, not in jsonl"),
     ],
 )
-def test_files_that_are_wrong(
+def test_malformed_files_are_rejected(
     text: bytes,
     arguments: tuple[str, ...],
     problem: str,
@@ -121,7 +123,7 @@ def test_files_that_are_wrong(
     assert shown.err.count("\n") == 1
 
 
-def test_what_cannot_be_read_or_written(recorded: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_file_errors_are_reported(recorded: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["verify", "/nowhere/history"]) == 2
     assert "/nowhere/history: cannot be read: No such file" in capsys.readouterr().err
     assert run(["verify", str(recorded), "--plot", "/nowhere/plot.html"]) == 2

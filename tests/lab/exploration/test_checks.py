@@ -61,7 +61,7 @@ def test_a_replica_that_contradicts_the_past(before: Past, now: Facts, kind: str
         (past("ab", ("a",)), facts("ab", 2, view=1)),
     ],
 )
-def test_a_replica_that_does_not(before: Past, now: Facts) -> None:
+def test_replica_consistent_with_the_past_is_accepted(before: Past, now: Facts) -> None:
     with_facts(before, now)
 
 
@@ -100,7 +100,7 @@ def test_a_replica_that_lost_its_state_needs_another_incarnation() -> None:
         with_facts(before, facts("", 0)._replace(served=Served(1, 5, 1)))
 
 
-def test_all_replicas_are_of_one_first_start() -> None:
+def test_all_replicas_must_have_the_same_cluster_id() -> None:
     first = facts("", 0)._replace(hashes=(b"one",))
     other = facts("", 0)._replace(hashes=(b"other",))
     before = with_facts(Past(), first)

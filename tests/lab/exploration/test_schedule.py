@@ -61,14 +61,14 @@ def test_walks_begin_at_the_end_of_a_schedule() -> None:
             GuidedSearch(definition, BOUNDS, durable=False, seed=0, beginning=wrong)
 
 
-def test_no_step_of_a_shortened_schedule_can_go() -> None:
+def test_shortened_schedule_is_minimal() -> None:
     world = World(toy(RepliesAtOnce), BOUNDS, reduce=False)
     steps = found(world)
     for left_out in range(len(steps)):
         assert play(world, steps[:left_out] + steps[left_out + 1 :]).violation is None
 
 
-def test_shortening_drops_what_has_nothing_to_do_with_it() -> None:
+def test_shortening_drops_irrelevant_steps() -> None:
     world = World(toy(RepliesAtOnce), BOUNDS, reduce=False)
     steps = found(world)
     first, *rest = steps
@@ -78,7 +78,7 @@ def test_shortening_drops_what_has_nothing_to_do_with_it() -> None:
         assert len(shortened(world, longer, played.violation.kind)) <= len(steps)
 
 
-def test_a_kept_schedule_is_done_again() -> None:
+def test_saved_schedule_is_replayed() -> None:
     definition = toy(RepliesAtOnce)
     world = World(definition, BOUNDS, remember=False, reduce=False)
     steps = found(world)
@@ -106,7 +106,7 @@ def test_a_schedule_of_another_protocol_is_refused() -> None:
         steps_in(msgspec.json.decode(text, type=Schedule), definition, world)
 
 
-def test_a_person_can_follow() -> None:
+def test_schedule_is_described_step_by_step() -> None:
     search = Search(World(toy(RepliesAtOnce), Bounds()))
     for _ in search.run():
         pass
@@ -144,7 +144,7 @@ def test_messages_are_abbreviated() -> None:
     )
 
 
-def test_what_only_the_table_of_states_believes_is_no_violation() -> None:
+def test_violation_that_does_not_replay_is_not_confirmed() -> None:
     """If a snapshot left out what decides, states would be taken for each other; then the nodes themselves are asked."""
     believed = Found(Violation("commits differ", "or so it seems"), [(3, CALL)])
     with pytest.raises(StrettoError, match="snapshot omits state"):

@@ -208,7 +208,7 @@ def test_nodes_that_cannot_be_copied() -> None:
         World(toy(CannotBeCopied), Bounds())
 
 
-def test_a_world_that_begins_with_the_first_start() -> None:
+def test_world_can_include_the_bootstrap() -> None:
     """It completes when the messages arrive. A replica that is started for the first time once more, by mistake, recovers."""
     world = World(SPECULATIVE, Bounds(clients=1, operations=1, crashes=1, starting=1, mistakes=1), remember=False, reduce=False)
 
@@ -226,7 +226,7 @@ def test_a_world_that_begins_with_the_first_start() -> None:
     assert all(facts is not None and facts.serving for facts in world.replicas(delivered(delivered(delivered(mistaken)))))
 
 
-def test_a_world_that_an_operator_begins():
+def test_world_can_be_bootstrapped_by_an_operator():
     world = World(SPECULATIVE, Bounds(clients=1, operations=1, starting=1, begins=1), remember=False, reduce=False)
     state = world.start
     for nodes, serving in (([0, 1, 2], False), ([0, 1, 2, 4], True)):  # the operator is the last node

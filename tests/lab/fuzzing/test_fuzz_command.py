@@ -41,7 +41,7 @@ def test_a_few_random_runs(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.thorough
-def test_all_protocols_by_turns(capsys: pytest.CaptureFixture[str]) -> None:
+def test_runs_cycle_through_all_protocols(capsys: pytest.CaptureFixture[str]) -> None:
     names = protocol_names()
     assert (
         run(["fuzz", "--protocol", "all", "--seed", "0", "--runs", str(2 * len(names)), "--workers", "1", "--operations-per-run", "50"])
@@ -116,7 +116,7 @@ class Forked(NullMachine):
 
 
 @pytest.mark.thorough
-def test_a_violation_is_status_1_and_can_be_had_again(
+def test_violation_exits_with_1_and_is_reproducible(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "forked_service.py").write_text(BROKEN_SERVICE)
@@ -150,7 +150,7 @@ def test_a_violation_is_status_1_and_can_be_had_again(
 
 
 @pytest.mark.thorough
-def test_a_corpus_keeps_what_reached_something_new(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_corpus_keeps_runs_with_new_coverage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     fuzz = ["fuzz", "--seed", "5", "--workers", "1", "--corpus", str(tmp_path), "--json"]
     assert run([*fuzz, "--runs", "3"]) == 0
     reached = json.loads(capsys.readouterr().out)["features"]
@@ -173,7 +173,7 @@ def test_a_corpus_keeps_what_reached_something_new(tmp_path: Path, capsys: pytes
         ('{"comment": "", "spec": {"protocol": "speculative", "replicas": 4}}', "replicas: 4 replicas are listed"),
     ],
 )
-def test_a_corpus_that_is_none(content: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_corpus_is_rejected(content: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "reached.json"
     file.write_text(content)
     assert run(["fuzz", "--runs", "1", "--corpus", str(tmp_path)]) == 2

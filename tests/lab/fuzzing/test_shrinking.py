@@ -30,13 +30,13 @@ LARGE = msgspec.structs.replace(
 )
 
 
-def test_what_the_failure_does_not_need_goes() -> None:
+def test_shrinking_removes_irrelevant_settings() -> None:
     shrunk = shrink(LARGE, lambda _: True, budget=1_000)
     assert shrunk.spec == SimulationSpec("speculative", "a.module:Class", operations=1, sessions=1, keys=1, seed=1, fault_ns=1_000_000)
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_what_it_needs_stays(seed: int) -> None:
+def test_shrinking_keeps_necessary_settings(seed: int) -> None:
     def fails(spec: SimulationSpec) -> bool:
         enough = spec.replicas >= 5 and spec.operations >= 40 + seed and spec.sessions >= 3
         return enough and {"kill", "loss"} <= set(spec.faults) and spec.costs == LARGE.costs and spec.strength_of("loss").severity >= 0.25
@@ -50,7 +50,7 @@ def test_what_it_needs_stays(seed: int) -> None:
     assert spec.timeouts == SimulationSpec("").timeouts
 
 
-def test_other_seeds_are_tried_and_every_candidate_makes_sense() -> None:
+def test_other_seeds_are_tried_and_every_candidate_is_valid() -> None:
     seeds = set()
 
     def fails(spec: SimulationSpec) -> bool:
@@ -63,7 +63,7 @@ def test_other_seeds_are_tried_and_every_candidate_makes_sense() -> None:
     assert shrunk.spec.operations == 1
 
 
-def test_it_ends_with_its_budget() -> None:
+def test_shrinking_stops_at_its_budget() -> None:
     ran: list[SimulationSpec] = []
 
     def fails(spec: SimulationSpec) -> bool:
@@ -77,7 +77,7 @@ def test_it_ends_with_its_budget() -> None:
 
 
 @pytest.mark.thorough
-def test_a_real_mistake_is_made_small(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_real_failure_is_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:
     """A roll-back that leaves the session table as it is."""
 
     def forget(table: SessionTable, request: Request, undo: SessionUndo) -> None:

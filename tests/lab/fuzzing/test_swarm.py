@@ -18,7 +18,7 @@ from stretto.lab.simulation.spec import SimulationSpec
 SERVICE = "a.module:Class"
 
 
-def test_every_draw_makes_sense_and_all_that_there_is_is_drawn() -> None:
+def test_drawn_specs_are_valid_and_cover_all_options() -> None:
     specs = [draw_spec("speculative", SERVICE, seed).validate() for seed in range(300)]
     assert {spec.replicas for spec in specs} == {3, 5, 7}
     assert {spec.durability for spec in specs} == {"memory", "disk"}
@@ -40,7 +40,7 @@ def test_a_seed_decides_everything() -> None:
     assert draw_spec("speculative", SERVICE, 5) != draw_spec("speculative", SERVICE, 6)
 
 
-def test_what_is_fixed_is_not_drawn() -> None:
+def test_fixed_settings_are_not_drawn() -> None:
     fixed = Fixed(replicas=3, operations=50, faults=("kill", "restart"), settings={"limits.checkpoint_operations": "7"})
     specs = [draw_spec("speculative", SERVICE, seed, None, fixed).validate() for seed in range(50)]
     assert {(spec.replicas, spec.operations, spec.limits.checkpoint_operations) for spec in specs} == {(3, 50, 7)}
@@ -79,7 +79,7 @@ def test_the_command_line_has_all_of_a_specification(seed: int) -> None:
     assert "--no-checks" in words
 
 
-def test_a_neighbour_has_most_of_the_one_and_some_of_the_other() -> None:
+def test_neighbour_mixes_the_traits_of_two_specs() -> None:
     one, other = draw_spec("speculative", SERVICE, 1), draw_spec("speculative", SERVICE, 2)
     same = Counter[str]()
     for seed in range(200):

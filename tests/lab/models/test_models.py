@@ -47,7 +47,7 @@ def _service(name: str) -> tuple[str, type[Service]]:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", SERVICES)
-def test_it_does_what_the_service_does(name: str) -> None:
+def test_model_matches_the_service(name: str) -> None:
     place, service = _service(name)
     machine, model, draw, random = ServiceMachine(service), catalog.model_beside(place), catalog.workload_beside(place), Random(1)
     assert model is not None
@@ -86,7 +86,7 @@ def test_a_number_that_was_given_twice_is_found() -> None:
         ("records:Records", "write_record", ("color", b"red", 0)),
     ],
 )
-def test_what_two_clients_got_at_once_is_found(name: str, method: str, arguments: tuple[Any, ...]) -> None:
+def test_conflicting_concurrent_results_are_detected(name: str, method: str, arguments: tuple[Any, ...]) -> None:
     place, service = _service(name)
     model, machine, encode = catalog.model_beside(place), ServiceMachine(service), ServiceCodec(service).encode
     assert model is not None
@@ -118,7 +118,7 @@ def test_operations_of_texts_and_those_without_a_model() -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", SERVICES)
-def test_simulations_check_them(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_simulations_check_histories_against_the_models(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--service", _service(name)[0], "--operations", "2000", "--set", "keys=20", "--seed", "3", "--json"]
     assert run(["simulate", *options, "--faults", "loss,restart"]) == 0
     assert json.loads(capsys.readouterr().out)["history"] == "ok"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from stretto.lab.simulation.coverage import Coverage
 
 
-def test_features_tell_what_followed_what_under_which_fault() -> None:
+def test_features_record_event_order_and_active_faults() -> None:
     active: list[str] = []
     coverage = Coverage(lambda: active)
     coverage.reported(0, "view change", {"reason": "replica 2 recovers", "view": 3})
@@ -24,7 +24,7 @@ def test_features_tell_what_followed_what_under_which_fault() -> None:
     }
 
 
-def test_how_often_counts_by_powers_of_two_and_numbers_in_a_reason_do_not() -> None:
+def test_features_bucket_counts_and_ignore_numbers_in_reasons() -> None:
     coverage = Coverage(lambda: ())
     for number in range(100):
         coverage.reported(0, "view change", {"reason": f"replica {number} recovers"})

@@ -35,19 +35,19 @@ def messages(records: Sequence[TraceRecord], kind: str) -> list[Delivered]:
     return [record for record in records if isinstance(record, Delivered) and record.message["type"] == kind]
 
 
-def test_all_weather_that_a_simulation_has_can_be_made() -> None:
+def test_every_simulated_degradation_is_implemented() -> None:
     assert set(BEGIN) == set(possible_degradations(simulated=True))
 
 
 @pytest.mark.parametrize("name", [name for name in BEGIN if name != "deaf_to_clients"])
-def test_every_call_completes_in_it(name: str) -> None:
+def test_every_call_completes_under_degradation(name: str) -> None:
     result, records = run(name, durability="disk")
     assert result.violation is None
     assert result.settled_ms is not None
     assert [record.fault for record in records if isinstance(record, FaultBegun)] == [name]
 
 
-def test_in_a_replica_that_is_busy_the_host_speaks() -> None:
+def test_host_sends_heartbeats_for_a_busy_replica() -> None:
     """So no view changes, though an operation takes longer than `leader_timeout_ms`."""
     for seed in range(1, 30):
         result, records = run("slow_operations", seed=seed)
@@ -61,12 +61,12 @@ def test_in_a_replica_that_is_busy_the_host_speaks() -> None:
 
 
 @pytest.mark.thorough
-def test_without_that_views_change(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_views_change_without_the_watchdog(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FailureDetector, "on_busy", lambda *_: None)
     assert max(run("slow_operations", seed=seed)[0].view_changes for seed in range(1, 8)) > 1
 
 
-def test_a_replica_that_is_deaf_to_clients_hears_the_replicas() -> None:
+def test_replica_unreachable_from_clients_still_receives_from_peers() -> None:
     _, records = run("deaf_to_clients")
     heard: dict[Address, int] = dict.fromkeys(range(3), 0)
     for record in messages(records, "Request"):
@@ -75,7 +75,7 @@ def test_a_replica_that_is_deaf_to_clients_hears_the_replicas() -> None:
     assert any(record.node == deaf and record.source < 3 for record in records if isinstance(record, Delivered))
 
 
-def test_it_is_not_healed_before_progress_is_demanded() -> None:
+def test_degradation_is_not_healed_before_the_progress_check() -> None:
     """A single server that is unreachable from clients cannot serve. A fault would be healed in the end; a degradation is not."""
     alone = msgspec.structs.replace(SPEC, protocol="unreplicated", replicas=1, operations=20)
     deaf = simulate(msgspec.structs.replace(alone, weather=("deaf_to_clients",)), UNREPLICATED, NullMachine).violation
@@ -84,7 +84,7 @@ def test_it_is_not_healed_before_progress_is_demanded() -> None:
     assert simulate(msgspec.structs.replace(alone, faults=("partition",)), UNREPLICATED, NullMachine).violation is None
 
 
-def test_weather_is_part_of_the_command_and_checked() -> None:
+def test_degradations_are_validated_and_appear_in_the_command() -> None:
     spec = msgspec.structs.replace(SPEC, weather=("cpu_quota", "slow_links"))
     assert "--degrade cpu_quota,slow_links" in spec.validate().command()
     for names, reason in (

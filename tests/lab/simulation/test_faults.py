@@ -183,7 +183,7 @@ def test_without_faults_all_is_well() -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", [name for name in FAULTS if name not in ("deaf", *ELSEWHERE)])
-def test_every_fault_strikes_and_is_healed(name: str) -> None:
+def test_every_fault_is_injected_and_healed(name: str) -> None:
     run = Stricter(name)
     begun, ended = run.of(FaultBegun), run.of(FaultEnded)
     assert begun
@@ -252,7 +252,7 @@ def test_partition(name: str) -> None:
 
 
 @pytest.mark.thorough
-def test_a_deaf_replica_hears_only_other_replicas_and_is_never_healed() -> None:
+def test_deaf_fault_cuts_off_only_clients_and_is_never_healed() -> None:
     mute = set()
     for seed in range(6):
         run = Stricter("deaf", "sequencer_restart", seed=seed)
@@ -279,7 +279,7 @@ def test_crash() -> None:
 
 
 @pytest.mark.parametrize("durable", [False, True])
-def test_restart_loses_all_state_and_may_strike_again_before_it_has_recovered(durable: bool) -> None:
+def test_restart_loses_all_state_and_may_recur_during_recovery(durable: bool) -> None:
     run = Stricter("restart", durable=durable, strength=Strength(frequency=10, duration=0.1))
     assert run.begun
     assert all(numbers == [] and not kept_state for _, _, numbers, kept_state in run.begun)
@@ -313,7 +313,7 @@ def test_records_that_a_message_depended_on_survive(name: str) -> None:
     assert found[True] > 10 * found[False]
 
 
-def test_power_cut_ends_all_at_once() -> None:
+def test_power_cut_stops_all_replicas_at_once() -> None:
     run = Stricter("power_cut")
     for record in run.of(FaultBegun):
         assert record.details["replicas"] == [0, 1, 2, 3, 4]
@@ -321,7 +321,7 @@ def test_power_cut_ends_all_at_once() -> None:
 
 
 @pytest.mark.parametrize("name", ["disk_full", "failing_sync"])
-def test_a_disk_that_fails_ends_the_replica_until_it_works_again(name: str) -> None:
+def test_a_disk_that_fails_stops_the_replica_until_it_works_again(name: str) -> None:
     run = Stricter(name, strength=Strength(frequency=5))
     failed = run.reported("disk failed")
     assert len(failed) == len(run.begun) > 0
@@ -384,7 +384,7 @@ def test_slow() -> None:
     assert any(late)
 
 
-def test_many_strikes_come_right_after_a_report() -> None:
+def test_many_faults_come_right_after_a_report() -> None:
     """Beacons report every 10 ms, so a tenth of all faults would come within 1 ms by chance."""
     run = Stricter("slow", strength=Strength(duration=0.05))
     reported = [record.time_ns for record in run.reported("twenty")]
@@ -396,7 +396,7 @@ def test_many_strikes_come_right_after_a_report() -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["memory", "disk"])
-def test_the_same_seed_strikes_in_the_same_way(durability: str) -> None:
+def test_same_seed_injects_the_same_faults(durability: str) -> None:
     names = [name for name in faults_for(durability) if name not in ELSEWHERE]
     assert Stricter(*names, seed=3).records == Stricter(*names, seed=3).records
     assert Stricter(*names, seed=3).records != Stricter(*names, seed=4).records

@@ -91,7 +91,7 @@ def test_the_same_seed_changes_the_members_in_the_same_way() -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", APART_FROM_MEMBER)
-def test_members_stay_where_they_could_copy_what_is_damaged(name: str) -> None:
+def test_members_do_not_change_in_runs_with_damaged_state(name: str) -> None:
     result = simulate(run_of("speculative", name, durability="disk"), catalog.protocol("speculative"))
     assert result.struck[MEMBER] == 0
 
@@ -103,7 +103,7 @@ def test_protocols_with_sequencers_keep_their_members() -> None:
         check_names([MEMBER], "memory", sequencers=2)
 
 
-def test_the_swarm_draws_it_as_often_as_other_faults() -> None:
+def test_the_swarm_draws_membership_changes_as_often_as_other_faults() -> None:
     drawn = Counter(name for seed in range(300) for name in draw_spec("adaptive", "", seed).faults)
     assert 0.6 < drawn[MEMBER] / drawn["loss"] < 1.6
     assert all(
@@ -112,7 +112,7 @@ def test_the_swarm_draws_it_as_often_as_other_faults() -> None:
     )
 
 
-def test_an_epoch_does_not_exist_if_its_leader_fails_before_it_has_told_anybody():
+def test_an_epoch_does_not_exist_if_its_leader_fails_before_announcing_it():
     simulation = simulation_of(run_of("multipaxos", durability="disk"))
     world, leader = simulation.world, simulation.lifecycle.replicas[0]
     places = tuple((f"replica-{address}", 1) for address in (0, 1, 3))

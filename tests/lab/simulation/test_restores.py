@@ -42,11 +42,11 @@ def test_a_restore_that_loses_the_state_is_found(monkeypatch):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("durability", ["memory", "disk"])
-def test_members_change_in_both_lives(durability):
+def test_members_change_before_and_after_a_restore(durability):
     result = run_of("adaptive", "member", "restart", durability=durability, operations=400).run()
     assert result.violation is None
     assert result.events["epoch over"] > 3 * result.metrics[0]["epoch"] > 0
 
 
-def test_the_swarm_draws_it_now_and_then():
+def test_swarm_draws_some_restores():
     assert 10 < sum("restore" in draw_spec("adaptive", "", seed).faults for seed in range(200)) < 40

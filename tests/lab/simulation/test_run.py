@@ -347,7 +347,7 @@ def run_with_fault(fault: str, durability: Literal["memory", "disk"] = "memory",
 
 
 @pytest.mark.thorough
-def test_a_replica_with_an_old_copy_of_its_disk_stops_and_recovers() -> None:
+def test_a_replica_with_a_stale_data_directory_stops_and_recovers() -> None:
     result = run_with_fault("old_copy", "disk")
     assert result.recoveries > 2
     assert "older data refused" in result.events

@@ -79,7 +79,7 @@ def test_messages_of_one_burst_share_a_datagram() -> None:
     assert one.node.seen == []
 
 
-def test_a_datagram_holds_only_so_many_messages() -> None:
+def test_messages_per_datagram_are_limited() -> None:
     world, (one, two) = world_of([Costs(datagram_messages=2), FREE])
     send(one, 1, 1, 2, 3, 4, 5)
     world.run(10_000, 100)
@@ -294,7 +294,7 @@ def copies_of(network: Network, destination: Address, datagrams: int = 10_000) -
     return arrived
 
 
-def test_loss_is_exact_and_strikes_every_copy_for_itself() -> None:
+def test_loss_is_exact_and_independent_for_each_copy() -> None:
     network = DisturbedNetwork(DirectNetwork(EXACT, range(3), Random(1)), Links(loss=0.1), Random(2))
     for destination, sent in ((GROUP, 30_000), (1, 10_000)):
         arrived = copies_of(network, destination)
@@ -313,7 +313,7 @@ def test_only_multicasts_are_delayed() -> None:
     assert {took for _, _, took in copies_of(network, 1)} == {1_000}
 
 
-def test_disturbances_in_spells_end_between_them() -> None:
+def test_periodic_disturbances_pause_between_periods() -> None:
     links = Links(loss=0.5, spell_ns=2_000_000)
     network = DisturbedNetwork(DirectNetwork(EXACT, range(3), Random(1)), links, Random(2))
     arrived = Counter(number // 2_000 for number, _, _ in copies_of(network, 1))

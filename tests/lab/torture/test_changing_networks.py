@@ -56,7 +56,7 @@ def test_a_client_whose_address_changes_goes_on(network: Network, cluster: Local
         assert client.metrics()["sessions"] == 1
 
 
-def test_a_call_of_which_nothing_left_did_not_happen(network: Network, cluster: LocalCluster) -> None:
+def test_unsent_call_is_not_executed(network: Network, cluster: LocalCluster) -> None:
     with stretto.connect(cluster.file) as client:
         store = client.service(KeyValueStore)
         store.put(b"a", b"1")
@@ -74,7 +74,7 @@ def hears_the_group(network: Network, index: int) -> bool:
 
 
 @pytest.mark.thorough
-def test_a_replica_whose_interface_is_made_again_joins_its_group(network: Network, cluster: LocalCluster) -> None:
+def test_replica_rejoins_its_group_after_its_interface_is_recreated(network: Network, cluster: LocalCluster) -> None:
     host = replica_port(0)
     assert hears_the_group(network, 0)
     network.configure(host, "link delete eth0")
@@ -88,7 +88,7 @@ def test_a_replica_whose_interface_is_made_again_joins_its_group(network: Networ
 
 
 @pytest.mark.thorough
-def test_calls_of_all_sizes_pass_a_path_that_carries_less_than_it_seems_to(network: Network, cluster: LocalCluster) -> None:
+def test_calls_of_all_sizes_pass_an_mtu_black_hole(network: Network, cluster: LocalCluster) -> None:
     """Oversized packets are dropped, including TCP's. That is detected and logged."""
     for host in (CLIENTS, *(replica_port(index) for index in range(3))):
         network.configure(host, "link set eth0 gso_max_segs 1")  # so that the switch sees the packets that a wire would carry

@@ -174,7 +174,7 @@ def test_pages_that_cannot_be_read_do_not_count_as_lost() -> None:
     assert load.service.last_error == "RequestTimeout: no quorum"
 
 
-def test_the_longest_gap_includes_one_that_no_answer_has_ended() -> None:
+def test_the_longest_gap_includes_one_that_no_reply_has_ended() -> None:
     """The load ends while its first calls run."""
 
     async def never(operation: bytes, reads: bool = False) -> bytes:

@@ -90,7 +90,7 @@ def fault(kind: str) -> ScheduledFault:
     ],
 )
 @pytest.mark.thorough
-def test_a_cut_drops_exactly_its_packets_until_it_is_mended(
+def test_a_cut_drops_exactly_its_packets_until_it_is_healed(
     network: Network, hosts: Hosts, kind: str, cut: set[tuple[int, int]], multicast: bool
 ) -> None:
     assert hosts.reach(EVERYONE, multicast=multicast) == EVERYONE
@@ -120,7 +120,7 @@ def test_loss_of_all_multicast_leaves_unicast_working(network: Network, hosts: H
     hosts.close()
 
 
-def test_mending_one_cut_leaves_another_in_place(network: Network, hosts: Hosts) -> None:
+def test_healing_one_cut_keeps_another(network: Network, hosts: Hosts) -> None:
     network.cut(0, cut_rules(fault("mute"), 0, 3))
     network.cut(1, cut_rules(fault("mute"), 1, 3))
     network.mend(0)

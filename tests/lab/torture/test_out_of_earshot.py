@@ -36,7 +36,7 @@ def put(store: Any, count: int) -> bool:
         product(["adaptive", "multipaxos", "fastpaxos"], ["", ALL_MULTICASTS]), *[("adaptive", ALL_MULTICASTS), ("multipaxos", "")]
     ),
 )
-def test_calls_complete_while_the_leader_hears_no_client(network: Network, tmp_path: Path, protocol: str, what: str) -> None:
+def test_calls_complete_while_the_leader_is_unreachable_from_clients(network: Network, tmp_path: Path, protocol: str, what: str) -> None:
     with cluster_in(network, protocol, tmp_path) as cluster, stretto.connect(cluster.file) as connected:
         store = connected.service(KeyValueStore)
         assert put(store, 5)
@@ -50,7 +50,7 @@ def test_calls_complete_while_the_leader_hears_no_client(network: Network, tmp_p
 
 
 @pytest.mark.thorough
-def test_a_replica_that_a_switch_has_forgotten_says_that_it_hears_no_multicast(network: Network, tmp_path: Path) -> None:
+def test_replica_reports_lost_multicast(network: Network, tmp_path: Path) -> None:
     with cluster_in(network, "adaptive", tmp_path) as cluster, stretto.connect(cluster.file) as connected:
         store = connected.service(KeyValueStore)
         assert put(store, 5)

@@ -23,7 +23,7 @@ def tracing():
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("chosen", all_if_thorough([",".join(EACH[:2]), ",".join(EACH)], ",".join(EACH[:2])))
-def test_no_error_ends_a_process_or_makes_it_mute(tracing, capsys, tmp_path, monkeypatch, chosen):
+def test_no_error_kills_or_hangs_a_process(tracing, capsys, tmp_path, monkeypatch, chosen):
     monkeypatch.chdir(tmp_path)
     assert run(["torture", "--system-calls", "--faults", chosen, "--json"]) == 0
     tried = json.loads(capsys.readouterr().out)["tried"]
@@ -32,7 +32,7 @@ def test_no_error_ends_a_process_or_makes_it_mute(tracing, capsys, tmp_path, mon
 
 
 @pytest.mark.thorough
-def test_a_failed_write_of_data_may_end_a_replica(tracing, capsys, tmp_path, monkeypatch):
+def test_a_failed_write_of_data_may_stop_a_replica(tracing, capsys, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert run(["torture", "--system-calls", "--durability", "disk", "--faults", "replica:fdatasync:EIO", "--json"]) == 0
 
@@ -45,7 +45,7 @@ def test_a_cluster_that_does_not_come_back_ends_the_sweep_with_a_report(monkeypa
     assert tried == [Tried("a", 3, None), Tried("b", 3, "not all replicas came back into service, so 2 kinds were not tried")]
 
 
-def test_a_kind_is_chosen_by_its_beginning():
+def test_kinds_are_selected_by_prefix():
     assert kinds("memory", ["client:epoll_wait", "gateway:ioctl:EINVAL"]) == ["gateway:ioctl:EINVAL", "client:epoll_wait:EINTR"]
     assert {kind.split(":")[0] for kind in kinds("memory")} == set(CALLS)
     stored = set(kinds("disk")) - set(kinds("memory"))
@@ -55,7 +55,7 @@ def test_a_kind_is_chosen_by_its_beginning():
 
 
 @pytest.mark.thorough
-def test_ordinary_days_are_noticed_by_nobody(capsys, tmp_path, monkeypatch):
+def test_routine_administration_does_not_affect_clients(capsys, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     days = "health_checks,few_files,hung_log,log_rotation,hangup"
     assert run(["torture", "--seconds", "8", "--seed", "3", "--rate", "300", "--grace-ms", "600000", "--faults", days, "--json"]) == 0

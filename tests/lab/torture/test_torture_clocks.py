@@ -14,7 +14,7 @@ HOUR_NS = 3_600 * 10**9
 PROGRAM = "import os, time; input(); print(time.time_ns(), time.clock_gettime_ns(time.CLOCK_BOOTTIME), os.fsync.__name__)"
 
 
-def test_a_process_sees_the_clocks_that_are_set_beside_slow_syncs_and_we_do_not(tmp_path):
+def test_injected_clocks_affect_only_children_and_combine_with_slow_syncs(tmp_path):
     before = dict(os.environ)
     with slower_syncs(tmp_path / "syncs"), own_clocks(tmp_path / "clocks") as clocks:
         process = subprocess.Popen([sys.executable, "-c", PROGRAM], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

@@ -17,7 +17,7 @@ from stretto.lab.torture.namespaces import CLIENTS, Network, host_address
 from stretto.lab.torture.schedule import DEGRADATION_KINDS
 
 
-def test_all_weather_that_torture_has_can_be_made() -> None:
+def test_every_torture_degradation_is_implemented() -> None:
     assert tuple(DEGRADATION_KINDS) == tuple(MAKE) == possible_degradations(simulated=False)
 
 
@@ -28,7 +28,7 @@ def test_the_document_has_the_same_table() -> None:
         assert f"| `{name}` | {what} | {real} | {simulated} |" in document
 
 
-def test_a_watch_knows_the_longest_time_without_an_answer_since_it_began(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_measures_the_longest_gap_between_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     now_ns = [0]
     monkeypatch.setattr("stretto.lab.torture.load.monotonic_ns", lambda: now_ns[0])
     service = Service()

@@ -27,7 +27,7 @@ def fault(kind: str, *targets: int, disturbs: bool = False) -> ScheduledFault:
     return ScheduledFault(0, kind, targets, 1, disturbs, 1, 0.1)
 
 
-def test_equal_seeds_give_equal_strikes_and_different_seeds_different_ones() -> None:
+def test_equal_seeds_give_equal_faults_and_different_seeds_different_ones() -> None:
     first, again, other = (list(islice(scheduled_faults(seed, 5, ALL), 100)) for seed in (7, 7, 8))
     assert first == again
     assert first != other
@@ -84,7 +84,7 @@ def test_at_most_f_replicas_are_impaired_in_random_sequences_of_events() -> None
                     away.remove(replica)
 
 
-def test_a_strike_waits_for_a_target_that_may_be_hit() -> None:
+def test_a_fault_waits_for_a_target_that_may_be_hit() -> None:
     impaired = Impaired(5)
     impaired.begin("pause", 0)
     assert impaired.target_of(fault("kill", 0, 3, 1)) == 3
@@ -94,7 +94,7 @@ def test_a_strike_waits_for_a_target_that_may_be_hit() -> None:
     assert impaired.target_of(fault("cut_link", 1, 2)) == 1
 
 
-def test_only_a_disturbing_strike_may_hit_a_recovering_replica() -> None:
+def test_only_a_disturbing_fault_may_hit_a_recovering_replica() -> None:
     impaired = Impaired(3)
     impaired.begin("kill", 1)
     impaired.end(1, restarted=True)
@@ -124,7 +124,7 @@ def test_a_restore_waits_until_all_replicas_serve():
     assert impaired.target_of(fault(RESTORE, 0)) == 0
 
 
-def test_spells_of_weather_are_drawn_from_the_seed_and_each_kind_comes_in_turn() -> None:
+def test_periods_are_seeded_and_cycle_through_all_degradations() -> None:
     names = tuple(DEGRADATION_KINDS)
     drawn = list(islice(periods(7, 3, names), 3 * len(names)))
     assert drawn == list(islice(periods(7, 3, names), 3 * len(names)))
@@ -134,7 +134,7 @@ def test_spells_of_weather_are_drawn_from_the_seed_and_each_kind_comes_in_turn()
     assert all(1 <= one.between(1, 100) <= 100 for one in drawn)
 
 
-def test_weather_hits_no_replica_beyond_what_is_survived() -> None:
+def test_degradations_impair_at_most_f_replicas() -> None:
     impaired = Impaired(5)
     impaired.begin("pause", 0)
     impaired.begin("new_address", 1, ends=True)

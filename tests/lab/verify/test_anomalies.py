@@ -121,7 +121,7 @@ def test_files(tmp_path: Path) -> None:
         ("{:process 0, :type :invoke, :f :txn, :value [[:w 1 2]]}", "edn", "line 1: neither [:append KEY NUMBER] nor"),
     ],
 )
-def test_what_is_wrong_with_a_file(tmp_path: Path, text: str, history_format: str, reason: str) -> None:
+def test_malformed_files_are_rejected(tmp_path: Path, text: str, history_format: str, reason: str) -> None:
     (tmp_path / "history").write_text(text)
     with pytest.raises(ConfigurationError, match=re.escape(reason)):
         read_transactions(tmp_path / "history", history_format)

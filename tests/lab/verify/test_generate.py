@@ -33,7 +33,7 @@ def test_each_caller_makes_one_call_after_the_other() -> None:
             assert before.called_ns < before.returned_ns <= after.called_ns
 
 
-def test_some_calls_get_no_answer() -> None:
+def test_some_calls_get_no_reply() -> None:
     unanswered = [operation for operation in history(4, 0.1) if operation.returned_ns is None]
     assert 20 < len(unanswered) < 90
     assert all(operation.result is None and operation.error == "RequestTimeout" for operation in unanswered)

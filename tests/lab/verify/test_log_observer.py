@@ -266,7 +266,7 @@ def test_a_checkpoint_of_uncommitted_entries() -> None:
         cluster.observer.after_step(0)
 
 
-def test_a_restarted_replica_may_have_its_former_state() -> None:
+def test_a_restarted_replica_may_have_its_previous_state() -> None:
     cluster = grown()
     cluster.begin_again(0, copy_of(cluster.replicas[0]), remembers=True)
     cluster.append(0, number=4)
@@ -357,7 +357,7 @@ def test_equal_logs_give_equal_states() -> None:
     cluster.observer.check_agreement([1, 2])
 
 
-def test_the_log_of_an_epoch_goes_on_with_that_of_the_one_before() -> None:
+def test_log_continues_across_epochs() -> None:
     cluster = Cluster()
     cluster.append(0, 1, number=1)
     cluster.append(0, number=2)
