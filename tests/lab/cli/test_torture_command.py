@@ -24,15 +24,15 @@ TORTURE = ["torture", "--grace-ms", "600000"]  # how long calls stand still depe
 
 
 @pytest.fixture(autouse=True)
-def place(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Path]:
+def temp_root(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Path]:
     """Where runs make their directories, which are removed in the end; the working directory is another."""
-    place = tmp_path / "tmp"
-    place.mkdir()
+    temp_root = tmp_path / "tmp"
+    temp_root.mkdir()
     (tmp_path / "here").mkdir()
-    monkeypatch.setenv("TMPDIR", str(place))
+    monkeypatch.setenv("TMPDIR", str(temp_root))
     monkeypatch.setattr("tempfile.tempdir", None)
     monkeypatch.chdir(tmp_path / "here")
-    yield place
+    yield temp_root
     remove_leftovers()
 
 
@@ -52,15 +52,15 @@ def tortured(capsys: pytest.CaptureFixture[str], enough: Callable[[dict[str, Any
     pytest.fail(f"too little has happened: {report}")
 
 
-def check_nothing_is_left(place: Path) -> None:
-    assert list(place.iterdir()) == []
-    assert str(place) not in Path("/proc/self/mounts").read_text()
+def check_nothing_is_left(temp_root: Path) -> None:
+    assert list(temp_root.iterdir()) == []
+    assert str(temp_root) not in Path("/proc/self/mounts").read_text()
 
 
 @pytest.mark.thorough
 @pytest.mark.own_python  # so that each replica has an order of sets of its own
 @pytest.mark.parametrize("durability", all_if_thorough(["memory", "disk"], "disk"))
-def test_a_cluster_survives_torture(capsys: pytest.CaptureFixture[str], place: Path, durability: str) -> None:
+def test_a_cluster_survives_torture(capsys: pytest.CaptureFixture[str], temp_root: Path, durability: str) -> None:
     options = ["--seed", "11", "--durability", durability]
     report = tortured(capsys, lambda report: report["checked"] > 50 and len(report["faults"]) >= 3, 6, *options)
     assert (report["verdict"], report["lost"], report["repeated"], report["died"]) == ("ok", 0, 0, {})
@@ -70,12 +70,12 @@ def test_a_cluster_survives_torture(capsys: pytest.CaptureFixture[str], place: P
     assert not set(report["faults"]) & set(report["skipped"])
     assert ("wipe" in report["skipped"]) == ("power_cut" in report["skipped"]) == (durability == "memory")
     assert report["back_in_service_ms"] is not None
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
     check_kept(Path("kept"), report)
 
 
 @pytest.mark.thorough
-def test_members_change_while_others_fail(capsys: pytest.CaptureFixture[str], place: Path) -> None:
+def test_members_change_while_others_fail(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     faults = "member,kill,pause,wipe"
     line = [*TORTURE, "--seconds", "12", "--seed", "4", "--replicas", "5", "--durability", "disk", "--faults", faults, "--rate", "500"]
     status = run([*line, "--json"])
@@ -83,23 +83,23 @@ def test_members_change_while_others_fail(capsys: pytest.CaptureFixture[str], pl
     assert status == 0, report
     assert (report["verdict"], report["lost"], report["repeated"], report["died"]) == ("ok", 0, 0, {})
     assert report["faults"]["member"] >= 1
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 @pytest.mark.thorough
-def test_a_restore_after_a_change_of_members_loses_nothing(capsys, place):
+def test_a_restore_after_a_change_of_members_loses_nothing(capsys, temp_root):
     options = ["--seed", "1", "--durability", "disk", "--faults", "member,restore", "--rate", "300"]
     report = tortured(capsys, lambda report: report["faults"].keys() == {"member", "restore"}, 8, *options)
     assert (report["verdict"], report["lost"], report["failed"]) == ("ok", 0, [])
     assert report["last_error"].startswith("ClusterReset")
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 @pytest.mark.thorough
-def test_a_protocol_with_fixed_members_skips_their_change(capsys: pytest.CaptureFixture[str], place: Path) -> None:
+def test_a_protocol_with_fixed_members_skips_their_change(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     assert run(["torture", "--protocol", "nopaxos", "--seconds", "1", "--seed", "4", "--faults", "member"]) == 2
     assert "member: the members of a cluster with the protocol nopaxos cannot change" in capsys.readouterr().err
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 def check_kept(kept: Path, report: dict[str, Any]) -> None:
@@ -113,17 +113,17 @@ def check_kept(kept: Path, report: dict[str, Any]) -> None:
 
 
 @pytest.mark.thorough
-def test_clients_of_redis_lose_nothing_when_replicas_and_gateways_are_killed(capsys: pytest.CaptureFixture[str], place: Path) -> None:
+def test_clients_of_redis_lose_nothing_when_replicas_and_gateways_are_killed(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     report = tortured(capsys, lambda report: report["checked"] > 50, 5, "--redis", "--seed", "5", "--faults", "kill,pause")
     assert (report["verdict"], report["lost"], report["repeated"], report["died"]) == ("ok", 0, 0, {})
     assert report["operations"] > report["checked"]
     assert "--redis" in report["command"]
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 @pytest.mark.thorough
 def test_without_root_it_uses_loopback_and_reports_skipped_faults(
-    capsys: pytest.CaptureFixture[str], place: Path, monkeypatch: pytest.MonkeyPatch
+    capsys: pytest.CaptureFixture[str], temp_root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("stretto.lab.support.netns.os.geteuid", lambda: os.getuid() + 1)
     assert run([*TORTURE, "--seconds", "2", "--seed", "3", "--json"]) == 0
@@ -132,7 +132,7 @@ def test_without_root_it_uses_loopback_and_reports_skipped_faults(
     assert {report["skipped"][kind] for kind in network} == {"network namespaces need root"}
     assert report["faults"]
     assert not set(report["faults"]) & network
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 @pytest.mark.thorough
@@ -147,15 +147,15 @@ def test_report_is_printed_as_a_table(capsys: pytest.CaptureFixture[str]) -> Non
 class Run:
     """A run in a process of its own, under way."""
 
-    def __init__(self, place: Path, start_python: Callable[..., subprocess.Popen[str]], *arguments: str) -> None:
+    def __init__(self, temp_root: Path, start_python: Callable[..., subprocess.Popen[str]], *arguments: str) -> None:
         self.process = start_python("-m", "stretto", *TORTURE, "--json", *arguments)
         deadline = time.monotonic() + 60
-        while not any(event["event"] == "begun" for event in self.events(place)):
+        while not any(event["event"] == "begun" for event in self.events(temp_root)):
             assert time.monotonic() < deadline, "no fault has struck"
             time.sleep(0.05)
 
-    def events(self, place: Path) -> list[dict[str, Any]]:
-        return [json.loads(line) for path in place.rglob("faults.jsonl") for line in path.read_text().splitlines()]
+    def events(self, temp_root: Path) -> list[dict[str, Any]]:
+        return [json.loads(line) for path in temp_root.rglob("faults.jsonl") for line in path.read_text().splitlines()]
 
     def end(self) -> tuple[int, dict[str, Any]]:
         output, errors = self.process.communicate(timeout=60)
@@ -166,22 +166,22 @@ class Run:
 @pytest.mark.thorough
 @pytest.mark.parametrize("number", all_if_thorough([signal.SIGINT, signal.SIGTERM], signal.SIGINT))
 def test_interrupted_run_reports_partial_results(
-    place: Path, number: signal.Signals, start_python: Callable[..., subprocess.Popen[str]]
+    temp_root: Path, number: signal.Signals, start_python: Callable[..., subprocess.Popen[str]]
 ) -> None:
-    torture = Run(place, start_python, "--seconds", "600", "--seed", "5")
+    torture = Run(temp_root, start_python, "--seconds", "600", "--seed", "5")
     torture.process.send_signal(number)
     status, report = torture.end()
     assert status == 0
     assert report["seconds"] < 600
     assert report["faults"]
     assert report["operations"] > report["checked"] > 0
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 @pytest.mark.thorough
-def test_unexpected_replica_exit_is_reported_and_evidence_kept(place: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
-    torture = Run(place, start_python, "--seconds", "600", "--seed", "5", "--faults", "pause")
-    pid = int(next(place.rglob("replica-2.pid")).read_text().split()[0])
+def test_unexpected_replica_exit_is_reported_and_evidence_kept(temp_root: Path, start_python: Callable[..., subprocess.Popen[str]]) -> None:
+    torture = Run(temp_root, start_python, "--seconds", "600", "--seed", "5", "--faults", "pause")
+    pid = int(next(temp_root.rglob("replica-2.pid")).read_text().split()[0])
     os.kill(pid, signal.SIGKILL)
     status, report = torture.end()
     assert status == 1
@@ -189,15 +189,15 @@ def test_unexpected_replica_exit_is_reported_and_evidence_kept(place: Path, star
     assert report["lost"] == 0
     assert report["kept"] == "stretto-torture-5"
     check_kept(Path(report["kept"]), report)
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 @pytest.mark.thorough
 def test_a_run_that_is_killed_is_cleaned_up_by_the_next(
-    capsys: pytest.CaptureFixture[str], place: Path, start_python: Callable[..., subprocess.Popen[str]]
+    capsys: pytest.CaptureFixture[str], temp_root: Path, start_python: Callable[..., subprocess.Popen[str]]
 ) -> None:
-    torture = Run(place, start_python, "--seconds", "600", "--seed", "5")
-    (left,) = place.iterdir()
+    torture = Run(temp_root, start_python, "--seconds", "600", "--seed", "5")
+    (left,) = temp_root.iterdir()
     pids = [int(path.read_text().split()[0]) for path in left.rglob("replica-*.pid")]
     torture.process.kill()
     torture.process.communicate()
@@ -205,7 +205,7 @@ def test_a_run_that_is_killed_is_cleaned_up_by_the_next(
     assert f"removed the leftovers of an earlier run: {left}" in capsys.readouterr().err
     assert not any(b"stretto" in Path(f"/proc/{pid}/cmdline").read_bytes() for pid in pids if Path(f"/proc/{pid}").exists())
     assert list(WHERE.glob(f"{left.name}*")) == []
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 @pytest.mark.thorough
@@ -225,15 +225,15 @@ def test_a_run_that_is_killed_is_cleaned_up_by_the_next(
         (["--rate", "1"], "--rate"),
     ],
 )
-def test_wrong_use_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], place: Path, arguments: list[str], message: str) -> None:
+def test_wrong_use_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], temp_root: Path, arguments: list[str], message: str) -> None:
     assert run(["torture", *arguments]) == 2
     error = capsys.readouterr().err.strip().splitlines()[-1]
     assert message in error
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 @pytest.mark.thorough
-def test_availability_is_measured_under_each_degradation(capsys: pytest.CaptureFixture[str], place: Path) -> None:
+def test_availability_is_measured_under_each_degradation(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     """Whether it goes on in time depends on this machine; that it is said does not."""
     names = ("slow_operations", "cpu_quota", "slow_disks")
     for seconds in (8, 24, 80):  # on a busy machine, one period may take the whole of a short run
@@ -248,11 +248,11 @@ def test_availability_is_measured_under_each_degradation(capsys: pytest.CaptureF
     assert all(summary["spells"] and summary["gone_ms"] > 0 and summary["gone_after_ms"] > 0 for summary in report["weather"].values())
     assert status == int(any(summary["is_bad"] for summary in report["weather"].values()) or report["back_in_service_ms"] is None)
     assert report["command"].endswith(f"--seconds {seconds} --seed 1 --durability memory --rate 2000 --degrade {','.join(names)}")
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 @pytest.mark.thorough
-def test_transactions_over_groups_survive_torture(capsys: pytest.CaptureFixture[str], place: Path) -> None:
+def test_transactions_over_groups_survive_torture(capsys: pytest.CaptureFixture[str], temp_root: Path) -> None:
     faults = {"killed client", "moved range", "silent group"}
 
     def enough(report: dict[str, Any]) -> bool:
@@ -260,7 +260,7 @@ def test_transactions_over_groups_survive_torture(capsys: pytest.CaptureFixture[
 
     report = tortured(capsys, enough, 8, "--groups", "2", "--seed", "4")
     assert (report["groups"], report["replicas"], report["unread"], report["died"], report["anomaly"]) == (2, 3, 0, {}, None)
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
     assert run(["verify", "kept/history.jsonl", "--model", "transactions"]) == 0
 
 
@@ -272,7 +272,7 @@ def test_groups_have_their_own_faults(capsys: pytest.CaptureFixture[str]) -> Non
 @pytest.mark.thorough
 @pytest.mark.own_python  # so that each replica has an order of sets of its own
 @pytest.mark.parametrize("durability", all_if_thorough(["memory", "disk"], "disk"))
-def test_batteries_survive_torture(capsys: pytest.CaptureFixture[str], place: Path, durability: str) -> None:
+def test_batteries_survive_torture(capsys: pytest.CaptureFixture[str], temp_root: Path, durability: str) -> None:
     methods = ("acquire_lock", "renew_lock", "release_lock", "finish_job", "add_to_counter")
 
     def enough(report: dict[str, Any]) -> bool:
@@ -281,7 +281,7 @@ def test_batteries_survive_torture(capsys: pytest.CaptureFixture[str], place: Pa
     report = tortured(capsys, enough, 5, "--batteries", "--seed", "3", "--durability", durability)
     assert (report["wrong"], report["died"]) == ([], {})
     assert len(Path("kept/history.jsonl").read_text().splitlines()) == sum(report["calls"].values()) + report["unanswered"]
-    check_nothing_is_left(place)
+    check_nothing_is_left(temp_root)
 
 
 def test_batteries_reject_conflicting_options(capsys: pytest.CaptureFixture[str]) -> None:

@@ -113,8 +113,8 @@ def test_schedule_is_described_step_by_step() -> None:
     assert search.found is not None
     world, played = confirmed(toy(RepliesAtOnce), search.world, search.found)
     story = "\n".join(described_steps(world, played))
-    for place, session in enumerate(dict.fromkeys(re.findall("session=(~[0-9a-f]{4})", story))):
-        story = story.replace(session, "st"[place])  # they are named by hashes
+    for index, session in enumerate(dict.fromkeys(re.findall("session=(~[0-9a-f]{4})", story))):
+        story = story.replace(session, "st"[index])  # they are named by hashes
     assert story.splitlines() == STORY.strip("\n").splitlines()
 
 

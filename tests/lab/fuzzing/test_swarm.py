@@ -61,7 +61,7 @@ def test_the_command_line_has_all_of_a_specification(seed: int) -> None:
     spec = draw_spec("speculative", SERVICE, seed)
     words = msgspec.structs.replace(spec, checks=False).command().split()
     changes = dict(word.split("=", 1) for word in words if "=" in word)
-    options = {word[2:]: words[place + 1] for place, word in enumerate(words[:-1]) if word.startswith("--") and word != "--set"}
+    options = {word[2:]: words[index + 1] for index, word in enumerate(words[:-1]) if word.startswith("--") and word != "--set"}
     assert options["durability"] == spec.durability if spec.durability == "disk" else "durability" not in options
     base = SimulationSpec(
         "speculative",

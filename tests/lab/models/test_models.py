@@ -41,15 +41,20 @@ EDGES: dict[str, list[tuple[str, Any]]] = {
 
 
 def _service(name: str) -> tuple[str, type[Service]]:
-    place = f"stretto.batteries.{name}"
-    return place, catalog.service_class(place)
+    module_name = f"stretto.batteries.{name}"
+    return module_name, catalog.service_class(module_name)
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", SERVICES)
 def test_model_matches_the_service(name: str) -> None:
-    place, service = _service(name)
-    machine, model, draw, random = ServiceMachine(service), catalog.model_beside(place), catalog.workload_beside(place), Random(1)
+    module_name, service = _service(name)
+    machine, model, draw, random = (
+        ServiceMachine(service),
+        catalog.model_beside(module_name),
+        catalog.workload_beside(module_name),
+        Random(1),
+    )
     assert model is not None
     assert draw is not None
     encode = ServiceCodec(service).encode
@@ -87,8 +92,8 @@ def test_a_number_that_was_given_twice_is_found() -> None:
     ],
 )
 def test_conflicting_concurrent_results_are_detected(name: str, method: str, arguments: tuple[Any, ...]) -> None:
-    place, service = _service(name)
-    model, machine, encode = catalog.model_beside(place), ServiceMachine(service), ServiceCodec(service).encode
+    module_name, service = _service(name)
+    model, machine, encode = catalog.model_beside(module_name), ServiceMachine(service), ServiceCodec(service).encode
     assert model is not None
     history = []
     if service.__name__ == "Queues":

@@ -39,8 +39,8 @@ with own_directory() as directory:
 """
 
 
-def half_a_run(monkeypatch: pytest.MonkeyPatch, place: Path, number: str) -> tuple[Path, int]:
-    monkeypatch.setenv("TMPDIR", str(place))
+def half_a_run(monkeypatch: pytest.MonkeyPatch, temp_root: Path, number: str) -> tuple[Path, int]:
+    monkeypatch.setenv("TMPDIR", str(temp_root))
     monkeypatch.setattr("tempfile.tempdir", None)
     done = subprocess.run([sys.executable, "-c", HALF_A_RUN, number], capture_output=True, text=True, check=False)
     directory, pid = done.stdout.split()

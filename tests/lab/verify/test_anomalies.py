@@ -19,15 +19,15 @@ from stretto.lab.verify.transactions import Append, Outcome, Read, Transaction, 
 def history(*texts: str, concurrent: bool = True) -> list[Transaction]:
     """Transactions such as "x+1 y=1,2": append 1 to x, read y. "?" before one: its outcome is unknown; "!": it has not happened."""
     made = []
-    for place, text in enumerate(texts):
+    for index, text in enumerate(texts):
         outcome: Outcome = "unknown" if text[0] == "?" else "failed" if text[0] == "!" else "ok"
         steps: list[Append | Read] = []
         for step in text.strip("?! ").split():
             key, kind, value = step[0], step[1], step[2:]
             steps.append(Append(key, int(value)) if kind == "+" else Read(key, tuple(map(int, filter(None, value.split(","))))))
-        called = 0 if concurrent else place * 10
+        called = 0 if concurrent else index * 10
         returned = None if outcome == "unknown" else 100 if concurrent else called + 5
-        made.append(Transaction(place, tuple(steps), called, returned, outcome))
+        made.append(Transaction(index, tuple(steps), called, returned, outcome))
     return made
 
 
@@ -77,20 +77,20 @@ def test_a_serial_history_is_right_until_a_read_is_changed() -> None:
     random = Random(1)
     lists: dict[str, tuple[int, ...]] = {}
     made = []
-    for place in range(2_000):
+    for index in range(2_000):
         steps: list[Append | Read] = []
         for key in random.sample("abcdefgh", 3):
             if random.random() < 0.5:
-                steps.append(Append(key, place))
-                lists[key] = (*lists.get(key, ()), place)
+                steps.append(Append(key, index))
+                lists[key] = (*lists.get(key, ()), index)
             else:
                 steps.append(Read(key, lists.get(key, ())))
-        made.append(Transaction(place % 10, tuple(steps), place * 10, place * 10 + random.randint(1, 60), "ok"))
+        made.append(Transaction(index % 10, tuple(steps), index * 10, index * 10 + random.randint(1, 60), "ok"))
     assert find_anomaly(made) is None
-    place, read = next((place, step) for place in range(1_500, 2_000) for step in made[place].steps if isinstance(step, Read))
+    index, read = next((index, step) for index in range(1_500, 2_000) for step in made[index].steps if isinstance(step, Read))
     assert read.value is not None
-    stale = tuple(Read(step.key, read.value[:-40]) if step is read else step for step in made[place].steps)
-    made[place] = Transaction(made[place].process, stale, made[place].called, made[place].returned, "ok")
+    stale = tuple(Read(step.key, read.value[:-40]) if step is read else step for step in made[index].steps)
+    made[index] = Transaction(made[index].process, stale, made[index].called, made[index].returned, "ok")
     anomaly = find_anomaly(made)
     assert anomaly is not None
     assert anomaly.kind.startswith("G2")

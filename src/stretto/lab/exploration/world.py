@@ -51,7 +51,7 @@ Sendings: TypeAlias = tuple[tuple[int, frozenset[MessageId]], ...]
 """Messages by the index of the node that they are for."""
 
 
-class Place(NamedTuple):
+class Slot(NamedTuple):
     """A node and the messages that may arrive at it."""
 
     state: StateId
@@ -95,8 +95,8 @@ class World:
         self.cut = 0
         """How many moves were not taken because of the bounds on views and stamps."""
         self._reduce = reduce
-        self._places: list[Place] = []
-        self._place_ids: dict[Place, int] = {}
+        self._slots: list[Slot] = []
+        self._slot_ids: dict[Slot, int] = {}
         self._pasts: list[Past] = []
         self._past_ids: dict[Past, int] = {}
         self._received: dict[tuple[int, frozenset[MessageId]], int] = {}
@@ -113,18 +113,18 @@ class World:
     def moves(self, state: State) -> Iterator[tuple[int, Move]]:
         """The moves of all nodes, each with the index of its node."""
         timers, crashes = self.bounds.timers - state[_TIMERS], self.bounds.crashes - state[_CRASHES]
-        for index, place in enumerate(state[:_TIMERS]):
-            key = (place, timers, crashes)
+        for index, slot in enumerate(state[:_TIMERS]):
+            key = (slot, timers, crashes)
             moves = self._moves.get(key)
             if moves is None:
-                moves = self._moves[key] = list(self._moves_at(place, timers, crashes))
+                moves = self._moves[key] = list(self._moves_at(slot, timers, crashes))
             for move in moves:
                 yield index, move
 
     def events(self, state: State, index: int) -> list[Event]:
         """The possible next events of one node, including those without an effect."""
         timers, crashes = self.bounds.timers - state[_TIMERS], self.bounds.crashes - state[_CRASHES]
-        return self._events_at(self._places[state[index]], timers, crashes)
+        return self._events_at(self._slots[state[index]], timers, crashes)
 
     def own_events(self, state: State, index: int) -> list[OwnEvent]:
         """The events of a node that are not messages."""
@@ -132,7 +132,7 @@ class World:
 
     def after(self, state: State, index: int, event: Event) -> State | None:
         """The state after a single event of a node; None if it changes nothing. Raises Violation."""
-        before = self._places[state[index]].state
+        before = self._slots[state[index]].state
         step = self.nodes.step(before, event)
         if step is None:
             return None
@@ -148,11 +148,11 @@ class World:
         if move.violation is not None:
             raise move.violation
         after = list(state)
-        after[index] = self._place(move.after, self._places[state[index]].inbox)
+        after[index] = self._slot(move.after, self._slots[state[index]].inbox)
         for destination, messages in move.sent:
             after[destination] = self._receive(after[destination], messages)
         if move.notable:
-            after[_PAST] = self._next_past(after, self._places[state[index]].state, move)
+            after[_PAST] = self._next_past(after, self._slots[state[index]].state, move)
         if self._reduce:
             self._reply(after, {index, *(destination for destination, _ in move.sent)})
         if tuple(after) == state:
@@ -174,26 +174,26 @@ class World:
     def _replies_at(self, number: int) -> Sendings:
         replies = self._replies.get(number)
         if replies is None:
-            place = self._places[number]
-            steps = (self.nodes.step(place.state, event) for event in place.inbox)
-            sent = [step.sent for step in steps if step is not None and step.after == place.state]
+            slot = self._slots[number]
+            steps = (self.nodes.step(slot.state, event) for event in slot.inbox)
+            sent = [step.sent for step in steps if step is not None and step.after == slot.state]
             replies = self._replies[number] = self._by_destination(message for messages in sent for message in messages)
         return replies
 
-    def _events_at(self, place: Place, timers: int, crashes: int) -> list[Event]:
-        own = self.nodes.states[place.state].own
+    def _events_at(self, slot: Slot, timers: int, crashes: int) -> list[Event]:
+        own = self.nodes.states[slot.state].own
         allowed: list[Event] = [event for event in own if event == CALL or (crashes if is_start(event) else timers)]
-        return [*allowed, *sorted(place.inbox)]
+        return [*allowed, *sorted(slot.inbox)]
 
     def _moves_at(self, number: int, timers: int, crashes: int) -> Iterator[Move]:
         """The moves of the node in a slot, within the remaining bounds; shorter ones first."""
-        place = self._places[number]
-        waiting: deque[tuple[StateId, int, int, tuple[Event, ...]]] = deque([(place.state, 0, 0, ())])
-        silent = {(place.state, 0, 0)}
+        slot = self._slots[number]
+        waiting: deque[tuple[StateId, int, int, tuple[Event, ...]]] = deque([(slot.state, 0, 0, ())])
+        silent = {(slot.state, 0, 0)}
         found = set()
         while waiting:
             state, fired, crashed, events = waiting.popleft()
-            for event in self._events_at(Place(state, place.inbox), timers - fired, crashes - crashed):
+            for event in self._events_at(Slot(state, slot.inbox), timers - fired, crashes - crashed):
                 step = self.nodes.step(state, event)
                 if step is None:
                     continue
@@ -249,7 +249,7 @@ class World:
         while waiting:
             waiting = False
             for index in range(len(state) + _TIMERS):
-                at, inbox = self._places[state[index]]
+                at, inbox = self._slots[state[index]]
                 for event in sorted(inbox):
                     step = self.nodes.step(at, event)
                     if step is not None and step.after == at and (after := self.after(state, index, event)) not in (None, state):
@@ -269,11 +269,11 @@ class World:
 
     def inbox(self, state: State, index: int) -> frozenset[MessageId]:
         """The messages that may arrive at a node."""
-        return self._places[state[index]].inbox
+        return self._slots[state[index]].inbox
 
     def node(self, state: State, index: int) -> StateId:
         """The state of one node."""
-        return self._places[state[index]].state
+        return self._slots[state[index]].state
 
     def past(self, state: State) -> Past:
         """The history."""
@@ -283,21 +283,21 @@ class World:
         """The facts about each replica; None for one that stopped itself."""
         return [self.nodes.states[self.node(state, index)].facts for index in range(self.bounds.replicas)]
 
-    def _place(self, state: StateId, inbox: frozenset[MessageId]) -> int:
-        place = Place(state, frozenset() if self.nodes.states[state].deaf else inbox)
-        number = self._place_ids.get(place)
+    def _slot(self, state: StateId, inbox: frozenset[MessageId]) -> int:
+        slot = Slot(state, frozenset() if self.nodes.states[state].deaf else inbox)
+        number = self._slot_ids.get(slot)
         if number is None:
-            number = self._place_ids[place] = len(self._places)
-            self._places.append(place)
+            number = self._slot_ids[slot] = len(self._slots)
+            self._slots.append(slot)
         return number
 
     def _receive(self, number: int, messages: frozenset[MessageId]) -> int:
         key = (number, messages)
-        place = self._received.get(key)
-        if place is None:
-            state, inbox = self._places[number]
-            place = self._received[key] = self._place(state, inbox | messages)
-        return place
+        slot = self._received.get(key)
+        if slot is None:
+            state, inbox = self._slots[number]
+            slot = self._received[key] = self._slot(state, inbox | messages)
+        return slot
 
     def _intern_past(self, past: Past) -> int:
         number = self._past_ids.get(past)
@@ -359,8 +359,8 @@ class World:
             for index in range(len(current), self.size):
                 take(index, nodes.first_operator(self.address_of(index)))
             inboxes = dict(self._by_destination(sent))
-            places = (self._place(state, inboxes.get(index, frozenset())) for index, state in enumerate(current))
-            return (*places, 0, 0, self._intern_past(past))
+            slots = (self._slot(state, inboxes.get(index, frozenset())) for index, state in enumerate(current))
+            return (*slots, 0, 0, self._intern_past(past))
 
         if bounds.starting:
             return with_operators(Past())

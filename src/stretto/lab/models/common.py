@@ -106,17 +106,17 @@ class StepsModel:
 
 def get(items: Items, key: Any) -> Any:
     """The value of a key; None if it has none."""
-    place = bisect_left(items, (key,))
-    return items[place][1] if place < len(items) and items[place][0] == key else None
+    index = bisect_left(items, (key,))
+    return items[index][1] if index < len(items) and items[index][0] == key else None
 
 
 def put(items: Items, key: Any, value: Any) -> Items:
     """The items with this value of the key."""
-    place = bisect_left(items, (key,))
-    return (*items[:place], (key, value), *items[place + (place < len(items) and items[place][0] == key) :])
+    index = bisect_left(items, (key,))
+    return (*items[:index], (key, value), *items[index + (index < len(items) and items[index][0] == key) :])
 
 
 def without(items: Items, key: Any) -> Items:
     """The items without this key, which is there."""
-    place = bisect_left(items, (key,))
-    return items[:place] + items[place + 1 :]
+    index = bisect_left(items, (key,))
+    return items[:index] + items[index + 1 :]

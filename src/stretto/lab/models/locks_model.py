@@ -26,7 +26,7 @@ def model() -> StepsModel:
         {"renew_lock", "lock_holder", "lock_holders"},
         (0, ()),
         lasting={
-            "acquire_lock": lambda name, ttl_ms, places, value: ttl_ms >= HOUR_MS,
+            "acquire_lock": lambda name, ttl_ms, permits, value: ttl_ms >= HOUR_MS,
             "renew_lock": lambda name, token, ttl_ms: ttl_ms >= HOUR_MS,
         },
         comparable={
@@ -36,14 +36,14 @@ def model() -> StepsModel:
     )
 
 
-def _acquire(state: State, name: str, ttl_ms: int, places: int, value: str) -> Answer:
+def _acquire(state: State, name: str, ttl_ms: int, permits: int, value: str) -> Answer:
     last, leases = state
-    if ttl_ms > LONGEST_TTL_MS or not 1 <= places <= MAX_PERMITS or len(value) > LONGEST_VALUE:
+    if ttl_ms > LONGEST_TTL_MS or not 1 <= permits <= MAX_PERMITS or len(value) > LONGEST_VALUE:
         return BadLease, state
     agreed = [others for _, (others, _) in _of(name, leases)]
-    if len(agreed) >= min([places, *agreed]):
+    if len(agreed) >= min([permits, *agreed]):
         return False, state
-    return last + 1, (last + 1, put(leases, (name, last + 1), (places, value)))
+    return last + 1, (last + 1, put(leases, (name, last + 1), (permits, value)))
 
 
 def _renew(state: State, name: str, token: int, ttl_ms: int) -> Answer:

@@ -51,10 +51,10 @@ def _take(state: State, queue: str, lease_ms: int) -> Answer:
     last, ready, taken = state
     if lease_ms > LONGEST_MS:
         return BadTime, state
-    for place, (value, attempt) in ready:
-        if place[0] == queue:
-            after = put(taken, place[2], (place, (value, attempt + 1)))
-            return (*place, value, attempt + 1), (last, without(ready, place), after)
+    for job_key, (value, attempt) in ready:
+        if job_key[0] == queue:
+            after = put(taken, job_key[2], (job_key, (value, attempt + 1)))
+            return (*job_key, value, attempt + 1), (last, without(ready, job_key), after)
     return False, state
 
 
@@ -68,14 +68,14 @@ def _return(state: State, number: int, attempt: int, delay_ms: int) -> Answer:
     finished, (last, ready, taken) = _finish(state, number, attempt)
     if not finished:
         return False, state
-    place, contents = get(state[2], number)
-    if attempt >= MAX_ATTEMPTS and not place[0].endswith(DEAD):
-        place = (place[0] + DEAD, *place[1:])
-    return True, (last, put(ready, place, contents), taken)
+    job_key, contents = get(state[2], number)
+    if attempt >= MAX_ATTEMPTS and not job_key[0].endswith(DEAD):
+        job_key = (job_key[0] + DEAD, *job_key[1:])
+    return True, (last, put(ready, job_key, contents), taken)
 
 
 def _count(state: State, queue: str) -> Answer:
-    return sum(place[0] == queue for place, _ in state[1]), state
+    return sum(job_key[0] == queue for job_key, _ in state[1]), state
 
 
 def workload(random: Random, keys: int = FEW) -> bytes:

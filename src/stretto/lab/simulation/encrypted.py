@@ -43,22 +43,22 @@ class EncryptedDelivery:
         for sealed in process.channels.seal(node, [encoded]):
             self.carry(source, destination, sealed, leaves_ns)
 
-    def carry(self, place: Address, destination: Address, sealed: bytes, leaves_ns: int) -> None:
+    def carry(self, origin: Address, destination: Address, sealed: bytes, leaves_ns: int) -> None:
         """Pass these bytes to the network. An attacker may forge their `origin`."""
         if self.recorded is not None:
-            self.recorded.append(Recorded(place, destination, sealed))
+            self.recorded.append(Recorded(origin, destination, sealed))
 
         def deliver(receiver: Address, arrives_ns: int) -> None:
-            self._world.at(arrives_ns, self._arrive, receiver, (place, destination == GROUP, sealed))
+            self._world.at(arrives_ns, self._arrive, receiver, (origin, destination == GROUP, sealed))
 
-        self._world.carry(leaves_ns, place, destination, len(sealed), deliver)
+        self._world.carry(leaves_ns, origin, destination, len(sealed), deliver)
 
     def _arrive(self, receiver: Address, datagram: tuple[Address, bool, bytes]) -> None:
         machine = self._world.machines.get(receiver)
         if machine is None or machine.crashed:
             return
-        place, is_multicast, sealed = datagram
-        for sender, encoded in self.process_of(receiver).channels.open([(place, sealed)], self._refuse):
+        origin, is_multicast, sealed = datagram
+        for sender, encoded in self.process_of(receiver).channels.open([(origin, sealed)], self._refuse):
             machine.multicasts += is_multicast
             self._world.hand_over(machine, sender, encoded)
 

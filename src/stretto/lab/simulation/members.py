@@ -71,7 +71,7 @@ class Members:
         self._lifecycle = lifecycle
         self._config = config
         self._replicas = list(replicas)
-        self._places: list[HostPort] = [(f"replica-{replica.address}", 1) for replica in replicas]
+        self._host_ports: list[HostPort] = [(f"replica-{replica.address}", 1) for replica in replicas]
         self._waiting = list(waiting)
         self._observer = observer
         self._install = install
@@ -191,7 +191,7 @@ class Members:
     def _move(self, machine: Machine, membership: Membership) -> None:
         """Only now does the epoch exist: a leader whose disk fails first has sent nothing. Raises Violation if it has other members."""
         if membership.epoch == len(self._groups):
-            self._groups.append(tuple(self._places.index(place) for place in membership.replicas))
+            self._groups.append(tuple(self._host_ports.index(host_port) for host_port in membership.replicas))
             self._memberships.append(membership)
             self._world.at(self._world.now_ns, self._retire)
         elif self._memberships[membership.epoch] != membership:
@@ -207,7 +207,7 @@ class Members:
         else:
             former = machine.node
             self._over.discard(address)  # with an old file, it may have learned of an epoch without it
-            incarnation = carried_over(former.remembered, self._epochs[address], membership, self._places[address])
+            incarnation = carried_over(former.remembered, self._epochs[address], membership, self._host_ports[address])
             self._epochs[address], self._incarnations[address] = epoch, incarnation
             written = machine.found if incarnation and former.standing is None else None
             start = Start(membership=membership, incarnation=incarnation, former=former if incarnation else None, written=written)
@@ -273,7 +273,7 @@ class Members:
 
     def change(self, wanted: Sequence[Address]) -> None:
         """Ask the leader for these members, repeatedly: it may refuse, or give the change up, as long as there are other faults."""
-        self._asked = self.changes, tuple(self._places[address] for address in wanted)
+        self._asked = self.changes, tuple(self._host_ports[address] for address in wanted)
         self._ask_all(self._asked, _ATTEMPTS)
 
     def _ask_all(self, asked: tuple[int, tuple[HostPort, ...]], attempts: int) -> None:
@@ -334,13 +334,13 @@ class Members:
             return
         membership = self._memberships[-1]
         config = self._config if membership is None else self._config.with_members(membership)
-        place = self._places[replica.address]
+        host_port = self._host_ports[replica.address]
         own = Machine(self._world, waiting.address, Costs(), Random(waiting.random.random()))
 
         def observe(port: Port) -> Node:
             joined = partial(self._joined, replica, waiting)
             node, answers = self._observer.observe(
-                port, own, config, place, self._install(replica.address), cast(Client, _Silent()), joined, None
+                port, own, config, host_port, self._install(replica.address), cast(Client, _Silent()), joined, None
             )
             own.start(lambda _: answers)
             return node

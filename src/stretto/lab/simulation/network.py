@@ -35,7 +35,7 @@ class Network(Protocol):
 class Recorded(NamedTuple):
     """A captured datagram: its source, its destination, and its bytes."""
 
-    place: Address
+    origin: Address
     destination: Address
     data: bytes
 

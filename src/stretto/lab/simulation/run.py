@@ -487,8 +487,8 @@ class Simulation:
         else:
             frame = traceback.extract_tb(error.__traceback__)[-1]
             kind = "invariant broken" if isinstance(error, AssertionError) else "node raised"
-            place = f"{frame.filename.rpartition('/src/')[2]}:{frame.lineno} in {frame.name}: {frame.line}"
-            description = f"{type(error).__name__}: {error} ({place})"
+            location = f"{frame.filename.rpartition('/src/')[2]}:{frame.lineno} in {frame.name}: {frame.line}"
+            description = f"{type(error).__name__}: {error} ({location})"
         return FoundViolation(kind, description, self.world.now_ns, self.spec.seed, self.spec.command())
 
     def _result(self, healed_ns: int, operations: int, failures: dict[str, int], violation: FoundViolation | None) -> SimulationResult:

@@ -40,7 +40,7 @@ _END_SECONDS = 5.0
 class Scene(NamedTuple):
     """The environment and the clients that a degradation uses. `wait_for` is like `execute`, with a timeout of a minute."""
 
-    place: Environment
+    env: Environment
     execute: Execute
     wait_for: Execute
     connect: Connect
@@ -127,32 +127,32 @@ async def _large_results(scene: Scene, period: Period, target: int) -> AsyncIter
 @asynccontextmanager
 async def _slow_disks(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     """Each sync takes 5 ms longer, or more."""
-    assert scene.place.slower_syncs is not None
-    scene.place.slower_syncs.write_text(f"{period.between(0.005, SLOWEST_SYNC_MS / 1e3):f}")
+    assert scene.env.slower_syncs is not None
+    scene.env.slower_syncs.write_text(f"{period.between(0.005, SLOWEST_SYNC_MS / 1e3):f}")
     try:
         yield
     finally:
-        scene.place.slower_syncs.unlink()
+        scene.env.slower_syncs.unlink()
 
 
 @asynccontextmanager
 async def _hung_disk(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
-    await asyncio.to_thread(scene.place.disks[target].hang)
+    await asyncio.to_thread(scene.env.disks[target].hang)
     try:
         yield
     finally:
-        await asyncio.to_thread(scene.place.disks[target].go_on)
+        await asyncio.to_thread(scene.env.disks[target].go_on)
 
 
 @asynccontextmanager
 async def _slow_links(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     """20 to 200 Mbit/s to each host."""
-    assert scene.place.network is not None
-    await asyncio.to_thread(scene.place.network.slow_down, period.between(200, 20))
+    assert scene.env.network is not None
+    await asyncio.to_thread(scene.env.network.slow_down, period.between(200, 20))
     try:
         yield
     finally:
-        await asyncio.to_thread(scene.place.network.speed_up)
+        await asyncio.to_thread(scene.env.network.speed_up)
 
 
 @asynccontextmanager
@@ -167,14 +167,14 @@ async def _cut(network: Network | None, rule: str) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def _deaf_to_clients(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
-    async with _cut(scene.place.network, f'iifname "{CLIENTS}" oifname "{replica_port(target)}"'):
+    async with _cut(scene.env.network, f'iifname "{CLIENTS}" oifname "{replica_port(target)}"'):
         yield
 
 
 @asynccontextmanager
 async def _cpu_quota(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     """The kernel stops a process that has used up its quota until the next period. So do we, whether it has or not."""
-    processes = scene.place.cluster.pid_files[: scene.place.cluster.config.n]
+    processes = scene.env.cluster.pid_files[: scene.env.cluster.config.n]
     stops = (partial(process.signal, signal.SIGSTOP) for process in processes)
     goings = (partial(process.signal, signal.SIGCONT) for process in processes)
     async with _all_of(_alternating(stop, go_on, 0.08, 0.02) for stop, go_on in zip(stops, goings, strict=True)):
@@ -189,33 +189,33 @@ async def _narrow_path(scene: Scene, period: Period, target: int) -> AsyncIterat
     async def write() -> None:
         await _call(service, scene.execute, scene.workload.write(1_200 + next(sizes) % 400))
 
-    async with _cut(scene.place.network, "ip protocol udp ip length > 1400"), _repeated(write):
+    async with _cut(scene.env.network, "ip protocol udp ip length > 1400"), _repeated(write):
         yield service
 
 
 @asynccontextmanager
 async def _new_address(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
     """The replica is down, and comes back with its other address."""
-    assert scene.place.network is not None and scene.place.names is not None
-    await asyncio.to_thread(_kill, scene.place.cluster, target)
-    scene.place.names.set(replica_name(target), await asyncio.to_thread(scene.place.network.move, target))
+    assert scene.env.network is not None and scene.env.names is not None
+    await asyncio.to_thread(_kill, scene.env.cluster, target)
+    scene.env.names.set(replica_name(target), await asyncio.to_thread(scene.env.network.move, target))
     try:
         yield
     finally:
-        scene.place.cluster.restart(target)
+        scene.env.cluster.restart(target)
 
 
 @asynccontextmanager
 async def _new_interface(scene: Scene, period: Period, target: int) -> AsyncIterator[None]:
-    assert scene.place.network is not None
-    await asyncio.to_thread(scene.place.network.renew, target)
+    assert scene.env.network is not None
+    await asyncio.to_thread(scene.env.network.renew, target)
     yield
 
 
 @asynccontextmanager
 async def _unknown_name(scene: Scene, period: Period, target: int) -> AsyncIterator[Service]:
     """The target restarts, and new clients come, while the name of the next replica does not resolve."""
-    names, name, service = scene.place.names, replica_name((target + 1) % scene.place.cluster.config.n), Service()
+    names, name, service = scene.env.names, replica_name((target + 1) % scene.env.cluster.config.n), Service()
     assert names is not None
 
     async def visit() -> None:
@@ -226,8 +226,8 @@ async def _unknown_name(scene: Scene, period: Period, target: int) -> AsyncItera
 
     address = names.set(name, None)
     try:
-        await asyncio.to_thread(_kill, scene.place.cluster, target)
-        scene.place.cluster.restart(target)
+        await asyncio.to_thread(_kill, scene.env.cluster, target)
+        scene.env.cluster.restart(target)
         async with _repeated(visit):
             yield service
     finally:
@@ -304,7 +304,7 @@ class Degrader:
             return period.targets[0]
         targets = period.targets
         if period.leader:
-            answers = [await metrics_of(self._scene.place.cluster, index) for index in targets]
+            answers = [await metrics_of(self._scene.env.cluster, index) for index in targets]
             targets = (*(answer["leader"] for answer in answers if answer is not None and "leader" in answer), *targets)
         return next(filter(self._impaired.may_hit, targets), None)
 
@@ -340,4 +340,4 @@ class Degrader:
         while (passed := monotonic() - began) < _CALM_SECONDS or (self._service.answered == answered and passed < RETURN_SECONDS):
             await asyncio.sleep(_POLL_SECONDS)
         if not self._over.is_set():
-            await until_all_serve(self._scene.place.cluster, _CATCHING_UP_SECONDS)
+            await until_all_serve(self._scene.env.cluster, _CATCHING_UP_SECONDS)

@@ -50,7 +50,7 @@ async def _call(recorder: Recorder, process: int, seed: int) -> None:
         keys = random.sample(range(_LISTS), random.randint(1, _MAX_STEPS))
         names = [f"{period}/{key}" for key in keys]
         first = process * 1_000_000 + number
-        steps = [Append(name, first + place) if random.random() < 0.5 else Read(name, None) for place, name in enumerate(names)]
+        steps = [Append(name, first + index) if random.random() < 0.5 else Read(name, None) for index, name in enumerate(names)]
         if await recorder.run(process, steps) != "ok":
             await asyncio.sleep(random.random() * _PAUSE_S)
 

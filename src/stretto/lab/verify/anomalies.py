@@ -76,13 +76,13 @@ class _Analysis:
         self._history = history
         self._writers: dict[tuple[str, int], int] = {}
         self._last: dict[tuple[str, int], int] = {}  # by list and transaction: the last number that it has appended
-        for place, transaction in enumerate(history):
+        for index, transaction in enumerate(history):
             for step in transaction.steps:
                 if isinstance(step, Append):
                     if (step.key, step.value) in self._writers:
                         raise ValueError(f"{step.value} was appended to {step.key} twice; each number must be unique for its list")
-                    self._writers[step.key, step.value] = place
-                    self._last[step.key, place] = step.value
+                    self._writers[step.key, step.value] = index
+                    self._last[step.key, index] = step.value
         self._orders: dict[str, tuple[int, ...]] = {}
         for _, read in self._reads():
             if len(read.value or ()) > len(self._orders.get(read.key, ())):
@@ -90,11 +90,11 @@ class _Analysis:
 
     def _reads(self) -> Iterator[tuple[int, Read]]:
         """The external reads of each committed transaction: its first read of each list, unless it had appended to that list before."""
-        for place, transaction in enumerate(self._history):
+        for index, transaction in enumerate(self._history):
             known = set()
             for step in transaction.steps if transaction.outcome == "ok" else ():
                 if isinstance(step, Read) and step.value is not None and step.key not in known:
-                    yield place, step
+                    yield index, step
                 known.add(step.key)
 
     def anomaly(self) -> Anomaly | None:
@@ -120,22 +120,22 @@ class _Analysis:
 
     def _direct(self) -> Iterator[Anomaly]:
         """Find an anomaly that a single read shows."""
-        for place, transaction in enumerate(self._history):
+        for index, transaction in enumerate(self._history):
             if transaction.outcome == "ok" and (reason := _disagreement(transaction)):
-                yield Anomaly("internal", (Dependency(place, place, "", reason),))
-        for place, read in self._reads():
+                yield Anomaly("internal", (Dependency(index, index, "", reason),))
+        for index, read in self._reads():
             value = read.value or ()
             if value != self._orders.get(read.key, ())[: len(value)] or len({*value}) < len(value):
-                yield Anomaly("impossible read", (Dependency(place, place, "", f"{read}; another one was {self._orders[read.key]}"),))
+                yield Anomaly("impossible read", (Dependency(index, index, "", f"{read}; another one was {self._orders[read.key]}"),))
             for number in value:
                 writer = self._writers.get((read.key, number))
-                if writer is None or writer == place:
-                    yield Anomaly("impossible read", (Dependency(place, place, "", f"{read}: nobody had appended {number}"),))
+                if writer is None or writer == index:
+                    yield Anomaly("impossible read", (Dependency(index, index, "", f"{read}: nobody had appended {number}"),))
                 elif self._history[writer].outcome == "failed":
-                    yield Anomaly("G1a", (Dependency(writer, place, "wr", f"{number} in {read.key} was read, but did not happen"),))
+                    yield Anomaly("G1a", (Dependency(writer, index, "wr", f"{number} in {read.key} was read, but did not happen"),))
             if value and self._last[read.key, self._writers[read.key, value[-1]]] != value[-1]:
                 writer = self._writers[read.key, value[-1]]
-                yield Anomaly("G1b", (Dependency(writer, place, "wr", f"{value[-1]} in {read.key} was read, but not what came with it"),))
+                yield Anomaly("G1b", (Dependency(writer, index, "wr", f"{value[-1]} in {read.key} was read, but not what came with it"),))
 
     def _between_lists(self) -> Iterator[Dependency]:
         """The dependencies ww, wr and rw. What happened and was never read was appended after all that was read."""
@@ -149,34 +149,34 @@ class _Analysis:
                 yield self._edge("ww", self._writers[key, former], key, number, f"{number} follows {former} in {key}")
             for number in unread[key] if order else ():
                 yield self._edge("ww", self._writers[key, order[-1]], key, number, f"{number} follows {order[-1]} in {key}")
-        for place, step in self._reads():
+        for index, step in self._reads():
             value, order = step.value or (), self._orders.get(step.key, ())
             if value:
-                yield Dependency(self._writers[step.key, value[-1]], place, "wr", f"{value[-1]} in {step.key} was read")
+                yield Dependency(self._writers[step.key, value[-1]], index, "wr", f"{value[-1]} in {step.key} was read")
             for number in order[len(value) : len(value) + 1] or unread[step.key]:
-                yield self._edge("rw", place, step.key, number, f"{number} in {step.key} was not there yet")
+                yield self._edge("rw", index, step.key, number, f"{number} in {step.key} was not there yet")
 
     def _edge(self, kind: str, before: int, key: str, number: int, reason: str) -> Dependency:
         return Dependency(before, self._writers[key, number], kind, reason)
 
     def _real_time(self) -> Iterator[Dependency]:
         """The dependencies rt, without those that follow from others."""
-        events = [(transaction.called, 1, place) for place, transaction in enumerate(self._history) if transaction.outcome != "failed"]
+        events = [(transaction.called, 1, index) for index, transaction in enumerate(self._history) if transaction.outcome != "failed"]
         events += [
-            (transaction.returned, 0 if transaction.returned > transaction.called else 2, place)
-            for place, transaction in enumerate(self._history)
+            (transaction.returned, 0 if transaction.returned > transaction.called else 2, index)
+            for index, transaction in enumerate(self._history)
             if transaction.outcome == "ok" and transaction.returned is not None
         ]
         latest: set[int] = set()  # those that have returned, without any that has a later one among them
         before: dict[int, set[int]] = {}
-        for _, kind, place in sorted(events):
+        for _, kind, index in sorted(events):
             if kind == 1:
-                before[place] = set(latest)
+                before[index] = set(latest)
                 for former in sorted(latest):
-                    yield Dependency(former, place, "rt", "had returned before the other was called")
+                    yield Dependency(former, index, "rt", "had returned before the other was called")
             else:
-                latest -= before[place]
-                latest.add(place)
+                latest -= before[index]
+                latest.add(index)
 
 
 def _disagreement(transaction: Transaction) -> str | None:

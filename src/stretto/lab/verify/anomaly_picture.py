@@ -42,12 +42,12 @@ def _section(title: str, history: Sequence[Transaction], anomaly: Anomaly) -> st
 
 def _drawing(history: Sequence[Transaction], anomaly: Anomaly) -> str:
     """The drawing as an SVG element. Its time axis is stretched so that all bars have space for their texts."""
-    rows = list(dict.fromkeys(place for edge in anomaly.dependencies for place in (edge.before, edge.after)))
-    begins, ends, width = _spread([history[place] for place in rows])
+    rows = list(dict.fromkeys(index for edge in anomaly.dependencies for index in (edge.before, edge.after)))
+    begins, ends, width = _spread([history[index] for index in rows])
     height = _TOP + len(rows) * _ROW
     parts = [f'<svg xmlns="http://www.w3.org/2000/svg" width="{width:.0f}" height="{height}" role="img">{_HEAD}']
-    for row, place in enumerate(rows):
-        top, transaction = _TOP + row * _ROW, history[place]
+    for row, index in enumerate(rows):
+        top, transaction = _TOP + row * _ROW, history[index]
         returned = "not answered" if transaction.returned is None else f"returned at {transaction.returned:,}"
         hover = f"process {transaction.process}: {transaction}\ncalled at {transaction.called:,}, {returned}, {transaction.outcome}"
         parts.append(
@@ -79,7 +79,7 @@ def _spread(transactions: Sequence[Transaction]) -> tuple[list[float], list[floa
     for (begin, end), transaction in sorted(zip(spans, transactions, strict=True), key=lambda pair: pair[0][1]):
         last = max(end - 1, begin)
         widths[last] += max(0.0, len(str(transaction)) * _LETTER + 2 * _GAP - sum(widths[begin:end]))
-    places = [_LEFT + sum(widths[:place]) for place in range(len(widths) + 1)]
-    begins = [places[begin] for begin, _ in spans]
-    ends = [places[max(end, begin + 1)] for begin, end in spans]
-    return begins, ends, places[-1] + 40 * _LETTER
+    xs = [_LEFT + sum(widths[:index]) for index in range(len(widths) + 1)]
+    begins = [xs[begin] for begin, _ in spans]
+    ends = [xs[max(end, begin + 1)] for begin, end in spans]
+    return begins, ends, xs[-1] + 40 * _LETTER

@@ -30,7 +30,7 @@ from stretto.lab.verify.logs import CONFIGURATION, OPENING
 from stretto.lab.verify.queries import QueryObserver, text_of
 from stretto.lab.verify.violation import Violation, shortened
 
-Place: TypeAlias = tuple[int, int, int]
+OperationId: TypeAlias = tuple[int, int, int]
 
 
 class CallObserver:
@@ -56,12 +56,12 @@ class CallObserver:
         self.executed: list[tuple[int, Operation]] = []
         """The calls in the order of the committed log, each after the time at which it was executed."""
         self.queries = QueryObserver(self._reference)
-        self._sent: dict[Place, Operation] = {}
-        self._places: dict[int, Place] = {}  # of each operation, by its `id`; `history` keeps all of them
+        self._sent: dict[OperationId, Operation] = {}
+        self._op_ids: dict[int, OperationId] = {}  # of each operation, by its `id`; `history` keeps all of them
         self._effective: set[int] = set()  # the `id` of each operation that has changed the state
-        self._committed: dict[Place, tuple[int, bytes]] = {}
+        self._committed: dict[OperationId, tuple[int, bytes]] = {}
         self._skipped: dict[tuple[int, int], int] = {}  # by session and number, the first position that skips the request
-        self._accepted: OrderedDict[Place, Operation] = OrderedDict()  # not committed yet, in the order of return
+        self._accepted: OrderedDict[OperationId, Operation] = OrderedDict()  # not committed yet, in the order of return
         self._latest_call_ns = -1
 
     def on_restore(self) -> None:
@@ -84,11 +84,11 @@ class CallObserver:
     def order(self) -> list[Operation]:
         """The calls in the order in which they took effect: that of the committed log, with each query after its position."""
         ranks = {
-            id(operation): (self._committed[place][0], 0, place[2], operation)
-            for place, operation in self._sent.items()
-            if place in self._committed
-            and self._places[id(operation)] == place
-            and self._committed[place][1] not in (SKIPPED, OUT_OF_MEMORY)
+            id(operation): (self._committed[op_id][0], 0, op_id[2], operation)
+            for op_id, operation in self._sent.items()
+            if op_id in self._committed
+            and self._op_ids[id(operation)] == op_id
+            and self._committed[op_id][1] not in (SKIPPED, OUT_OF_MEMORY)
         }
         ranks |= {id(operation): (position, 1, operation.called_ns, operation) for operation, position, _ in self.queries.completed}
         return self._former_order + [rank[3] for rank in sorted(ranks.values(), key=itemgetter(0, 1, 2))]
@@ -102,20 +102,20 @@ class CallObserver:
         for index, operation in enumerate(operations):
             if id(operation) in self._effective:
                 raise Violation("executed twice", f"{text_of(operation)} took effect, and is sent again in another request")
-            place = (request.session, request.number, index)
-            self._sent[place] = operation
-            if (position := self._skipped.get(place[:2])) is not None:
-                self._committed[place] = position, SKIPPED
-            self._places[id(operation)] = place
+            op_id = (request.session, request.number, index)
+            self._sent[op_id] = operation
+            if (position := self._skipped.get(op_id[:2])) is not None:
+                self._committed[op_id] = position, SKIPPED
+            self._op_ids[id(operation)] = op_id
 
     def returned(self, operation: Operation) -> None:
         """Record that the call ended, with the result or error that `operation` now has."""
         if operation.result is None or self.queries.returned(operation):
             return
-        place = self._places[id(operation)]
-        committed = self._committed.get(place)
+        op_id = self._op_ids[id(operation)]
+        committed = self._committed.get(op_id)
         if committed is None:
-            self._accepted[place] = operation
+            self._accepted[op_id] = operation
         elif committed[1] != operation.result:
             reason = f"{text_of(operation)}; the committed log gives {shortened(committed[1])} at position {committed[0]}"
             raise Violation("wrong result", reason)
@@ -159,19 +159,19 @@ class CallObserver:
             entropy = (entropy + ENTROPY_STEP) & ENTROPY_MASK
         return whole, references_to(in_log, has_changed) if are_large(in_log) else in_log
 
-    def _check_once(self, place: Place) -> None:
+    def _check_once(self, op_id: OperationId) -> None:
         """The operation with this ID has changed the state. Its client must not send it in another request."""
-        operation = self._sent.get(place)
+        operation = self._sent.get(op_id)
         if operation is not None:
             self._effective.add(id(operation))
-            if self._places[id(operation)] != place:
+            if self._op_ids[id(operation)] != op_id:
                 raise Violation("executed twice", f"{text_of(operation)} took effect, and was sent again in another request")
 
-    def _check_call(self, place: Place, position: int, content: bytes, result: bytes) -> None:
-        operation = self._sent.get(place)
+    def _check_call(self, op_id: OperationId, position: int, content: bytes, result: bytes) -> None:
+        operation = self._sent.get(op_id)
         if operation is None or operation.operation != content:
             raise Violation("invented operation", f"position {position} has {shortened(content)}, which no client called")
-        earlier = self._committed.setdefault(place, (position, result))
+        earlier = self._committed.setdefault(op_id, (position, result))
         if earlier[0] != position:
             raise Violation("executed twice", f"{text_of(operation)} took effect at position {earlier[0]} and at {position}")
         if result != OUT_OF_MEMORY:
@@ -180,10 +180,10 @@ class CallObserver:
         self.queries.check_call(position, operation)
         if operation.returned_ns is not None:
             self.queries.operation_returned(position, operation.returned_ns)
-        self._check_accepted(place, position, result)
+        self._check_accepted(op_id, position, result)
 
-    def _check_accepted(self, place: Place, position: int, result: bytes) -> None:
-        accepted = self._accepted.pop(place, None)
+    def _check_accepted(self, op_id: OperationId, position: int, result: bytes) -> None:
+        accepted = self._accepted.pop(op_id, None)
         if accepted is not None and accepted.result != result:
             raise Violation("accepted result lost", f"{text_of(accepted)}; position {position} commits it with {shortened(result)}")
 
@@ -208,11 +208,11 @@ class CallObserver:
         if (session, number, 0) not in self._committed:
             self._skipped.setdefault((session, number), position)
         for index in count():
-            place = session, number, index
-            if place not in self._sent:
+            op_id = session, number, index
+            if op_id not in self._sent:
                 break
-            _, result = self._committed.setdefault(place, (position, SKIPPED))
-            self._check_accepted(place, position, result)
+            _, result = self._committed.setdefault(op_id, (position, SKIPPED))
+            self._check_accepted(op_id, position, result)
 
     def _check_real_time(self, position: int, operation: Operation) -> None:
         returned_ns = operation.returned_ns

@@ -36,13 +36,13 @@ def parsed(text: str) -> Any:
 
 
 def _tokens(text: str) -> Iterator[re.Match[str]]:
-    place, end = 0, len(text.rstrip(" \t\r\n,"))
-    while place < end:
-        token = _TOKEN.match(text, place)
+    offset, end = 0, len(text.rstrip(" \t\r\n,"))
+    while offset < end:
+        token = _TOKEN.match(text, offset)
         if token is None:
-            raise ValueError(f"cannot read {text[place:end][:40]!r}")
+            raise ValueError(f"cannot read {text[offset:end][:40]!r}")
         yield token
-        place = token.end()
+        offset = token.end()
 
 
 def _value(token: re.Match[str], tokens: Iterator[re.Match[str]]) -> Any:

@@ -56,20 +56,20 @@ class InstantSearch:
         start: frozenset[Position] = frozenset([(0, 0, 0, self._model.initial())])
         all_keys = {key for key in self._keys if key is not None}.union(*self._reads.values())
         worlds = [World(0, dict.fromkeys(sorted(all_keys), start))]
-        for place, index in enumerate(self._table.returns):
+        for rank, index in enumerate(self._table.returns):
             self._reached.clear()
-            worlds = self._with_instants(worlds, place, index)
+            worlds = self._with_instants(worlds, rank, index)
             after = self._after_query if index in self._reads else self._after_operation
-            following = list(after(worlds, place, index))
+            following = list(after(worlds, rank, index))
             if not following:
                 return index
             worlds = merged(following, self._budget)
         return None
 
-    def _with_instants(self, worlds: list[World], place: int, index: int) -> list[World]:
+    def _with_instants(self, worlds: list[World], rank: int, index: int) -> list[World]:
         """The possible worlds if open queries may have their instants now, in any order, before `index` returns."""
         touched = self._reads.get(index, (self._keys[index],))
-        open_queries = [other for other in self._table.under_way[place] if other in self._reads]
+        open_queries = [other for other in self._table.under_way[rank] if other in self._reads]
         queries = [query for query in open_queries if not self._reads[query].keys().isdisjoint(touched)]
         if not queries:
             return worlds
@@ -77,7 +77,7 @@ class InstantSearch:
         stack = worlds[::-1]
         while stack:
             world = stack.pop()
-            taken = [self._take_instant(world, query, place) for query in queries]
+            taken = [self._take_instant(world, query, rank) for query in queries]
             branches = [branch for branch in taken if branch is not None]
             certain = next((branch for branch in branches if branch.keys == world.keys), None)
             if certain is None:
@@ -87,14 +87,14 @@ class InstantSearch:
                 stack.append(certain)
         return merged(found, self._budget)
 
-    def _take_instant(self, world: World, query: int, place: int) -> World | None:
+    def _take_instant(self, world: World, query: int, rank: int) -> World | None:
         """The world after the query has had its instant; None if it has had it already, or cannot have it now."""
         bit = self._table.bits[query]
         if world.done & bit:
             return None
         keys = dict(world.keys)
         for key, read in self._reads[query].items():
-            reached = self._reach(world.keys[key], key, place, query, self._sees(read))
+            reached = self._reach(world.keys[key], key, rank, query, self._sees(read))
             if not reached:
                 return None
             keys[key] = reached
@@ -115,17 +115,17 @@ class InstantSearch:
             if world.done & bit:
                 yield World(world.done ^ bit, world.keys)
 
-    def _after_operation(self, worlds: Iterable[World], place: int, index: int) -> Iterator[World]:
+    def _after_operation(self, worlds: Iterable[World], rank: int, index: int) -> Iterator[World]:
         bit = self._table.bits[index]
         key = self._keys[index]
         for world in worlds:
-            reached = self._reach(world.keys[key], key, place, index, lambda position: bool(position[0] & bit))
+            reached = self._reach(world.keys[key], key, rank, index, lambda position: bool(position[0] & bit))
             if reached:
                 passed = frozenset((mask ^ bit, *others) for mask, *others in reached)
                 yield World(world.done, {**world.keys, key: passed})
 
     def _reach(
-        self, positions: frozenset[Position], key: Any, place: int, goal: int, is_there: Callable[[Position], bool]
+        self, positions: frozenset[Position], key: Any, rank: int, goal: int, is_there: Callable[[Position], bool]
     ) -> frozenset[Position]:
         """The first position that satisfies `is_there` on each path from the given positions of the key.
 
@@ -136,15 +136,15 @@ class InstantSearch:
             return positions
         known = self._reached.get((goal, key, positions))
         if known is None:
-            known = self._reached[goal, key, positions] = self._searched(positions, key, place, goal, is_there)
+            known = self._reached[goal, key, positions] = self._searched(positions, key, rank, goal, is_there)
         return known
 
     def _searched(
-        self, positions: frozenset[Position], key: Any, place: int, goal: int, is_there: Callable[[Position], bool]
+        self, positions: frozenset[Position], key: Any, rank: int, goal: int, is_there: Callable[[Position], bool]
     ) -> frozenset[Position]:
         moves = self._moves
-        candidates = [index for index in self._table.under_way[place] if self._keys[index] == key]
-        called = 1 << self._table.endless_at[place]
+        candidates = [index for index in self._table.under_way[rank] if self._keys[index] == key]
+        called = 1 << self._table.endless_at[rank]
         endless = [index for index in self._endless.get(key, ()) if self._table.bits[index] < called]
         found: list[Position] = []
         seen: dict[tuple[int, Any], list[tuple[int, int]]] = {}
@@ -166,11 +166,11 @@ def merged(worlds: list[World], budget: Budget) -> list[World]:
     """The worlds without duplicates. Worlds that differ in the positions of one key only are united."""
     kept: list[World] = []
     for world in worlds:
-        for place, other in enumerate(kept):
+        for rank, other in enumerate(kept):
             budget.spend()
             united = _united(other, world)
             if united is not None:
-                kept[place] = united
+                kept[rank] = united
                 break
         else:
             kept.append(world)

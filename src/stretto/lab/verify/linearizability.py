@@ -104,7 +104,7 @@ def is_linearization(order: Sequence[Operation], history: Iterable[Operation], m
     latest_calls = accumulate((call.called_ns for call in order), max)
     if any(call.returned_ns is not None and call.returned_ns < latest_ns for call, latest_ns in zip(order, latest_calls, strict=True)):
         return False
-    one_by_one = [Step(0, step.operation, 2 * place, 2 * place + 1, step.result) for place, step in enumerate(steps_of(order, model))]
+    one_by_one = [Step(0, step.operation, 2 * index, 2 * index + 1, step.result) for index, step in enumerate(steps_of(order, model))]
     return check_steps(one_by_one, model).verdict == OK
 
 

@@ -273,9 +273,7 @@ class LogObserver:
 def _commits_after(position: int, replica: Replica) -> list[Commit]:
     """The commits of a replica after a position, as far as they have not been compacted."""
     positions = range(max(position, replica.state.log.start) + 1, replica.state.committed + 1)
-    return [
-        (place, replica.state.log.hash_at(place), replica.state.log.entry_at(place), replica.state.results_at(place)) for place in positions
-    ]
+    return [(at, replica.state.log.hash_at(at), replica.state.log.entry_at(at), replica.state.results_at(at)) for at in positions]
 
 
 def _is_same(restored: Outline, former: Outline) -> bool:

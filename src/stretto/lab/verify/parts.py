@@ -70,23 +70,23 @@ class JointModel:
 
     def __init__(self, model: Model, keys: Sequence[Any]) -> None:
         self._model = model
-        self._places = {key: place for place, key in enumerate(keys)}
+        self._indices = {key: index for index, key in enumerate(keys)}
 
     def step_of(self, entry: Entry) -> Step:
         """The entry for this model."""
         step = entry.step
-        operation = tuple((self._places[key], operation) for key, (operation, _) in entry.about.items())
+        operation = tuple((self._indices[key], operation) for key, (operation, _) in entry.about.items())
         results = tuple(result for _, result in entry.about.values())
         return Step(step.process, operation, step.called, step.returned, UNKNOWN if UNKNOWN in results else results)
 
     def initial(self) -> tuple[Any, ...]:
-        return (self._model.initial(),) * len(self._places)
+        return (self._model.initial(),) * len(self._indices)
 
     def step(self, state: tuple[Any, ...], operation: Any) -> tuple[Any, tuple[Any, ...]]:
         states = list(state)
         results = []
-        for place, own in operation:
-            result, states[place] = self._model.step(states[place], own)
+        for index, own in operation:
+            result, states[index] = self._model.step(states[index], own)
             results.append(result)
         return tuple(results), tuple(states)
 

@@ -84,7 +84,7 @@ class _Drawing:
         self._effects = [(number, index) for number, (index, _) in enumerate(failure.order, 1) if index in shown]
         self._states = {number: states for number, (_, states) in enumerate(failure.order, 1)}
         self._columns = self._ordered_columns()
-        self._places = self._spread()
+        self._xs = self._spread()
         processes = sorted({failure.steps[index].process for index in self.shown}, key=lambda process: (str(type(process)), process))
         self._rows = self._assign_rows(processes)
 
@@ -97,26 +97,26 @@ class _Drawing:
             if returned is not None:  # before the next call of its process, which may be at the same time
                 events.append((returned, 0 if returned > steps[index].called else 2, "return", index))
         columns = [(kind, index) for _, _, kind, index in sorted(events)]
-        place = 0
+        rank = 0
         for _, index in self._effects:
-            place = max(place, columns.index(("call", index)) + 1)
-            columns.insert(place, ("effect", index))
-            place += 1
+            rank = max(rank, columns.index(("call", index)) + 1)
+            columns.insert(rank, ("effect", index))
+            rank += 1
         return columns
 
     def _spread(self) -> dict[tuple[str, int], float]:
         """The x coordinate of every column, with enough space for the texts of bars and states."""
         widths = [float(_GAP)] * len(self._columns)
-        places = {column: place for place, column in enumerate(self._columns)}
-        effects = [places["effect", index] for _, index in self._effects]
+        ranks = {column: rank for rank, column in enumerate(self._columns)}
+        effects = [ranks["effect", index] for _, index in self._effects]
         for (number, _), begin, end in zip(self._effects, effects, [*effects[1:], len(widths)], strict=True):
             needed = max(len(self._state(number, key)) for key in self._failure.keys) * _LETTER + _GAP
             widths[end - 1] += max(0.0, needed - sum(widths[begin:end]))
-        for index in sorted(self.shown, key=lambda index: places.get(("return", index), len(widths))):
-            begin, end = places["call", index], places.get(("return", index), len(widths))
+        for index in sorted(self.shown, key=lambda index: ranks.get(("return", index), len(widths))):
+            begin, end = ranks["call", index], ranks.get(("return", index), len(widths))
             widths[end - 1] += max(0.0, len(self._label(index)) * _LETTER + 2 * _GAP - sum(widths[begin:end]))
         self._width = _LEFT + sum(widths) + _GAP
-        return {column: _LEFT + sum(widths[:place]) for place, column in enumerate(self._columns)}
+        return {column: _LEFT + sum(widths[:rank]) for rank, column in enumerate(self._columns)}
 
     def _assign_rows(self, processes: Sequence[Any]) -> dict[int, int]:
         """The row of every bar: one row per process, or more if it made further calls while one was unanswered."""
@@ -127,9 +127,9 @@ class _Drawing:
             for index in self.shown:
                 if self._failure.steps[index].process != process:
                     continue
-                begin = self._places["call", index]
+                begin = self._xs["call", index]
                 row = next((row for row, end in enumerate(ends) if end <= begin), len(ends))
-                ends[row : row + 1] = [self._places.get(("return", index), self._width)]
+                ends[row : row + 1] = [self._xs.get(("return", index), self._width)]
                 rows[index] = len(self._names) + row
             self._names += [f"process {process}"] + [""] * (len(ends) - 1)
         return rows
@@ -163,7 +163,7 @@ class _Drawing:
         step = self._failure.steps[index]
         numbers = [number for number, placed in self._effects if placed == index]
         kind = "failing" if index == self._failure.last else "placed" if numbers else "unplaced"
-        begin, end = self._places["call", index], self._places.get(("return", index), self._width + 9)
+        begin, end = self._xs["call", index], self._xs.get(("return", index), self._width + 9)
         top = _TOP + self._rows[index] * _ROW + (_ROW - _BAR) / 2
         returned = "not answered" if step.returned is None else f"returned at {step.returned:,}"
         effect = f"number {numbers[0]} of the order" if numbers else "not in the order"
@@ -175,12 +175,12 @@ class _Drawing:
 
     def _name(self, index: int) -> str:
         kind = "label failing" if index == self._failure.last else "label"
-        x = self._places["call", index] + 8
+        x = self._xs["call", index] + 8
         y = _TOP + self._rows[index] * _ROW + (_ROW - _BAR) / 2 + 17
         return f'<text class="{kind}" x="{x:.1f}" y="{y}">{escape(self._label(index))}</text>'
 
     def _effect(self, number: int, index: int, bottom: int) -> str:
-        x = self._places["effect", index]
+        x = self._xs["effect", index]
         top = _TOP + self._rows[index] * _ROW + (_ROW - _BAR) / 2
         states = "".join(
             f'<text x="{x - 4:.1f}" y="{bottom + 22 + row * 22}">{escape(self._state(number, key))}</text>'

@@ -54,11 +54,11 @@ def report_of(file: str, verdict: Verdict, seconds: float, model: Model) -> Repo
 
 
 def _explanation(failure: Failure, model: Model) -> Explanation:
-    places = {index: place for place, (index, _) in enumerate(failure.order, 1)}
+    ranks = {index: rank for rank, (index, _) in enumerate(failure.order, 1)}
 
     def call(index: int) -> Call:
         step = failure.steps[index]
-        return Call(step.process, model.describe(step.operation, step.result), step.called, step.returned, places.get(index))
+        return Call(step.process, model.describe(step.operation, step.result), step.called, step.returned, ranks.get(index))
 
     keys = [model.describe_state(key) for key in failure.keys]
     return Explanation(keys, call(failure.last), failure.prefix, failure.is_shortest, [call(index) for index in failure.near(_INVOLVED)])

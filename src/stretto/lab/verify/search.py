@@ -119,7 +119,7 @@ class Timetable:
         events += [(step.returned, 1, index) for index, step in enumerate(steps) if step.returned is not None]
         events.sort()
         self.returns = [index for _, is_return, index in events if is_return]
-        self.places = {index: place for place, index in enumerate(self.returns)}
+        self.ranks = {index: rank for rank, index in enumerate(self.returns)}
         self.under_way: list[tuple[int, ...]] = []
         self.endless: list[int] = []
         self.endless_at: list[int] = []
@@ -134,22 +134,22 @@ class Timetable:
         return before is None or bool(endless_mask & self.bits[before])
 
     def _follow(self, events: Sequence[tuple[int, int, int]], steps: Sequence[Step]) -> None:
-        places: list[int] = []
+        ranks: list[int] = []
         under_way: list[int] = []  # the open operations that return, in the order of their returns
         free: list[int] = []
         for _, is_return, index in events:
             if is_return:
                 self.under_way.append(tuple(under_way))
                 self.endless_at.append(len(self.endless))
-                del places[0], under_way[0]
+                del ranks[0], under_way[0]
                 free.append(self.bits[index])
             elif steps[index].returned is None:
                 self.bits[index] = 1 << len(self.endless)
                 self.endless.append(index)
             else:
                 self.bits[index] = free.pop() if free else 1 << len(under_way)
-                at = bisect(places, self.places[index])
-                places.insert(at, self.places[index])
+                at = bisect(ranks, self.ranks[index])
+                ranks.insert(at, self.ranks[index])
                 under_way.insert(at, index)
 
     def _order_equals(self, steps: Sequence[Step]) -> None:
@@ -294,33 +294,33 @@ class KeySearch:
                 stack.pop()
                 continue
             self._budget.spend()
-            place, position, path = configuration
-            if (place, length(path)) > (best[0], length(best[2])):
+            rank, position, path = configuration
+            if (rank, length(path)) > (best[0], length(best[2])):
                 best = configuration
-            if place == len(returns):
+            if rank == len(returns):
                 return Progress(None, self._unwound(path))
-            if is_new(seen[place], position, self._budget):
+            if is_new(seen[rank], position, self._budget):
                 stack.append(self._successors(configuration))
         return Progress(returns[best[0]], self._unwound(best[2]))
 
     def _successors(self, configuration: Configuration) -> Iterator[Configuration]:
-        place, position, path = configuration
-        endless = self._table.endless[: self._table.endless_at[place]]
-        for after, taken in self._moves.others(position, self._table.under_way[place], endless, self._table.returns[place]):
-            yield self._settled(place, after, extended(path, taken))
+        rank, position, path = configuration
+        endless = self._table.endless[: self._table.endless_at[rank]]
+        for after, taken in self._moves.others(position, self._table.under_way[rank], endless, self._table.returns[rank]):
+            yield self._settled(rank, after, extended(path, taken))
 
-    def _settled(self, place: int, position: Position, path: Path) -> Configuration:
+    def _settled(self, rank: int, position: Position, path: Path) -> Configuration:
         """The configuration after all queries that give their results now, and after passing every return that can be passed."""
         table = self._table
-        while place < len(table.returns):
-            position, taken = self._moves.queries(position, table.under_way[place])
+        while rank < len(table.returns):
+            position, taken = self._moves.queries(position, table.under_way[rank])
             path = extended(path, taken)
-            bit = table.bits[table.returns[place]]
+            bit = table.bits[table.returns[rank]]
             if not position[0] & bit:
                 break
             position = (position[0] ^ bit, *position[1:])
-            place += 1
-        return place, position, path
+            rank += 1
+        return rank, position, path
 
     def _unwound(self, path: Path) -> list[int]:
         """The operations of a path in the order of their effects. A hidden one is placed before the last overwriting operation so far."""

@@ -35,19 +35,19 @@ class Attacker(Fault):
         world, random = self.targets.world, self.random
         assert world.post is not None
         if self._recorded:
-            place, destination, data = self._altered(random.choice(self._recorded))
-            world.post.carry(place, destination, data, world.now_ns)
+            origin, destination, data = self._altered(random.choice(self._recorded))
+            world.post.carry(origin, destination, data, world.now_ns)
         world.at(world.now_ns + random.randint(1, 2 * self._interval_ns), self._act)
 
     def _altered(self, recorded: Recorded) -> Recorded:
         """The datagram as it was, or with one thing changed."""
         random = self.random
-        place, destination, data = recorded
+        origin, destination, data = recorded
         anybody = random.choice(self.targets.machines).address
         if (what := random.randrange(7)) == 0:
             destination = anybody if random.random() < 0.8 else GROUP
         elif what == 1:
-            place = anybody
+            origin = anybody
         elif what == 2 and data:
             changed = bytearray(data)
             changed[random.randrange(len(data))] ^= 1 << random.randrange(8)
@@ -57,4 +57,4 @@ class Attacker(Fault):
         elif what == 4 and len(data) >= START_BYTES:
             asker = random.choice(self.targets.machines).address
             data = start_of(CHALLENGE, data[4:8], data[8:START_BYTES]) + asker.to_bytes(8, "big") + random.randbytes(16)
-        return Recorded(place, destination, data)
+        return Recorded(origin, destination, data)

@@ -78,5 +78,5 @@ class LateMessages(Fault):
         """Keep each message of a kind with the same probability."""
         samples = self._tape.setdefault(sender, {}).setdefault(kind, [])
         self._seen[sender, kind] = seen = self._seen.get((sender, kind), 0) + 1
-        if (place := len(samples) if seen <= _SAMPLES else self.random.randrange(seen)) < _SAMPLES:
-            samples[place : place + 1] = [deepcopy(message)]
+        if (index := len(samples) if seen <= _SAMPLES else self.random.randrange(seen)) < _SAMPLES:
+            samples[index : index + 1] = [deepcopy(message)]
