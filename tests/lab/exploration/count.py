@@ -23,7 +23,7 @@ WORLDS = (
 )
 
 
-def counts(protocol: str, durability: str, text: str, most_states: int) -> str:
+def counts(protocol: str, durability: str, text: str, max_states: int) -> str:
     """What a search has reached, with a digest of the messages that were sent in it."""
     bounds = parse_bounds(text)
     if catalog.protocol(protocol).sequencer is not None:
@@ -31,7 +31,7 @@ def counts(protocol: str, durability: str, text: str, most_states: int) -> str:
     if protocol == "unreplicated":
         bounds = msgspec.structs.replace(bounds, replicas=1)
     world = World(catalog.protocol_for(bounds.config(protocol)), bounds, durability == "disk")
-    search = Search(world, most_states)
+    search = Search(world, max_states)
     for _ in search.run():
         pass
     sent = blake2b(repr(sorted(repr(each) for each in world.nodes.messages)).encode(), digest_size=4).hexdigest()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from stretto.lab.exploration.checks import Answer, Facts, Past, Served, check_step, with_call, with_facts, with_return
+from stretto.lab.exploration.checks import CallOutcome, Facts, Past, Served, check_step, with_call, with_facts, with_return
 from stretto.lab.verify.violation import Violation
 
 
@@ -24,9 +24,9 @@ def past(begun: str = "", accepted: tuple[str, ...] = (), committed: str = "", v
     )
 
 
-def returned(operations: str) -> Answer:
+def returned(operations: str) -> CallOutcome:
     """A result."""
-    return Answer(tuple(operation.encode() for operation in operations), 0, None)
+    return CallOutcome(tuple(operation.encode() for operation in operations), 0, None)
 
 
 def test_a_past_grows_with_what_is_committed() -> None:
@@ -90,7 +90,7 @@ def test_a_result_is_compared_with_the_replicas_that_are_there_already() -> None
 
 def test_an_error_is_no_evidence() -> None:
     before = past("ab", ("a",))
-    assert with_return(before, b"b", Answer(None, None, "RequestTimeout"), [facts("x", 0, view=7)]) == before
+    assert with_return(before, b"b", CallOutcome(None, None, "RequestTimeout"), [facts("x", 0, view=7)]) == before
 
 
 def test_a_replica_that_lost_its_state_needs_another_incarnation() -> None:

@@ -254,7 +254,7 @@ def failing(spec):
 
 def test_a_violation_is_printed_if_the_time_ends_while_it_is_shrunk(monkeypatch, capsys):
     monkeypatch.setattr("stretto.lab.cli.fuzz.run_spec", failing)
-    monkeypatch.setattr("stretto.lab.fuzzing.hunt.wait", lambda futures, *_: wait(futures, next(patience)))
-    patience = iter([None, 0.1])
+    monkeypatch.setattr("stretto.lab.fuzzing.hunt.wait", lambda futures, *_: wait(futures, next(timeouts)))
+    timeouts = iter([None, 0.1])
     assert run(["fuzz", "--protocol", "unreplicated", "--seed", "3", "--runs", "1", "--workers", "1"]) == 1
     assert VIOLATION.command in capsys.readouterr().out

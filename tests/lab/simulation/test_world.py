@@ -165,7 +165,7 @@ def test_the_next_incarnation_keeps_nothing_of_the_one_before() -> None:
     world, (one, two) = world_of([FREE, Costs(receive_datagram_ns=500)])
     send(one, 1, 1)
     world.run(1_000, 100)
-    former, pause = two.node, two.hold()
+    previous, pause = two.node, two.hold()
     two.set_timer("never", 300)
     send(one, 1, 2)
     world.run(2_100, 100)
@@ -175,7 +175,7 @@ def test_the_next_incarnation_keeps_nothing_of_the_one_before() -> None:
     two.set_timer("soon", 200)
     two.release(pause)
     world.run(10_000, 100)
-    assert former.seen == [(1_000, 1)]
+    assert previous.seen == [(1_000, 1)]
     assert two.node.seen == [(2_300, "soon"), (3_100, 3)]
     assert two.datagrams_dropped == 0
 

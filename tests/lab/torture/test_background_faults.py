@@ -80,7 +80,7 @@ def test_other_faults_go_on_during_a_background_fault():
             over.set()
 
     cluster = SimpleNamespace(config=SimpleNamespace(n=3), pid_files=[None] * 3)
-    faults = Faults(cluster, SimpleNamespace(cut=cuts.__setitem__, mend=cuts.pop), (), over, note)
+    faults = Faults(cluster, SimpleNamespace(cut=cuts.__setitem__, heal=cuts.pop), (), over, note)
     lasting = ScheduledFault(0, NO_MULTICAST, (0, 1, 2), 30_000 * MILLISECOND, False, 1, 0)
     asyncio.run(faults.run([lasting, lasting, lasting._replace(kind="mute", lasts_ns=0)]))
     assert events == [("begun", NO_MULTICAST), ("begun", "mute"), ("ended", "mute"), ("ended", NO_MULTICAST)]

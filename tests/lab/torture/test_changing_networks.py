@@ -104,5 +104,5 @@ def test_calls_of_all_sizes_pass_an_mtu_black_hole(network: Network, cluster: Lo
             client.close()
     told = "datagrams of more than 1372 bytes do not reach replicas[1], replicas[2]; larger messages go over TCP"
     wait_for(lambda: told in cluster.status()[0]["metrics"]["warnings"], "the replicas know it")
-    network.mend("narrow")
+    network.heal("narrow")
     wait_for(lambda: cluster.status()[0]["metrics"]["warnings"] == [], "and that it is over")

@@ -96,7 +96,7 @@ def test_a_cut_drops_exactly_its_packets_until_it_is_healed(
     assert hosts.reach(EVERYONE, multicast=multicast) == EVERYONE
     network.cut(1, cut_rules(fault(kind), 1, 3))
     assert hosts.reach(EVERYONE - cut, multicast=multicast) == EVERYONE - cut
-    network.mend(1)
+    network.heal(1)
     assert hosts.reach(EVERYONE, multicast=multicast) == EVERYONE
     hosts.close()
 
@@ -115,7 +115,7 @@ def test_loss_of_all_multicast_leaves_unicast_working(network: Network, hosts: H
     network.cut("multicast", [ALL_MULTICAST])
     assert not hosts.heard(multicast=True)
     assert hosts.reach(EVERYONE) == EVERYONE
-    network.mend("multicast")
+    network.heal("multicast")
     assert hosts.reach(EVERYONE, multicast=True) == EVERYONE
     hosts.close()
 
@@ -123,7 +123,7 @@ def test_loss_of_all_multicast_leaves_unicast_working(network: Network, hosts: H
 def test_healing_one_cut_keeps_another(network: Network, hosts: Hosts) -> None:
     network.cut(0, cut_rules(fault("mute"), 0, 3))
     network.cut(1, cut_rules(fault("mute"), 1, 3))
-    network.mend(0)
+    network.heal(0)
     expected = {(0, 1), (0, 2), (2, 0), (2, 1)}
     assert hosts.reach(expected) == expected
     hosts.close()

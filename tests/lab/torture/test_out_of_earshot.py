@@ -57,5 +57,5 @@ def test_replica_reports_lost_multicast(network: Network, tmp_path: Path) -> Non
         target = (metrics(cluster, 1)["leader"] + 1) % 3
         network.cut("forgotten", [f'oifname "{replica_port(target)}"{ALL_MULTICASTS}'])
         wait_for(lambda: put(store, 20) and metrics(cluster, target).get("hears_multicast") is False, "it has not noticed")
-        network.mend("forgotten")
+        network.heal("forgotten")
         wait_for(lambda: put(store, 20) and metrics(cluster, target).get("hears_multicast"), "it says that it hears none")

@@ -79,7 +79,7 @@ def test_a_peer_that_was_cut_off_is_reached_again_at_once(network: Network) -> N
         network.cut("test", [f'oifname "{replica_port(1)}"'])
         send(sender, endpoint)
         await asyncio.sleep(1.6)  # TCP by itself tries after 0.2, 0.6, 1.4 and 3 s
-        network.mend("test")
+        network.heal("test")
         assert await until(owner, owner.frames + 1, sender, endpoint, 60) < 1
         sender.close()
         receiver.close()

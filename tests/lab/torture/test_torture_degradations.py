@@ -37,13 +37,13 @@ def test_watch_measures_the_longest_gap_between_replies(monkeypatch: pytest.Monk
         now_ns[0] = time_ns
 
     at(100)
-    service.answer()
+    service.record_reply()
     at(400)
     watch = service.watch()  # in the middle of a silence from 100 to 600
     at(600)
-    service.answer()
+    service.record_reply()
     at(750)
-    service.answer()
+    service.record_reply()
     at(800)
     assert service.end_watch(watch) == 400
     assert (watch.longest_ns, watch.longest_ended_ns) == (200, 600)

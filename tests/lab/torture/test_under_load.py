@@ -120,7 +120,7 @@ def test_a_follower_that_was_cut_off_returns_without_a_stall(network: Network, t
         port = replica_port((leader + 1) % 3)
         network.cut("away", [f'iifname "{port}"', f'oifname "{port}"'])
         sleep(3)
-        network.mend("away")
+        network.heal("away")
         back = monotonic()
         sleep(4)
         gap = answers.longest_gap(back, monotonic())

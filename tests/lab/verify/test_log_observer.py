@@ -301,9 +301,9 @@ def test_a_restarted_replica_may_have_forgotten_what_is_committed() -> None:
 )
 def test_a_restarted_replica_that_lost_durable_state(change: Callable[[FakeReplica], object]) -> None:
     cluster = grown()
-    former = cluster.replicas[0]
-    former.append(1, 4)
-    changed = copy_of(former)
+    previous = cluster.replicas[0]
+    previous.append(1, 4)
+    changed = copy_of(previous)
     changed.entries.pop()
     change(changed)
     with expect("lost state"):

@@ -142,8 +142,8 @@ def test_equal_logs_have_equal_results_unless_one_was_damaged_on_purpose() -> No
 
 
 def test_the_views_of_each_epoch_are_its_own() -> None:
-    former, follower = FakeReplica(0, "abc"), FakeReplica(1, "abx", matched=2)
-    watching = observer(former, follower)
+    previous, follower = FakeReplica(0, "abc"), FakeReplica(1, "abx", matched=2)
+    watching = observer(previous, follower)
     leader = FakeReplica(0, "abx")
     watching.began_epoch(0, cast(Replica, leader), 1, True)
     watching.after_step(0)

@@ -165,7 +165,7 @@ def test_nobody_hears_multicasts(network, tmp_path, capsys):
         wait_for(lambda: page(cluster.config, 0, "readyz")[0] == 200, "it is ready all the same")
         with stretto.connect(cluster.config) as client:
             client.within(60_000).call(KeyValueStore.put, b"key", b"value")
-        network.mend("snooping")
+        network.heal("snooping")
         wait_for(lambda: all_well(cluster, capsys), "it is over")
 
 
@@ -179,7 +179,7 @@ def test_a_member_that_receives_no_tcp_is_told_apart_from_a_dead_one(network, tm
         wait_for(lambda: f"let the firewall pass TCP to {host_address(0)}:7000" in said(), "it names the member and the remedy")
         cluster.kill(0)
         wait_for(lambda: "does not answer" in (text := said()) and "firewall" not in text, "a dead member is only silent")
-        network.mend("tcp")
+        network.heal("tcp")
 
 
 @pytest.mark.thorough
@@ -197,7 +197,7 @@ def test_operations_that_nobody_commits(network, tmp_path, capsys, protocol):
         with stretto.connect(cluster.config) as client, ThreadPoolExecutor(1) as calling:
             calls = calling.submit(call_until, ended, client.within(60_000))
             wait_for(lambda: everyone_says(cluster, "nothing_committed", capsys), "all say that nothing is committed")
-            network.mend("udp")
+            network.heal("udp")
             wait_for(lambda: all_well(cluster, capsys), "it is over")
             ended.set()
             calls.result()

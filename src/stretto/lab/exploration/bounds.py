@@ -53,17 +53,17 @@ class Bounds(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def validate(self) -> Bounds:
         """Check these bounds and return them. Raises ConfigurationError with the key and the valid values."""
         for name in self.__struct_fields__:
-            least = 1 if name in ("replicas", "clients", "operations") else 0
-            if getattr(self, name) < least:
-                raise ConfigurationError(f"{getattr(self, name)} is too small; {least} or more", key=f"bounds.{name}")
+            minimum = 1 if name in ("replicas", "clients", "operations") else 0
+            if getattr(self, name) < minimum:
+                raise ConfigurationError(f"{getattr(self, name)} is too small; {minimum} or more", key=f"bounds.{name}")
         if self.replicas % 2 == 0:
             raise ConfigurationError(f"{self.replicas} is even; an odd number of replicas is needed", key="bounds.replicas")
         for name in ("starting", "mistakes", "deadlines", "notices"):
             if getattr(self, name) > 1:
                 raise ConfigurationError(f"{getattr(self, name)} is neither 0 nor 1", key=f"bounds.{name}")
-        most_crashes = self.replicas // 2 if self.starting else self.replicas - 1
-        if self.begins > self.starting and self.crashes > most_crashes:
-            reason = f"{self.crashes} can lose everything, which lets an operator bootstrap an empty cluster; at most {most_crashes}"
+        max_crashes = self.replicas // 2 if self.starting else self.replicas - 1
+        if self.begins > self.starting and self.crashes > max_crashes:
+            reason = f"{self.crashes} can lose everything, which lets an operator bootstrap an empty cluster; at most {max_crashes}"
             raise ConfigurationError(reason, key="bounds.crashes")
         if self.operations > MAX_OPERATIONS:
             raise ConfigurationError(f"{self.operations} is too large; at most {MAX_OPERATIONS}", key="bounds.operations")

@@ -45,7 +45,7 @@ class Served(NamedTuple):
     starts: int
 
 
-class Answer(NamedTuple):
+class CallOutcome(NamedTuple):
     """The outcome of a call: the operations in its result, and the view that gave it if the reply named one; or an error."""
 
     operations: Operations | None
@@ -60,7 +60,7 @@ class Past(NamedTuple):
     - `accepted`: the results that clients have, each with the view that gave it;
     - `hashes`: the summary hash of each position that was ever committed, empty if it was compacted by the step that committed it;
       `committed`: the operations there;
-    - `life`: the cluster ID, which is the hash at position 0 of the logs of all replicas that were ever in service; empty if none was;
+    - `cluster_id`: the hash at position 0 of the logs of all replicas that were ever in service; empty if none was;
     - `served`: which incarnations were in service, in order.
     """
 
@@ -68,7 +68,7 @@ class Past(NamedTuple):
     accepted: tuple[tuple[Operations, int | None], ...] = ()
     hashes: tuple[bytes, ...] = ()
     committed: Operations = ()
-    life: bytes = b""
+    cluster_id: bytes = b""
     served: tuple[Served, ...] = ()
 
 
@@ -131,7 +131,7 @@ def with_call(past: Past, operation: bytes) -> Past:
 
 def with_facts(past: Past, facts: Facts) -> Past:
     """The past after a replica was seen with these facts. Raises Violation if they contradict the past."""
-    past = _with_commits(_with_life(_with_served(past, facts), facts), facts)
+    past = _with_commits(_with_cluster_id(_with_served(past, facts), facts), facts)
     for operations, view in past.accepted:
         if view is not None and facts.serving and facts.view > view and not _begins(facts.operations, operations):
             reason = f"view {view} gave the result {shown(operations)}; a replica in view {facts.view} has {shown(facts.operations)}"
@@ -149,15 +149,15 @@ def _with_served(past: Past, facts: Facts) -> Past:
     return past._replace(served=tuple(sorted((*past.served, served))))
 
 
-def _with_life(past: Past, facts: Facts) -> Past:
+def _with_cluster_id(past: Past, facts: Facts) -> Past:
     """Check the cluster ID. It covers the first incarnations of all replicas, so a different one shows a second bootstrap."""
-    if not facts.serving or facts.start > 0 or facts.hashes[0] == past.life:
+    if not facts.serving or facts.start > 0 or facts.hashes[0] == past.cluster_id:
         return past
-    if past.life:
+    if past.cluster_id:
         raise Violation(
-            "two first starts", f"a replica in service has cluster ID {facts.hashes[0].hex()[:8]}, others have {past.life.hex()[:8]}"
+            "two first starts", f"a replica in service has cluster ID {facts.hashes[0].hex()[:8]}, others have {past.cluster_id.hex()[:8]}"
         )
-    return past._replace(life=facts.hashes[0])
+    return past._replace(cluster_id=facts.hashes[0])
 
 
 def _with_commits(past: Past, facts: Facts) -> Past:
@@ -175,7 +175,7 @@ def _with_commits(past: Past, facts: Facts) -> Past:
     return past._replace(hashes=hashes + facts.hashes[len(hashes) - facts.start + 1 :], committed=committed)
 
 
-def with_return(past: Past, operation: bytes, answer: Answer, replicas: Iterable[Facts]) -> Past:
+def with_return(past: Past, operation: bytes, answer: CallOutcome, replicas: Iterable[Facts]) -> Past:
     """The past after a client's call has ended. Raises Violation if its result contradicts the past, or other results.
 
     Results of a `Ledger` are linearizable if and only if each begins with all shorter ones, ends with its own operation, and has every

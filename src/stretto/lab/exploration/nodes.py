@@ -23,7 +23,7 @@ from stretto.core.membership import Membership
 from stretto.core.node import Address, Client, Ended, Message, Node, Replica
 from stretto.core.protocol import BOOTSTRAP, ProtocolDefinition, Start
 from stretto.core.state_machine import encode
-from stretto.lab.exploration.checks import Answer, Facts, check_step, facts_of
+from stretto.lab.exploration.checks import CallOutcome, Facts, check_step, facts_of
 from stretto.lab.exploration.ledger import Ledger, operations_of
 from stretto.lab.verify.violation import Violation
 
@@ -83,7 +83,7 @@ class Step(NamedTuple):
 
     after: StateId
     sent: tuple[MessageId, ...] = ()
-    answer: Answer | None = None
+    answer: CallOutcome | None = None
     stopped: str | None = None
     violation: Violation | None = None
 
@@ -256,8 +256,8 @@ class NodeState(NamedTuple):
     """One state of one node.
 
     `own`: the events that are not messages; `facts`: of a replica that has not stopped, else None; `calls`: the operations that a client
-    has yet to call, `busy`: the one that it waits for; `deaf`: no message will ever have an effect on it; `stamped`: the last number that
-    a sequencer assigned.
+    has yet to call, `busy`: the one that it waits for; `ignores_messages`: no message will ever have an effect on it; `stamped`: the last
+    number that a sequencer assigned.
     """
 
     address: Address
@@ -266,7 +266,7 @@ class NodeState(NamedTuple):
     facts: Facts | None
     calls: tuple[bytes, ...]
     busy: bytes | None
-    deaf: bool
+    ignores_messages: bool
     stamped: int
     steps: dict[Event, Step | None]
 
@@ -352,16 +352,16 @@ class NodeTable:
         assert factory is not None
         return lambda: Actor(port, factory(port, config, port.address - config.n))
 
-    def _later_incarnation(self, former: RecordingPort, event: OwnEvent = RESTART) -> Callable[[], Actor]:
+    def _later_incarnation(self, previous: RecordingPort, event: OwnEvent = RESTART) -> Callable[[], Actor]:
         """A start after a crash. With records on its disk, a replica continues with them, whatever its start line says."""
         kind, order = event
-        port = self._port(former.address, former.incarnation + 1, order == LOWER)
+        port = self._port(previous.address, previous.incarnation + 1, order == LOWER)
         if port.address >= self._config.n:
             return self._sequencer(port)
-        port.records, port.memory = list(former.records), None
+        port.records, port.memory = list(previous.records), None
         while port.records and port.records[-1].is_hint:
             port.records.pop()  # the next record that is no hint would have taken it to the disk
-        port.losses = former.losses + (not port.records)
+        port.losses = previous.losses + (not port.records)
         mistaken = kind == MISTAKE[0] and not port.records
         return self._replica(port, BOOTSTRAP if mistaken else Start(records=list(port.records)))
 
@@ -432,11 +432,11 @@ class NodeTable:
         answer = None if outcome is None else self._answer(outcome, event)
         return Step(after, sent, answer, stopped)
 
-    def _answer(self, outcome: bytes | StrettoError, event: Event | None) -> Answer:
+    def _answer(self, outcome: bytes | StrettoError, event: Event | None) -> CallOutcome:
         if isinstance(outcome, StrettoError):
-            return Answer(None, None, type(outcome).__name__)
+            return CallOutcome(None, None, type(outcome).__name__)
         view = getattr(self.messages[event].message, "view", None) if isinstance(event, int) else None
-        return Answer(operations_of(outcome), view, None)
+        return CallOutcome(operations_of(outcome), view, None)
 
     def _intern(self, actor: Actor) -> StateId:
         if actor.port.memory is None:
@@ -460,10 +460,10 @@ class NodeTable:
             facts = facts_of(replica, self._replayed, port.address, port.losses)
             others = [member for member in range(len(self._config.members)) if self._notices and member != port.address]
             own += [(kind, str(member)) for member in others for kind in (ENDED, LEAVING)]
-        deaf = node is None or (is_client and not (actor.calls or actor.busy or isinstance(node, Beginning)))
+        ignores_messages = node is None or (is_client and not (actor.calls or actor.busy or isinstance(node, Beginning)))
         stamped = 0 if is_replica or is_client or node is None else node.metrics()["stamped"]
         pickled = _pickled(actor) if self.remember else b""
-        return NodeState(port.address, pickled, tuple(own), facts, actor.calls, actor.busy, deaf, stamped, {})
+        return NodeState(port.address, pickled, tuple(own), facts, actor.calls, actor.busy, ignores_messages, stamped, {})
 
     def _intern_message(self, sent: Sent) -> MessageId:
         key = _message_key(sent)

@@ -204,8 +204,8 @@ def described_steps(world: World, played: Played) -> Iterator[str]:
 
 def _changes(world: World, before: State, after: State, node: int) -> Iterator[str]:
     if node < world.bounds.replicas:
-        former, facts = world.replicas(before)[node], world.replicas(after)[node]
-        if former != facts:
+        previous, facts = world.replicas(before)[node], world.replicas(after)[node]
+        if previous != facts:
             yield f"r{node}: {_described_facts(facts)}"
     accepted = world.past(after).accepted[len(world.past(before).accepted) :]
     for operations, _ in accepted:

@@ -24,7 +24,7 @@ from stretto.core.errors import StrettoError
 from stretto.core.node import Address
 from stretto.core.protocol import BOOTSTRAP, ProtocolDefinition, Start
 from stretto.lab.exploration.bounds import Bounds
-from stretto.lab.exploration.checks import Answer, Facts, Past, with_call, with_facts, with_return
+from stretto.lab.exploration.checks import CallOutcome, Facts, Past, with_call, with_facts, with_return
 from stretto.lab.exploration.nodes import (
     CALL,
     CLIENT_BASE,
@@ -70,7 +70,7 @@ class Move(NamedTuple):
     timers: int
     crashes: int
     notable: bool
-    answer: Answer | None
+    answer: CallOutcome | None
     violation: Violation | None
 
 
@@ -103,9 +103,9 @@ class World:
         self._moves: dict[tuple[int, int, int], list[Move]] = {}
         self._replies: dict[int, Sendings] = {}
         self._seen_facts: dict[tuple[int, StateId], int] = {}
-        self._most_stamped = 1 << 62
+        self._max_stamped = 1 << 62
         self.start = self._begin(definition)
-        self._most_stamped = bounds.stamps + max(self.nodes.states[self.node(self.start, index)].stamped for index in range(self.size))
+        self._max_stamped = bounds.stamps + max(self.nodes.states[self.node(self.start, index)].stamped for index in range(self.size))
         self.nodes.remember = remember
 
     # Possible events
@@ -141,7 +141,7 @@ class World:
     def within_bounds(self, state: State) -> bool:
         """Whether no replica has reached a view above the bound, and no sequencer a number above it."""
         nodes = [self.nodes.states[self.node(state, index)] for index in range(self.size)]
-        return all((node.facts is None or node.facts.view <= self.bounds.views) and node.stamped <= self._most_stamped for node in nodes)
+        return all((node.facts is None or node.facts.view <= self.bounds.views) and node.stamped <= self._max_stamped for node in nodes)
 
     def successor(self, state: State, index: int, move: Move) -> State:
         """The state after a move; `state` itself if the move only uses up bounds. Raises Violation if a check fails."""
@@ -166,9 +166,9 @@ class World:
         while changed:
             index = changed.pop()
             for destination, messages in self._replies_at(state[index]):
-                former = state[destination]
-                state[destination] = self._receive(former, messages)
-                if state[destination] != former:
+                previous = state[destination]
+                state[destination] = self._receive(previous, messages)
+                if state[destination] != previous:
                     changed.add(destination)
 
     def _replies_at(self, number: int) -> Sendings:
@@ -215,7 +215,7 @@ class World:
         if step.violation is not None:
             return False
         state = self.nodes.states[step.after]
-        return (state.facts is not None and state.facts.view > self.bounds.views) or state.stamped > self._most_stamped
+        return (state.facts is not None and state.facts.view > self.bounds.views) or state.stamped > self._max_stamped
 
     def _move(self, events: tuple[Event, ...], before: StateId, step: Step, timers: int, crashes: int) -> Move:
         if step.violation is not None:
@@ -284,7 +284,7 @@ class World:
         return [self.nodes.states[self.node(state, index)].facts for index in range(self.bounds.replicas)]
 
     def _slot(self, state: StateId, inbox: frozenset[MessageId]) -> int:
-        slot = Slot(state, frozenset() if self.nodes.states[state].deaf else inbox)
+        slot = Slot(state, frozenset() if self.nodes.states[state].ignores_messages else inbox)
         number = self._slot_ids.get(slot)
         if number is None:
             number = self._slot_ids[slot] = len(self._slots)

@@ -95,11 +95,11 @@ def _fewer_replicas(spec: SimulationSpec) -> Iterator[dict[str, Any]]:
         yield {"replicas": replicas}
 
 
-def _less(name: str, least: int, spec: SimulationSpec) -> Iterator[dict[str, Any]]:
+def _less(name: str, minimum: int, spec: SimulationSpec) -> Iterator[dict[str, Any]]:
     """Try a number's minimum, its half, and a small reduction (more than a nanosecond for a time)."""
     number = getattr(spec, name)
-    for smaller in dict.fromkeys((least, number // 2, number * 3 // 4, number - least)):
-        if least <= smaller < number:
+    for smaller in dict.fromkeys((minimum, number // 2, number * 3 // 4, number - minimum)):
+        if minimum <= smaller < number:
             yield {name: smaller}
 
 

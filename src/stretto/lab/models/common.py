@@ -18,7 +18,7 @@ from stretto.services.service import Service, ServiceCodec
 
 HOUR_MS = 3_600_000
 
-Answer: TypeAlias = tuple[Any, Any]
+Transition: TypeAlias = tuple[Any, Any]
 """A result and the state after it."""
 
 Items: TypeAlias = tuple[tuple[Any, Any], ...]
@@ -42,7 +42,7 @@ class StepsModel:
     def __init__(
         self,
         service: type[Service],
-        steps: Mapping[str, Callable[..., Answer]],
+        steps: Mapping[str, Callable[..., Transition]],
         queries: set[str],
         initial: Any,
         key: Callable[[Any], Any] = lambda operation: "all",
@@ -82,7 +82,7 @@ class StepsModel:
     def initial(self) -> Any:
         return self._initial
 
-    def step(self, state: Any, operation: Any) -> Answer:
+    def step(self, state: Any, operation: Any) -> Transition:
         return self._steps[operation[0]](state, *operation[1:])
 
     def is_query(self, operation: Any, result: Any) -> bool:

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 from stretto.batteries.counters import MAX_AT_ONCE, BadCount, Counters
-from stretto.lab.models.common import Answer, StepsModel
+from stretto.lab.models.common import StepsModel, Transition
 from stretto.services.service import ServiceCodec
 
 _encode = ServiceCodec(Counters).encode
@@ -20,7 +20,7 @@ KEYS = 1_000
 
 def model() -> StepsModel:
     """The model of `stretto.batteries.counters`. A state is a number."""
-    steps: dict[str, Callable[..., Answer]] = {
+    steps: dict[str, Callable[..., Transition]] = {
         "add_to_counter": _add,
         "read_counter": _read,
         "change_counter": _change,
@@ -34,20 +34,20 @@ def _key(operation: Any) -> tuple[str, str]:
     return "ids" if operation[0] == "take_ids" else "counter", operation[1]
 
 
-def _add(state: int, name: str, amount: int) -> Answer:
+def _add(state: int, name: str, amount: int) -> Transition:
     total = state + amount
     return (total, total) if -(2**63) <= total < 2**63 else (BadCount, state)
 
 
-def _read(state: int, name: str) -> Answer:
+def _read(state: int, name: str) -> Transition:
     return state, state
 
 
-def _change(state: int, name: str, expected: int, value: int) -> Answer:
+def _change(state: int, name: str, expected: int, value: int) -> Transition:
     return (True, value) if state == expected else (False, state)
 
 
-def _take_ids(state: int, name: str, count: int) -> Answer:
+def _take_ids(state: int, name: str, count: int) -> Transition:
     return (state + 1, state + count) if 1 <= count <= MAX_AT_ONCE and state + count < 2**63 else (BadCount, state)
 
 

@@ -14,7 +14,7 @@ from stretto.core.model import UNKNOWN, Query
 from stretto.services.service import ServiceCodec
 
 Value = bytes | None
-Answer = tuple[Any, Value]
+Transition = tuple[Any, Value]
 
 
 class KeyValueModel:
@@ -57,7 +57,7 @@ class KeyValueModel:
     def initial(self) -> Value:
         return self._initial
 
-    def step(self, state: Value, operation: Any) -> Answer:
+    def step(self, state: Value, operation: Any) -> Transition:
         return _STEPS[operation[0]](state, *operation[1:])
 
     def is_query(self, operation: Any, result: Any) -> bool:
@@ -123,11 +123,11 @@ def _short(value: Any) -> str:
     return f"'{text}'" if len(text) <= 40 else f"'{text[:12]}...{text[-24:]}' ({len(value)} bytes)"
 
 
-def _get(state: Value, key: bytes) -> Answer:
+def _get(state: Value, key: bytes) -> Transition:
     return state, state
 
 
-def _put(state: Value, key: bytes, value: bytes) -> Answer:
+def _put(state: Value, key: bytes, value: bytes) -> Transition:
     if len(key) > MAX_KEY_BYTES:
         return KeyTooLong, state
     if len(value) > MAX_VALUE_BYTES:
@@ -135,24 +135,24 @@ def _put(state: Value, key: bytes, value: bytes) -> Answer:
     return None, value
 
 
-def _delete(state: Value, key: bytes) -> Answer:
+def _delete(state: Value, key: bytes) -> Transition:
     return state is not None, None
 
 
-def _append(state: Value, key: bytes, value: bytes) -> Answer:
+def _append(state: Value, key: bytes, value: bytes) -> Transition:
     longer = (state or b"") + value
     failure, after = _put(state, key, longer)
     return failure or len(longer), after
 
 
-def _compare_and_set(state: Value, key: bytes, expected: Value, value: bytes) -> Answer:
+def _compare_and_set(state: Value, key: bytes, expected: Value, value: bytes) -> Transition:
     if state != expected:
         return False, state
     failure, after = _put(state, key, value)
     return failure or True, after
 
 
-def _increment(state: Value, key: bytes, amount: int) -> Answer:
+def _increment(state: Value, key: bytes, amount: int) -> Transition:
     digits = b"0" if state is None else state
     if not (digits.removeprefix(b"-").isdigit() and len(digits.removeprefix(b"-")) <= 19):
         return NotANumber, state
@@ -163,7 +163,7 @@ def _increment(state: Value, key: bytes, amount: int) -> Answer:
     return number if failure is None else failure, after
 
 
-_STEPS: dict[str, Callable[..., Answer]] = {
+_STEPS: dict[str, Callable[..., Transition]] = {
     "get": _get,
     "put": _put,
     "delete": _delete,

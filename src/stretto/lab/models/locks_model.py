@@ -6,7 +6,7 @@ from random import Random
 from typing import Any, TypeAlias
 
 from stretto.batteries.locks import LONGEST_TTL_MS, LONGEST_VALUE, MAX_PERMITS, BadLease, Locks
-from stretto.lab.models.common import HOUR_MS, Answer, Items, StepsModel, get, put, without
+from stretto.lab.models.common import HOUR_MS, Items, StepsModel, Transition, get, put, without
 from stretto.services.service import ServiceCodec
 
 State: TypeAlias = tuple[int, Items]
@@ -36,7 +36,7 @@ def model() -> StepsModel:
     )
 
 
-def _acquire(state: State, name: str, ttl_ms: int, permits: int, value: str) -> Answer:
+def _acquire(state: State, name: str, ttl_ms: int, permits: int, value: str) -> Transition:
     last, leases = state
     if ttl_ms > LONGEST_TTL_MS or not 1 <= permits <= MAX_PERMITS or len(value) > LONGEST_VALUE:
         return BadLease, state
@@ -46,20 +46,20 @@ def _acquire(state: State, name: str, ttl_ms: int, permits: int, value: str) -> 
     return last + 1, (last + 1, put(leases, (name, last + 1), (permits, value)))
 
 
-def _renew(state: State, name: str, token: int, ttl_ms: int) -> Answer:
+def _renew(state: State, name: str, token: int, ttl_ms: int) -> Transition:
     return (BadLease if ttl_ms > LONGEST_TTL_MS else get(state[1], (name, token)) is not None), state
 
 
-def _release(state: State, name: str, token: int) -> Answer:
+def _release(state: State, name: str, token: int) -> Transition:
     last, leases = state
     return (False, state) if get(leases, (name, token)) is None else (True, (last, without(leases, (name, token))))
 
 
-def _first(state: State, name: str) -> Answer:
+def _first(state: State, name: str) -> Transition:
     return next((token for (_, token), _ in _of(name, state[1])), None), state
 
 
-def _holders(state: State, name: str) -> Answer:
+def _holders(state: State, name: str) -> Transition:
     return tuple((token, value) for (_, token), (_, value) in _of(name, state[1])), state
 
 

@@ -6,7 +6,7 @@ from random import Random
 from typing import Any, TypeAlias
 
 from stretto.batteries.queues import DEAD, LONGEST_MS, MAX_ATTEMPTS, MAX_PRIORITY, BadTime, Job, Queues
-from stretto.lab.models.common import HOUR_MS, Answer, Items, StepsModel, get, put, without
+from stretto.lab.models.common import HOUR_MS, Items, StepsModel, Transition, get, put, without
 from stretto.services.service import ServiceCodec
 
 State: TypeAlias = tuple[int, Items, Items]
@@ -40,14 +40,14 @@ def _job(result: Job | int) -> Any:
     return isinstance(result, Job) and (result.queue, -result.priority, result.number, result.value, result.attempt)
 
 
-def _put(state: State, queue: str, value: bytes, priority: int, delay_ms: int) -> Answer:
+def _put(state: State, queue: str, value: bytes, priority: int, delay_ms: int) -> Transition:
     last, ready, taken = state
     if abs(priority) > MAX_PRIORITY:
         return BadTime, state
     return last + 1, (last + 1, put(ready, (queue, -priority, last + 1), (value, 0)), taken)
 
 
-def _take(state: State, queue: str, lease_ms: int) -> Answer:
+def _take(state: State, queue: str, lease_ms: int) -> Transition:
     last, ready, taken = state
     if lease_ms > LONGEST_MS:
         return BadTime, state
@@ -58,13 +58,13 @@ def _take(state: State, queue: str, lease_ms: int) -> Answer:
     return False, state
 
 
-def _finish(state: State, number: int, attempt: int) -> Answer:
+def _finish(state: State, number: int, attempt: int) -> Transition:
     last, ready, taken = state
     job = get(taken, number)
     return (False, state) if job is None or job[1][1] != attempt else (True, (last, ready, without(taken, number)))
 
 
-def _return(state: State, number: int, attempt: int, delay_ms: int) -> Answer:
+def _return(state: State, number: int, attempt: int, delay_ms: int) -> Transition:
     finished, (last, ready, taken) = _finish(state, number, attempt)
     if not finished:
         return False, state
@@ -74,7 +74,7 @@ def _return(state: State, number: int, attempt: int, delay_ms: int) -> Answer:
     return True, (last, put(ready, job_key, contents), taken)
 
 
-def _count(state: State, queue: str) -> Answer:
+def _count(state: State, queue: str) -> Transition:
     return sum(job_key[0] == queue for job_key, _ in state[1]), state
 
 

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 from stretto.batteries.rates import LONGEST_REFILL_MS, BadRate, RateLimits
-from stretto.lab.models.common import HOUR_MS, Answer, StepsModel
+from stretto.lab.models.common import HOUR_MS, StepsModel, Transition
 from stretto.services.service import ServiceCodec
 
 _encode = ServiceCodec(RateLimits).encode
@@ -28,7 +28,7 @@ def _bucket(operation: Any) -> str:
     return bucket
 
 
-def _take(state: int, bucket: str, size: int, refill_ms: int, count: int) -> Answer:
+def _take(state: int, bucket: str, size: int, refill_ms: int, count: int) -> Transition:
     if not 1 <= count <= size or refill_ms > LONGEST_REFILL_MS:
         return BadRate, state
     missing = state + count * refill_ms // size

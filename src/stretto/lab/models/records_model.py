@@ -6,7 +6,7 @@ from random import Random
 from typing import Any, TypeAlias
 
 from stretto.batteries.records import MAX_LISTED, BadRecord, Record, Records, WrongVersion
-from stretto.lab.models.common import Answer, Items, StepsModel, get, put, without
+from stretto.lab.models.common import Items, StepsModel, Transition, get, put, without
 from stretto.services.service import ServiceCodec
 
 State: TypeAlias = tuple[int, Items]
@@ -43,25 +43,25 @@ def _is_expected(records: Items, key: str, expected: int | None) -> bool:
     return expected is None or expected == version
 
 
-def _write(state: State, key: str, value: bytes, expected: int | None, ttl_ms: int | None) -> Answer:
+def _write(state: State, key: str, value: bytes, expected: int | None, ttl_ms: int | None) -> Transition:
     last, records = state
     if not _is_expected(records, key, expected):
         return WrongVersion, state
     return last + 1, (last + 1, put(records, key, (value, last + 1)))
 
 
-def _delete(state: State, key: str, expected: int | None) -> Answer:
+def _delete(state: State, key: str, expected: int | None) -> Transition:
     last, records = state
     if not _is_expected(records, key, expected):
         return WrongVersion, state
     return (False, state) if get(records, key) is None else (True, (last, without(records, key)))
 
 
-def _read(state: State, key: str) -> Answer:
+def _read(state: State, key: str) -> Transition:
     return get(state[1], key), state
 
 
-def _list(state: State, prefix: str, limit: int) -> Answer:
+def _list(state: State, prefix: str, limit: int) -> Transition:
     if not 1 <= limit <= MAX_LISTED:
         return BadRecord, state
     return tuple(record for record in state[1] if record[0].startswith(prefix))[:limit], state

@@ -88,14 +88,14 @@ class Disk:
     def replace(self, name: str, chunks: Iterable[bytes | bytearray]) -> None:
         """See `Files`. It makes earlier removals durable."""
         content = b"".join(chunks)  # which may replace other files before
-        former, removed = self._files.get(name), self._removed
+        previous, removed = self._files.get(name), self._removed
         self._spend()
         if self.full:
             raise StorageFailure(f"{self.place}/{name}: no space left on device")
 
         def undo() -> None:
             self._removed = removed
-            self._put(name, former)
+            self._put(name, previous)
 
         self._undos.append(undo)
         self._removed = {}

@@ -32,7 +32,7 @@ class EncryptedDelivery:
         self._world = world
         self._members = members
         self._random = random
-        self._ring = Keyring(random.randbytes(CLUSTER_BYTES), {1: random.randbytes(SECRET_BYTES)}, 1)
+        self._keyring = Keyring(random.randbytes(CLUSTER_BYTES), {1: random.randbytes(SECRET_BYTES)}, 1)
         self._processes: dict[Address, _Process] = {}
 
     def transmit(self, source: Address, destination: Address, encoded: bytes, leaves_ns: int) -> None:
@@ -73,7 +73,7 @@ class EncryptedDelivery:
         return process
 
     def _keys_of(self, address: Address) -> Keyring | ClientKey:
-        return self._ring if address < self._members else client_key(self._ring, Role.WRITER, f"client-{address}")
+        return self._keyring if address < self._members else client_key(self._keyring, Role.WRITER, f"client-{address}")
 
     def now_ns(self) -> int:
         """The time of the world."""

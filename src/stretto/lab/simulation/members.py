@@ -95,7 +95,7 @@ class Members:
         self._random = Random(0)
         self._asking: set[Address] = set()
         """The members whose hosts have received a message from a later epoch, and ask for its members."""
-        self.answers_hosts = True
+        self.replies_to_hosts = True
         """Whether a host of an earlier epoch that asks for the present members gets a reply."""
         lifecycle.is_settled = self.is_settled
         world.members = self
@@ -158,7 +158,7 @@ class Members:
         known = self._epochs[receiver.address]
         if epoch == known:
             receiver.arrive(source, messages)
-        elif epoch < known and self.answers_hosts:  # the sender's host asks what has become of the members
+        elif epoch < known and self.replies_to_hosts:  # the sender's host asks what has become of the members
 
             def deliver(asker: Address, arrives_ns: int) -> None:
                 self._world.at(arrives_ns, self.succeed, self._world.machines[asker], self._memberships[known])
@@ -172,7 +172,7 @@ class Members:
         """The host of a member has asked one that probes it from a later epoch. The member's file may name none of those that serve."""
         self._asking.discard(member.address)
         membership = self._memberships[self._epochs[asked.address]]
-        if self.answers_hosts and membership is not None and not asked.crashed:
+        if self.replies_to_hosts and membership is not None and not asked.crashed:
             self.succeed(member, membership)
 
     # Hosts, after a membership change

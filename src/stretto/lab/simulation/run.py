@@ -68,7 +68,7 @@ class DamageCopied(Exception):
     """
 
 
-class _LivesAlike(Exception):
+class _ClusterTagCollision(Exception):
     """The restored cluster has the same cluster tag as the previous one, as once in 16,384 restores. The run ends without a verdict."""
 
 
@@ -164,7 +164,7 @@ class Simulation:
                 self._work_under_faults()
             healed = self._so_far()
             self._settle()
-        except (DamageCopied, _LivesAlike):
+        except (DamageCopied, _ClusterTagCollision):
             pass
         except Exception as error:
             if not self._is_failed_undo(error):
@@ -334,7 +334,7 @@ class Simulation:
     def _restored(self, life: bytes, summary: bytes) -> None:
         assert self._backup is not None
         if cluster_tag_of(life) == cluster_tag_of(self._backup.life):
-            raise _LivesAlike
+            raise _ClusterTagCollision
         self._calls.restored(life, summary)
 
     def _crash_for_good(self, machine: Machine, _: Any) -> None:

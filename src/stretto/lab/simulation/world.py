@@ -228,7 +228,7 @@ class Machine:
         """How long its processor has worked, over all incarnations."""
         self._world = world
         self._costs = costs
-        self._room = costs.queue
+        self._queue_limit = costs.queue
         self._executing_ns = 0
         self._holds = 0
         self._queue: deque[tuple[Step, Any, Any]] = deque()
@@ -249,7 +249,7 @@ class Machine:
         self.crashed = False
         self.incarnation += 1
         self._holds = 0
-        self._room = self._costs.queue
+        self._queue_limit = self._costs.queue
         self._deadlines.clear()
         self._wakeups.clear()
         self.node = factory(self)
@@ -283,7 +283,7 @@ class Machine:
         self.crashed = True
         self.incarnation += 1
         self._holds = 1
-        self._room = 0
+        self._queue_limit = 0
         self._executing_ns = 0
         self._queue.clear()
         self._outbox.clear()
@@ -319,7 +319,7 @@ class Machine:
         """A datagram arrives."""
         if not self._holds:
             self._perform(self._receive, source, messages)
-        elif len(self._queue) < self._room:
+        elif len(self._queue) < self._queue_limit:
             self._queue.append((self._receive, source, messages))
         else:
             self._drop(source, messages)

@@ -68,7 +68,7 @@ async def _repeated(action: Callable[[], Awaitable[None]]) -> AsyncIterator[None
         await repeating
 
 
-def _alternating(begin: Callable[[], object], end: Callable[[], object], for_s: float, rest_s: float) -> AbstractAsyncContextManager[None]:
+def _alternating(begin: Callable[[], object], end: Callable[[], object], for_s: float, pause_s: float) -> AbstractAsyncContextManager[None]:
     """Alternate between `begin` and `end`: on for `for_s` seconds, off for `pause_s` seconds."""
 
     async def once() -> None:
@@ -77,7 +77,7 @@ def _alternating(begin: Callable[[], object], end: Callable[[], object], for_s: 
             await asyncio.sleep(for_s)
         finally:
             await asyncio.to_thread(end)
-        await asyncio.sleep(rest_s)
+        await asyncio.sleep(pause_s)
 
     return _repeated(once)
 
@@ -96,7 +96,7 @@ async def _call(service: Service, execute: Execute, operation: bytes) -> None:
     except StrettoError as error:
         service.failure(error)
     else:
-        service.answer()
+        service.record_reply()
 
 
 @asynccontextmanager
@@ -162,7 +162,7 @@ async def _cut(network: Network | None, rule: str) -> AsyncIterator[None]:
     try:
         yield
     finally:
-        await asyncio.to_thread(network.mend, "weather")
+        await asyncio.to_thread(network.heal, "weather")
 
 
 @asynccontextmanager
@@ -291,7 +291,7 @@ class Degrader:
     async def run(self, planned: Iterable[Period]) -> None:
         """Apply the periods until `over` is set. No degradation is active when this returns."""
         for period in planned:
-            if await happens(self._over, period.rest_ns / 1e9):
+            if await happens(self._over, period.delay_ns / 1e9):
                 return
             while (target := await self._target_of(period)) is None:
                 if await happens(self._over, _POLL_SECONDS):
@@ -304,8 +304,8 @@ class Degrader:
             return period.targets[0]
         targets = period.targets
         if period.leader:
-            answers = [await metrics_of(self._scene.env.cluster, index) for index in targets]
-            targets = (*(answer["leader"] for answer in answers if answer is not None and "leader" in answer), *targets)
+            replies = [await metrics_of(self._scene.env.cluster, index) for index in targets]
+            targets = (*(reply["leader"] for reply in replies if reply is not None and "leader" in reply), *targets)
         return next(filter(self._impaired.may_hit, targets), None)
 
     async def _let(self, period: Period, target: int) -> None:

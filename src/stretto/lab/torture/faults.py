@@ -100,7 +100,7 @@ class Faults:
         latest: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as lasting:
             for fault in scheduled_faults:
-                if await happens(self._over, fault.rest_ns / 1e9):
+                if await happens(self._over, fault.delay_ns / 1e9):
                     return
                 if fault.kind in BACKGROUND:
                     if fault.kind not in latest or latest[fault.kind].done():
@@ -175,7 +175,7 @@ class Faults:
             assert self._network is not None
             await asyncio.to_thread(self._network.cut, NO_MULTICAST, [ALL_MULTICAST])
             yield
-            await asyncio.to_thread(self._network.mend, NO_MULTICAST)
+            await asyncio.to_thread(self._network.heal, NO_MULTICAST)
 
     async def _restore(self) -> None:
         assert self._load is not None
@@ -239,7 +239,7 @@ class Faults:
         process = self._cluster.pid_files[replica]
         if KINDS[kind].needs == "network":
             assert self._network is not None
-            self._network.mend(replica)
+            self._network.heal(replica)
         elif kind in ORDINARY:
             try:
                 self._ordinary.pop(replica).close()

@@ -80,14 +80,14 @@ class Gateways:
         self._cluster = cluster
         self._processes = [PidFile(cluster.directory / f"gateway-{number}.pid") for number in range(GATEWAYS)]
         self._ports = free_ports(_HOST, GATEWAYS)
-        self._turns = cycle(self._ports)
+        self._round_robin = cycle(self._ports)
         self._idle: list[Connection] = []
 
     async def execute(self, operation: bytes, reads: bool = False) -> bytes:
         """Let a gateway do an encoded operation of the key-value store, and return its encoded result. See `AsyncCluster.execute`."""
         name, arguments = _codec.call(operation)
         while True:
-            connection = self._idle.pop() if self._idle else await self._connect(self._turns)
+            connection = self._idle.pop() if self._idle else await self._connect(self._round_robin)
             try:
                 result = await _COMMANDS[name](connection, *arguments)
             except BaseException as error:

@@ -124,7 +124,7 @@ class Service:
         """Nanoseconds since the load began."""
         return monotonic_ns() - self._began_ns
 
-    def answer(self) -> int:
+    def record_reply(self) -> int:
         """Record that a call was answered now. Returns the time."""
         now_ns = self.look()
         self.answered += 1
@@ -286,7 +286,7 @@ class Load:
         interval_ns = round(CONTENDING / CONTENDED_RATE * 1e9)
         random = Random(f"{self._seed}/{session}")
         while not self._over.is_set():
-            await self._rest_until((self.service.now_ns // interval_ns + 1) * interval_ns)
+            await self._sleep_until((self.service.now_ns // interval_ns + 1) * interval_ns)
             key = self.service.now_ns // _KEYS_LAST_NS * _KEYS + random.randrange(_KEYS)
             await self._record(session, self._workload.contended(random, key, len(self.history)))
 
@@ -299,22 +299,22 @@ class Load:
             call.error = type(error).__name__
             self.service.failure(error)
         else:
-            call.returned_ns = self.service.answer()
+            call.returned_ns = self.service.record_reply()
             call.result = result
 
     async def _mark(self, marks: Marks) -> None:
         due_ns = self._marking_interval_ns * marks.session // MARKING
         while not self._over.is_set():
-            await self._rest_until(due_ns)
+            await self._sleep_until(due_ns)
             try:
                 await self.append_token(self._client, marks)
             except StrettoError as error:
                 self.service.failure(error)
             else:
-                self.service.answer()
+                self.service.record_reply()
             due_ns = max(due_ns + self._marking_interval_ns, self.service.now_ns)
 
-    async def _rest_until(self, due_ns: int) -> None:
+    async def _sleep_until(self, due_ns: int) -> None:
         delay_ns = due_ns - self.service.now_ns
         if delay_ns > 0:
             await asyncio.sleep(delay_ns / 1e9)

@@ -28,11 +28,11 @@ class Names:
 
     def set(self, name: str, address: str | None) -> str | None:
         """Let a name stand for another address, or for none. Returns what it stood for."""
-        former = self._addresses.pop(name, None)
+        previous = self._addresses.pop(name, None)
         if address is not None:
             self._addresses[name] = address
         self._write()
-        return former
+        return previous
 
     def _write(self) -> None:
         """Write into the same file: a new one would not be what is mounted."""

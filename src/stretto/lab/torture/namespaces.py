@@ -75,12 +75,12 @@ class Network:
         netns.configure(self._namespace(host), lines)
 
     def cut(self, name: Hashable, rules: Sequence[str]) -> None:
-        """Drop the packets that match the rules (nft expressions in the bridge's forward chain), until `mend(name)`."""
+        """Drop the packets that match the rules (nft expressions in the bridge's forward chain), until `heal(name)`."""
         with self._cuts_lock:
             self._cuts[name] = [f"{rule} drop" for rule in rules]
             self._apply()
 
-    def mend(self, name: Hashable) -> None:
+    def heal(self, name: Hashable) -> None:
         """Remove the rules of `cut(name)`."""
         with self._cuts_lock:
             del self._cuts[name]

@@ -63,15 +63,15 @@ def _few_files(cluster: LocalCluster, replica: int) -> Iterator[None]:
 def _hung_log(cluster: LocalCluster, replica: int) -> Iterator[None]:
     """Replace the log with a pipe that has no reader, so that opening it blocks as on a hung disk."""
     log = cluster.logs[replica]
-    former, pipe = log.with_suffix(".former"), log.with_suffix(".pipe")
-    os.link(log, former)
+    previous, pipe = log.with_suffix(".former"), log.with_suffix(".pipe")
+    os.link(log, previous)
     os.mkfifo(pipe)
     pipe.replace(log)  # in one step, since the replica makes a new log as soon as there is none
     try:
         yield
     finally:
         reader = os.open(log, os.O_RDONLY | os.O_NONBLOCK)
-        former.replace(log)
+        previous.replace(log)
         os.close(reader)
 
 

@@ -71,4 +71,4 @@ class Overload:
             self.outcomes["cancelled"] += 1
         else:
             self.outcomes["answered"] += 1
-            self._load.service.answer()
+            self._load.service.record_reply()

@@ -11,13 +11,13 @@ from stretto.runtime.local.cluster import LocalCluster
 
 RETURN_SECONDS = 30.0
 """The time after all faults within which the replicas must serve, in seconds."""
-_ANSWER_SECONDS = 0.25
+_REPLY_SECONDS = 0.25
 _POLL_SECONDS = 0.01
 
 
 async def metrics_of(cluster: LocalCluster, index: int) -> dict[str, Any] | None:
     """The metrics of a replica, or None if it does not reply."""
-    return await asyncio.to_thread(metrics_or_none, cluster.config, index, _ANSWER_SECONDS)
+    return await asyncio.to_thread(metrics_or_none, cluster.config, index, _REPLY_SECONDS)
 
 
 async def until_all_run(cluster: LocalCluster) -> None:

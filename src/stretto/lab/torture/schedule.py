@@ -17,7 +17,7 @@ from stretto.lab.support.distributions import log_uniform
 
 MILLISECOND = 1_000_000
 _SHORTEST_NS = 50 * MILLISECOND
-_REST_NS = (20 * MILLISECOND, 1_500 * MILLISECOND)
+_DELAY_NS = (20 * MILLISECOND, 1_500 * MILLISECOND)
 
 
 Need: TypeAlias = Literal["nothing", "durability", "disks", "network", "shaping", "names", "epochs"]
@@ -111,13 +111,13 @@ DEGRADATION_KINDS = {
 
 
 class ScheduledFault(NamedTuple):
-    """One scheduled fault. It begins `rest_ns` after the previous one, hits the first of `targets` that may be hit, and lasts `lasts_ns`.
+    """One scheduled fault. It begins `delay_ns` after the previous one, hits the first of `targets` that may be hit, and lasts `lasts_ns`.
 
     `disturbs`: it may hit a replica that was restarted and does not serve yet. `peer` picks the other end of a link among the other
     replicas. `loss` is the share of packets that are lost. Most kinds use neither.
     """
 
-    rest_ns: int
+    delay_ns: int
     kind: str
     targets: tuple[int, ...]
     lasts_ns: int
@@ -132,7 +132,7 @@ def scheduled_faults(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator
     while True:
         for kind in random.sample(kinds, len(kinds)):
             yield ScheduledFault(
-                rest_ns=round(log_uniform(random, *_REST_NS)),
+                delay_ns=round(log_uniform(random, *_DELAY_NS)),
                 kind=kind,
                 targets=tuple(random.sample(range(replicas), replicas)),
                 lasts_ns=round(log_uniform(random, KINDS[kind].shortest_ns, KINDS[kind].longest_ns)),
@@ -143,12 +143,12 @@ def scheduled_faults(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator
 
 
 class Period(NamedTuple):
-    """One period of one degradation. It begins `rest_ns` after the recovery from the previous one, and lasts `lasts_ns`.
+    """One period of one degradation. It begins `delay_ns` after the recovery from the previous one, and lasts `lasts_ns`.
 
     If it hits one replica, that is the leader with `leader`, or else the first of `targets`, that may be hit. `strength`: from 0 to 1.
     """
 
-    rest_ns: int
+    delay_ns: int
     kind: str
     targets: tuple[int, ...]
     leader: bool
@@ -166,7 +166,7 @@ def periods(seed: int, replicas: int, kinds: Sequence[str]) -> Iterator[Period]:
     while True:
         for kind in random.sample(kinds, len(kinds)):
             yield Period(
-                rest_ns=round(log_uniform(random, 20 * MILLISECOND, 500 * MILLISECOND)),
+                delay_ns=round(log_uniform(random, 20 * MILLISECOND, 500 * MILLISECOND)),
                 kind=kind,
                 targets=tuple(random.sample(range(replicas), replicas)),
                 leader=random.random() < 0.7,

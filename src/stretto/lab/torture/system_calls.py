@@ -170,16 +170,16 @@ class Sweep:
             return Tried(kind, 0, "it does not serve, even without errors")
         with self._failing(target.pid, call, error) as count:
             began = monotonic()
-            while (injected := count()) < _INJECTIONS and _lives(target.pid):
+            while (injected := count()) < _INJECTIONS and _is_running(target.pid):
                 if monotonic() - began > (_INJECTING_S if injected else _FIRST_INJECTION_S):
                     break
                 target.use()
                 sleep(_PAUSE_S)
         injected = count()
         ends = monotonic() + (_ENDING_S if call in STORING else _NO_MEMORY_S if call == "mmap" else 0)
-        while _lives(target.pid) and monotonic() < ends:
+        while _is_running(target.pid) and monotonic() < ends:
             sleep(_PAUSE_S)
-        if not _lives(target.pid):
+        if not _is_running(target.pid):
             bad = self._why_ended(call, target)
             self._replace(process, target)
             return Tried(kind, injected, bad)
@@ -215,7 +215,7 @@ class Sweep:
 
     def _goes_on(self, target: Target) -> bool:
         ends = monotonic() + _GOING_ON_S
-        while monotonic() < ends and _lives(target.pid):
+        while monotonic() < ends and _is_running(target.pid):
             if target.use():
                 return True
             sleep(_PAUSE_S)
@@ -305,8 +305,8 @@ class Sweep:
             assert process.stdout is not None
             process.stdin.write(b"\n")
             process.stdin.flush()
-            if (answer := process.stdout.readline()) != b"ok\n":
-                raise ClusterUnavailable(answer.decode())
+            if (reply := process.stdout.readline()) != b"ok\n":
+                raise ClusterUnavailable(reply.decode())
 
         return Target(process.pid, (use,))
 
@@ -356,7 +356,7 @@ def _count(trace: Path, call: str) -> int:
     return sum(call in line and "INJECTED" in line for line in trace.read_text(encoding="utf-8", errors="replace").splitlines())
 
 
-def _lives(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     """Whether the process is running. A zombie is not."""
     try:
         return Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()[0] not in "ZX"

@@ -197,9 +197,9 @@ def _of_limits(calls: dict[str, list[Call]]) -> Iterator[str]:
         taken = [(call.called, call.returned) for call in calls["take_tokens"] if call.arguments[0] == name and call.result == 0]
         if taken:
             took_ms = (max(returned for _, returned in taken if returned) - min(called for called, _ in taken)) / 1e6
-            most = _TOKENS * (1 + (took_ms + _CLOCKS_MS) / _REFILL_MS)
-            if len(taken) > most:
-                yield f"the bucket {name!r} gave {len(taken)} tokens in {took_ms:.0f} ms, and had at most {most:.0f}"
+            limit = _TOKENS * (1 + (took_ms + _CLOCKS_MS) / _REFILL_MS)
+            if len(taken) > limit:
+                yield f"the bucket {name!r} gave {len(taken)} tokens in {took_ms:.0f} ms, and had at most {limit:.0f}"
 
 
 def _undone(history: Iterable[Call]) -> set[int]:

@@ -145,8 +145,8 @@ class _Analysis:
             if self._history[writer].outcome == "ok" and (key, number) not in read:
                 unread[key].append(number)
         for key, order in self._orders.items():
-            for former, number in pairwise(order):
-                yield self._edge("ww", self._writers[key, former], key, number, f"{number} follows {former} in {key}")
+            for previous, number in pairwise(order):
+                yield self._edge("ww", self._writers[key, previous], key, number, f"{number} follows {previous} in {key}")
             for number in unread[key] if order else ():
                 yield self._edge("ww", self._writers[key, order[-1]], key, number, f"{number} follows {order[-1]} in {key}")
         for index, step in self._reads():
@@ -172,8 +172,8 @@ class _Analysis:
         for _, kind, index in sorted(events):
             if kind == 1:
                 before[index] = set(latest)
-                for former in sorted(latest):
-                    yield Dependency(former, index, "rt", "had returned before the other was called")
+                for previous in sorted(latest):
+                    yield Dependency(previous, index, "rt", "had returned before the other was called")
             else:
                 latest -= before[index]
                 latest.add(index)

@@ -48,7 +48,7 @@ class CallObserver:
     def __init__(self, machine: Callable[[], StateMachine]) -> None:
         self.history: list[Operation] = []
         self._reference = machine()
-        self._former_order: list[Operation] = []  # the order before the last restore
+        self._previous_order: list[Operation] = []  # the order before the last restore
         self._time_ns = 0  # at which the last committed entry was executed
         self._begin_log()
 
@@ -66,14 +66,14 @@ class CallObserver:
 
     def on_restore(self) -> None:
         """The cluster is restored from a backup of all that is committed. No call is outstanding."""
-        self._former_order = self.order()
+        self._previous_order = self.order()
         self._set_memory_alarm(False)
         self._begin_log()
 
-    def restored(self, life: bytes, summary: bytes) -> None:
+    def restored(self, cluster_id: bytes, summary: bytes) -> None:
         """The first position of the restored cluster is committed, with this hash. It stands for the backup."""
         if isinstance(self._reference, RestoredMachine):
-            self._reference.restored(self._time_ns, int.from_bytes(life))
+            self._reference.restored(self._time_ns, int.from_bytes(cluster_id))
         self.queries.committed(1, summary)
 
     @property
@@ -91,7 +91,7 @@ class CallObserver:
             and self._committed[op_id][1] not in (SKIPPED, OUT_OF_MEMORY)
         }
         ranks |= {id(operation): (position, 1, operation.called_ns, operation) for operation, position, _ in self.queries.completed}
-        return self._former_order + [rank[3] for rank in sorted(ranks.values(), key=itemgetter(0, 1, 2))]
+        return self._previous_order + [rank[3] for rank in sorted(ranks.values(), key=itemgetter(0, 1, 2))]
 
     def called(self, operation: Operation) -> None:
         """Record that a call began."""

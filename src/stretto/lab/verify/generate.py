@@ -64,9 +64,9 @@ def concurrent_history(
             machine.undo(changes.pop())
         if operation.error is not None:
             return
-        at(now_ns + latency(), lambda then_ns: answer(operation, result, then_ns))
+        at(now_ns + latency(), lambda then_ns: reply(operation, result, then_ns))
 
-    def answer(operation: Operation, result: bytes, now_ns: int) -> None:
+    def reply(operation: Operation, result: bytes, now_ns: int) -> None:
         operation.returned_ns, operation.result = now_ns, result
         call(operation.process, now_ns)
 

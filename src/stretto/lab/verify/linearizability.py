@@ -58,8 +58,8 @@ class Failure(msgspec.Struct, frozen=True):
     prefix: int
     is_shortest: bool
 
-    def near(self, most: int) -> list[int]:
-        """At most `most` steps that show the failure best, by the time of the call.
+    def near(self, limit: int) -> list[int]:
+        """At most `limit` steps that show the failure best, by the time of the call.
 
         First comes the step that cannot return, then the last of `order`, then the steps that overlap the first, then the rest of `order`.
         """
@@ -67,7 +67,7 @@ class Failure(msgspec.Struct, frozen=True):
         placed = [index for index, _ in self.order]
         overlapping = [index for index, step in enumerate(self.steps) if step.returned is None or step.returned >= last.called]
         chosen = dict.fromkeys([self.last, *placed[-1:], *reversed(overlapping), *reversed(placed), *reversed(range(self.last))])
-        return sorted(list(chosen)[:most])
+        return sorted(list(chosen)[:limit])
 
 
 class Verdict(msgspec.Struct, frozen=True):

@@ -138,20 +138,20 @@ class LogObserver:
 
         The burst in which the previous node ended may be included or not, but only as a whole. It may have forgotten what is committed.
         """
-        former = self._seen.get(index)
+        previous = self._seen.get(index)
         self._seen[index] = seen = _Seen(replica)
         self._note_compactions(index)
         if not remembers:
             return
-        assert former is not None
-        synced, last, restored = former.outline, outline_of(former.replica), outline_of(replica)
+        assert previous is not None
+        synced, last, restored = previous.outline, outline_of(previous.replica), outline_of(replica)
         if not _is_same(restored, synced) and not _is_same(restored, last):
             states = f"it was {_text_of(synced)}, or {_text_of(last)} with its last burst"
             reason = f"replica {index} restarted as {_text_of(restored)}; {states}"
             raise Violation("lost state", reason)
         seen.outline = (replica.view, *seen.outline[1:])
         if restored == last:  # what the last burst committed counts now, and may have been compacted
-            seen.commits, seen.committed = former.commits, former.committed
+            seen.commits, seen.committed = previous.commits, previous.committed
 
     def began_epoch(self, index: int, replica: Replica, view: int, remembers: bool) -> None:
         """Record that the replica has begun the next epoch with a new node, which has taken no step.
@@ -159,13 +159,13 @@ class LogObserver:
         With `remembers`, it must have all that it had committed. `view`: the first one of the epoch. A crash may undo all that the node has
         done with its log and its view since.
         """
-        former = self._seen[index]
+        previous = self._seen[index]
         self.began_again(index, replica, False)
         if remembers:
             seen = self._seen[index]
-            seen.commits, seen.committed = former.commits, former.committed
+            seen.commits, seen.committed = previous.commits, previous.committed
             self.after_step(index)
-            seen.outline = (view, *former.outline[1:])
+            seen.outline = (view, *previous.outline[1:])
 
     def check_state(self, index: int) -> None:
         """Compare a replica's state with the result of executing its log. The time is proportional to the length of the log."""
@@ -276,9 +276,9 @@ def _commits_after(position: int, replica: Replica) -> list[Commit]:
     return [(at, replica.state.log.hash_at(at), replica.state.log.entry_at(at), replica.state.results_at(at)) for at in positions]
 
 
-def _is_same(restored: Outline, former: Outline) -> bool:
+def _is_same(restored: Outline, previous: Outline) -> bool:
     """Whether this is the previous state, except that it may know of less that is committed."""
-    return (restored[0], *restored[2:]) == (former[0], *former[2:]) and restored[1] <= former[1]
+    return (restored[0], *restored[2:]) == (previous[0], *previous[2:]) and restored[1] <= previous[1]
 
 
 def _text_of(outline: Outline) -> str:

@@ -32,7 +32,7 @@ class StandingObserver:
         """How often each replica has started without its state."""
         self._served: dict[tuple[int, int], int] = {}
         """By replica and incarnation, the start without state that was in service as that."""
-        self._life: bytes | None = None
+        self._cluster_id: bytes | None = None
         self._leaders: dict[tuple[int, int], dict[int, bytes]] = {}
         """By epoch, view and position, the hash in the log of the view's leader."""
         self._outcomes: dict[tuple[int, bytes], tuple[int, int]] = {}
@@ -73,14 +73,16 @@ class StandingObserver:
             self._check_matched(index, replica, view, standing.matched)
         self._check_outcome(index, replica)
 
-    def _check_start(self, index: int, incarnation: int, life: bytes) -> None:
+    def _check_start(self, index: int, incarnation: int, cluster_id: bytes) -> None:
         start = self._starts[index]
         if self._served.setdefault((index, incarnation), start) != start:
             raise Violation("incarnation used twice", f"replica {index} serves with an incarnation from before it lost its state")
-        if self._life is None:
-            self._life = life
-        if life != self._life:
-            raise Violation("two first starts", f"replica {index} has cluster ID {life.hex()[:8]}, others have {self._life.hex()[:8]}")
+        if self._cluster_id is None:
+            self._cluster_id = cluster_id
+        if cluster_id != self._cluster_id:
+            raise Violation(
+                "two first starts", f"replica {index} has cluster ID {cluster_id.hex()[:8]}, others have {self._cluster_id.hex()[:8]}"
+            )
 
     def _check_time(self, index: int, replica: Replica) -> None:
         """Along a log, the time at which entries are executed never goes back."""

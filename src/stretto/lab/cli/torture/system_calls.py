@@ -15,7 +15,7 @@ from stretto.lab.cli.torture.run import Load, Run
 if TYPE_CHECKING:
     from stretto.lab.torture.system_calls import Tried
 
-_PATIENCE_MS = 2_000
+_CALL_TIMEOUT_MS = 2_000
 """The timeout of a call, in milliseconds."""
 
 
@@ -49,7 +49,7 @@ def _run(run: Run, options: dict[str, Any]) -> SystemCallsReport:
     with own_directory() as directory:
         cluster = LocalCluster.create(directory / "cluster", config)
         cluster.start()
-        client = connect(cluster.config, request_timeout_ms=_PATIENCE_MS)
+        client = connect(cluster.config, request_timeout_ms=_CALL_TIMEOUT_MS)
         sweep = Sweep(cluster, client.execute)
         try:
             for tried in sweep.run(chosen, run.progress):

@@ -157,7 +157,7 @@ class Faults:
             for kind in FAULTS[name]:
                 for number in range(kind.at_once(targets.lifecycle)):
                     self._all.append(kind(targets, Random(f"{seed}/{kind.__name__}/{number}"), strength.severity))
-                    self._rest(self._all[-1], name)
+                    self._schedule_next(self._all[-1], name)
 
     @property
     def active(self) -> list[str]:
@@ -177,7 +177,7 @@ class Faults:
             fault.on_restore()
         idle, self._idle = self._idle, {}
         for fault, name in idle.items():
-            self._rest(fault, name)
+            self._schedule_next(fault, name)
 
     def noticed(self) -> None:
         """A node has reported something."""
@@ -186,20 +186,20 @@ class Faults:
             self._world.at(self._world.now_ns + delay, self._begin, fault, name)
         self._lurking.clear()
 
-    def _rest(self, fault: Fault, name: str) -> None:
-        self._world.at(self._world.now_ns + self._draw_rest(fault, name), self._end_rest, fault, name)
+    def _schedule_next(self, fault: Fault, name: str) -> None:
+        self._world.at(self._world.now_ns + self._draw_interval(fault, name), self._on_due, fault, name)
 
-    def _draw_rest(self, fault: Fault, name: str) -> int:
+    def _draw_interval(self, fault: Fault, name: str) -> int:
         return int(log_uniform(fault.random, fault.shortest_ns, fault.max_interval_ns) / self._strengths[name].frequency)
 
-    def _end_rest(self, fault: Fault, name: str) -> None:
+    def _on_due(self, fault: Fault, name: str) -> None:
         if fault.random.random() < 0.5:
             self._begin(fault, name)
         else:
             self._lurking[fault] = name
-            self._world.at(self._world.now_ns + self._draw_rest(fault, name), self._end_patience, fault)
+            self._world.at(self._world.now_ns + self._draw_interval(fault, name), self._on_wait_timeout, fault)
 
-    def _end_patience(self, fault: Fault, _: Any) -> None:
+    def _on_wait_timeout(self, fault: Fault, _: Any) -> None:
         name = self._lurking.pop(fault, None)
         if name is not None:
             self._begin(fault, name)
@@ -214,7 +214,7 @@ class Faults:
             if self._world.tracer is not None:
                 self._world.tracer(FaultBegun(self._world.now_ns, fault.target, name, details))
         if details is None or fault.for_good:
-            self._rest(fault, name)
+            self._schedule_next(fault, name)
         else:
             self._active[fault] = name
             lasts = int(log_uniform(fault.random, fault.shortest_ns, fault.longest_ns) * self._strengths[name].duration)
@@ -230,4 +230,4 @@ class Faults:
         if self._healed:
             self._idle[fault] = name
         else:
-            self._rest(fault, name)
+            self._schedule_next(fault, name)

@@ -48,18 +48,18 @@ class Sleep(MachineFault):
             return None
         machine = self.choose(candidates)
         machine.is_suspended = True
-        self._life, self._since_ns = machine.hold(), machine.now_ns
+        self._incarnation, self._since_ns = machine.hold(), machine.now_ns
         return {}
 
     def end(self) -> None:
         """Let it continue, if it has not crashed meanwhile."""
         machine = self.machine
         machine.is_suspended = False
-        if machine.incarnation == self._life:
+        if machine.incarnation == self._incarnation:
             lost_ns = machine.now_ns - self._since_ns
             machine.take_back_time(lost_ns)
             self.make_good(lost_ns)
-            machine.release(self._life)
+            machine.release(self._incarnation)
 
     def make_good(self, lost_ns: int) -> None:
         """Advance the clocks that count this time."""

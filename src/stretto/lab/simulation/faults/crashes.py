@@ -12,7 +12,7 @@ from stretto.lab.simulation.lifecycle import Lifecycle
 from stretto.lab.simulation.world import Machine
 from stretto.lab.support.distributions import log_uniform
 
-REST_NS = 200 * MILLISECOND
+MAX_INTERVAL_NS = 200 * MILLISECOND
 """The longest time between two crashes: long enough for most replicas to come back into service."""
 
 
@@ -36,7 +36,7 @@ class Crash(MachineFault):
 class Restart(MachineFault):
     """A replica crashes, loses its state and restarts; up to f replicas at a time, repeatedly, also while they recover."""
 
-    max_interval_ns = REST_NS
+    max_interval_ns = MAX_INTERVAL_NS
 
     @classmethod
     def at_once(cls, lifecycle: Lifecycle) -> int:
@@ -103,7 +103,7 @@ class Kill(MachineFault):
     """A replica crashes, and restarts with what is on its disk. All replicas may be down at the same time."""
 
     needs_disk = True
-    max_interval_ns = REST_NS
+    max_interval_ns = MAX_INTERVAL_NS
 
     @classmethod
     def at_once(cls, lifecycle: Lifecycle) -> int:
@@ -141,7 +141,7 @@ class PowerCut(Fault):
     """All replicas crash at once, and restart with what is on their disks, one after the other."""
 
     needs_disk = True
-    max_interval_ns = REST_NS
+    max_interval_ns = MAX_INTERVAL_NS
 
     def begin(self) -> dict[str, Any] | None:
         """Crash all, if all have been in service and therefore keep their state."""
@@ -168,7 +168,7 @@ class SequencerRestart(MachineFault):
     """A sequencer crashes and restarts with no state. All sequencers may be down at the same time: calls only wait until one is back."""
 
     needs_sequencer = True
-    max_interval_ns = REST_NS
+    max_interval_ns = MAX_INTERVAL_NS
 
     def begin(self) -> dict[str, Any] | None:
         """Crash one."""

@@ -7,14 +7,14 @@ from typing import Any
 from stretto.core.node import COMPACT_NOW
 from stretto.lab.simulation.durable import DurableMachine
 from stretto.lab.simulation.faults.base import Fault, MachineFault
-from stretto.lab.simulation.faults.crashes import REST_NS
+from stretto.lab.simulation.faults.crashes import MAX_INTERVAL_NS
 
 
 class DiskFault(MachineFault):
     """A fault of the disk of one replica at a time."""
 
     needs_disk = True
-    max_interval_ns = REST_NS
+    max_interval_ns = MAX_INTERVAL_NS
 
     machine: DurableMachine
 
@@ -56,7 +56,7 @@ class ScarceRoom(Fault):
     """All disks are nearly full, so the hosts ask for a compaction, whatever their replicas are doing."""
 
     needs_disk = for_good = True
-    max_interval_ns = REST_NS
+    max_interval_ns = MAX_INTERVAL_NS
 
     def begin(self) -> dict[str, Any]:
         """Ask each replica that runs."""

@@ -35,10 +35,10 @@ class NoNews(Fault):
         """Drop the replys."""
         if self.targets.members is None:
             return None
-        self.targets.members.answers_hosts = False
+        self.targets.members.replies_to_hosts = False
         return {}
 
     def end(self) -> None:
         """Let them pass."""
         assert self.targets.members is not None
-        self.targets.members.answers_hosts = True
+        self.targets.members.replies_to_hosts = True

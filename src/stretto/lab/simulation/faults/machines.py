@@ -7,7 +7,7 @@ from typing import Any
 
 from stretto.core.state_machine import SKIPPED
 from stretto.lab.simulation.faults.base import MICROSECOND, MILLISECOND, Fault, MachineFault
-from stretto.lab.simulation.faults.crashes import REST_NS
+from stretto.lab.simulation.faults.crashes import MAX_INTERVAL_NS
 from stretto.lab.simulation.lifecycle import in_service
 from stretto.lab.simulation.world import Machine
 
@@ -23,12 +23,12 @@ class Pause(MachineFault):
 
     def begin(self) -> dict[str, Any]:
         """Freeze any node."""
-        self._life = self.choose(self.targets.machines).hold()
+        self._incarnation = self.choose(self.targets.machines).hold()
         return {}
 
     def end(self) -> None:
         """Let it continue, if it has not crashed meanwhile."""
-        self.machine.release(self._life)
+        self.machine.release(self._incarnation)
 
 
 class SlowNode(MachineFault):
@@ -118,7 +118,7 @@ class Skip(MachineFault):
     """An operator gives up a request, at all replicas that are running. If it may have completed, it stays."""
 
     for_good = True
-    max_interval_ns = REST_NS
+    max_interval_ns = MAX_INTERVAL_NS
 
     def begin(self) -> dict[str, Any] | None:
         """Choose the last request of a session that a replica knows, or the next one, which may be on its way.
@@ -152,7 +152,7 @@ class Member(Fault):
     When the operator's command ends, as many members may fail at once as the new ones tolerate; see `stretto.lab.simulation.members`.
     """
 
-    max_interval_ns = REST_NS
+    max_interval_ns = MAX_INTERVAL_NS
     needs_no_sequencer = True
 
     def begin(self) -> dict[str, Any] | None:
@@ -172,7 +172,7 @@ class Member(Fault):
 class RollOut(MachineFault):
     """A replica crashes, and restarts with newer code of the service; repeatedly, until all have it."""
 
-    max_interval_ns = REST_NS
+    max_interval_ns = MAX_INTERVAL_NS
 
     def begin(self) -> dict[str, Any] | None:
         """Crash one that has the old code, if that is allowed."""

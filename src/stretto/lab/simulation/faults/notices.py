@@ -23,18 +23,18 @@ class Notice(MachineFault):
 
     def __init__(self, targets: FaultTargets, random: Random, severity: float) -> None:
         super().__init__(targets, random, severity)
-        targets.world.on_crash = lambda machine: self._tell(machine, Ended())
+        targets.world.on_crash = lambda machine: self._notify(machine, Ended())
 
     def begin(self) -> dict[str, Any] | None:
         """Send false exit notifications about one replica or sequencer, or let it announce that it is leaving."""
         notice = Ended(is_leaving=self.random.random() < 0.5)
-        self._tell(self.choose([*self.lifecycle.replicas, *self.targets.sequencers]), notice)
+        self._notify(self.choose([*self.lifecycle.replicas, *self.targets.sequencers]), notice)
         return {"is_leaving": notice.is_leaving}
 
     def end(self) -> None:
         """Do nothing: the fault is a single event."""
 
-    def _tell(self, ended: Machine, notice: Ended) -> None:
+    def _notify(self, ended: Machine, notice: Ended) -> None:
         world = self.targets.world
         for replica in self.lifecycle.running():
             if replica is not ended and self.random.random() < _NOTICED:

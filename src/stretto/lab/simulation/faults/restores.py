@@ -62,10 +62,10 @@ class LateMessages(Fault):
             if kind not in sent or random.random() < 0.3:
                 kind = random.choice(list(sent))
             address = kind[0] if members is None else members.address_of(machine, kind[0])
-            if address != source and self._has_former_port(address):
+            if address != source and self._has_same_port(address):
                 world.transmit(source, address, [deepcopy(random.choice(sent[kind]))], world.now_ns)
 
-    def _has_former_port(self, address: Address) -> bool:
+    def _has_same_port(self, address: Address) -> bool:
         """Whether a datagram of the previous cluster can reach this address.
 
         Only members get the same port again when they are restarted.
