@@ -1,6 +1,6 @@
-"""A check-up of a configuration: what disks, clocks and the network between its members do, and which settings fit them.
+"""`stretto check`: measures a cluster's disks, clocks and network, and compares the results with its settings.
 
     stretto check ---GetTime---> every member ---TimeReply---> stretto check      a running replica, or `stretto check --serve` in its place
 
-The question is one that replicas answer anyway, so the same code measures a cluster that runs and one that does not yet.
+Replicas reply to GetTime anyway, so the same code measures a running cluster and one that has not started.
 """

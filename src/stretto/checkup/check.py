@@ -31,7 +31,7 @@ _START_IT = "start it, or run stretto check --serve on its machine"
 
 
 async def _measure(measurement: Callable[[A], R], argument: A) -> R:
-    """Measure in a thread that ends with the process: Ctrl-C does not wait for answers that are lost."""
+    """Measure in a daemon thread, so that Ctrl-C does not wait for lost replies."""
     outcome: Future[R] = Future()
 
     def work() -> None:
@@ -46,7 +46,7 @@ async def _measure(measurement: Callable[[A], R], argument: A) -> R:
 
 
 async def serve(config: ClusterConfig, directory: Path | None, tell: Callable[[str], None]) -> None:
-    """Answer for the members of this machine that do not run, and measure from here again and again, until cancelled.
+    """Stand in for this machine's members that are not running, and measure repeatedly until cancelled.
 
     `directory`: where their data will be, if its disk is to be measured. Raises ConfigurationError if there are no such members.
     """
@@ -64,9 +64,9 @@ async def serve(config: ClusterConfig, directory: Path | None, tell: Callable[[s
 
 
 async def check(config: ClusterConfig, directory: Path | None) -> tuple[dict[str, HostReport], list[Finding]]:
-    """Measure from here, and ask the members what they have measured. Returns all of it by place, and what must be changed.
+    """Measure from this machine, and fetch the members' reports. Returns the reports by name, and the findings.
 
-    If no replica runs, the members of this machine are answered for meanwhile. `directory` is as in `serve`.
+    If no replica runs, responders stand in for this machine's members meanwhile. `directory` is as in `serve`.
     """
     members = {config.name_of(address): address for address in range(len(config.members))}
     before = dict(zip(members, await asyncio.gather(*(_place_or_none(config, address) for address in members.values())), strict=True))
@@ -96,9 +96,9 @@ async def _place_or_none(config: ClusterConfig, address: int) -> HostReport | No
 
 
 async def _place_after(config: ClusterConfig, address: int, before: int) -> HostReport:
-    """What a member has measured. Of a responder, only what began after it had measured its links `before` times.
+    """Fetch a member's report. For a responder that had finished `before` rounds, wait for a round that started later.
 
-    Its next measurement had begun by then, perhaps when members did not answer that do now. So the one after that counts.
+    The next round was already running then, and may have missed members that are up now. So the one after it counts.
     """
     until = monotonic() + _PATIENCE_S
     while (place := await _place_of(config, address)).times is not None and place.times < before + 2:
@@ -109,7 +109,7 @@ async def _place_after(config: ClusterConfig, address: int, before: int) -> Host
 
 
 async def _place_of(config: ClusterConfig, address: int) -> HostReport:
-    """What a member has measured until now. Raises ClusterUnavailable if it does not answer."""
+    """Fetch a member's latest report. Raises ClusterUnavailable if it does not reply."""
     status = await asyncio.to_thread(fetch_status, config, address)
     if status.checkup is not None:
         with suppress(msgspec.ValidationError):  # a user's protocol may use the key otherwise

@@ -1,4 +1,4 @@
-"""What was measured, and what follows from it for a configuration: pure functions."""
+"""Measurements, and the pure functions that derive configuration advice from them."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ class Spread(msgspec.Struct, frozen=True):
 
 
 class Link(msgspec.Struct, frozen=True, kw_only=True):
-    """What was measured from one machine to a member and back. None: not measured.
+    """Measurements of the path from one machine to a member and back. None: not measured.
 
-    - `answered`: the share of questions that were answered; `multicast`: the same for questions to the group;
-    - `round_trip_ms`: how long the answers took; `clock_ms`: how far the member's wall clock is ahead of the machine's;
+    - `answered`: the share of probes that got a reply; `multicast`: the same for probes to the group;
+    - `round_trip_ms`: the round-trip time; `clock_ms`: how far the member's wall clock is ahead of the machine's;
     - `way_ms`: always None; it remains for programs that read the JSON output;
     - `datagram_bytes`: the largest datagram that arrives, up to `max_datagram_bytes`.
     """
@@ -35,10 +35,10 @@ class Link(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HostReport(msgspec.Struct, frozen=True):
-    """What was measured on one machine: the links to members, by their names, and how long a sync of its disk takes.
+    """One machine's measurements: its links to the members, by name, and its disk's sync time.
 
-    - `times`: how often the links have been measured, where that is repeated until someone asks;
-    - `status`: what a replica that runs does instead of serving; None if it serves, or does not run.
+    - `times`: the rounds of measurements that a responder has finished; None for a replica;
+    - `status`: the status of a running replica that does not serve; otherwise None.
     """
 
     links: dict[str, Link] = {}
@@ -48,7 +48,7 @@ class HostReport(msgspec.Struct, frozen=True):
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """Something that must be changed, in a line. `key`, `value`: the setting that would be right, if it is one."""
+    """A problem and its remedy, in one line. `key`, `value`: the recommended setting, if there is one."""
 
     text: str
     key: str | None = None
@@ -69,10 +69,10 @@ EXCHANGES = {
     "max_operation_ms": (6, "it must not be less than leader_timeout_ms"),
     "request_timeout_ms": (12, "a call must outlast a leader change"),
 }
-"""How many exchanges each time must last at least, and why. An exchange is a question of one replica and the answer of another."""
+"""The minimum of each timeout, in exchanges, and the reason. An exchange is a request and its reply between two replicas."""
 
 _MOSTLY = 0.9
-"""The smallest share of messages that may arrive, from 0 to 1."""
+"""The lowest acceptable delivery rate, from 0 to 1."""
 
 
 def exchange_ms(places: Mapping[str, HostReport]) -> float:
@@ -87,7 +87,7 @@ def longest_sync_ms(places: Mapping[str, HostReport]) -> float:
 
 
 def findings(config: ClusterConfig, places: Mapping[str, HostReport]) -> list[Finding]:
-    """What must be changed so that this configuration fits what was measured."""
+    """The changes that this configuration needs to fit the measurements."""
     links = [(f"from {place} to {name}", link) for place, seen in places.items() for name, link in seen.links.items()]
     return [
         *(Finding(f"{name} is not in service, but {place.status}: its log says why") for name, place in places.items() if place.status),

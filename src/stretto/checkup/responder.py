@@ -1,4 +1,4 @@
-"""Answering for members that do not run yet."""
+"""Stand-ins for members that are not running yet."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from stretto.runtime.net.sockets import open_member_sockets
 
 
 class Responder:
-    """The node of a member that does not run yet. It tells its clock, as a replica does, and what was measured on its machine.
+    """Stands in for a member that is not running. It reports its clock, as a replica does, and its machine's measurements.
 
-    `place`: that, until now.
+    `report`: the latest measurements.
     """
 
     def __init__(self, port: Port) -> None:
@@ -29,7 +29,7 @@ class Responder:
         self._port = port
 
     def on_message(self, source: Address, message: Message) -> None:
-        """Answer a question."""
+        """Reply to a probe."""
         wall_ns = self._port.wall_ns
         if type(message) is GetTime and wall_ns is not None:
             self._port.send(source, TimeReply(message.sent_ns, wall_ns))
@@ -49,7 +49,7 @@ class Responder:
 
 @contextmanager
 def answering(config: ClusterConfig, addresses: Iterable[Address]) -> Iterator[dict[str, Responder]]:
-    """Answer, in the running event loop, for those of these members that belong to this machine and do not run. Yields them by name.
+    """Run responders in this event loop for those of the members that are local and not running. Yields them by name.
 
     Raises ConfigurationError if the multicast group cannot be joined here.
     """

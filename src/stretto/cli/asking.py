@@ -1,4 +1,4 @@
-"""How an operator's command finds the leader, and asks it for something."""
+"""Helpers for commands: load the current configuration, connect, and send admin requests to the leader."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 
 def load_present(source: ConfigSource, *, must_answer: bool = True) -> ClusterConfig:
-    """The configuration of a file or URL, with the members that the cluster has now: the file may name earlier ones.
+    """Load the configuration from a file or URL, and update it with the cluster's current members.
 
-    If none of them answers, raises ClusterUnavailable, or returns what the file says. Raises ConfigurationError.
+    If no member replies, raises ClusterUnavailable if `must_answer`, else returns the file's members. Raises ConfigurationError.
     """
     from stretto.runtime.admin.discovery import present_members
     from stretto.runtime.admin.seeds import load_source
@@ -82,7 +82,7 @@ def open_cluster(config: ClusterConfig, service: type) -> Cluster:
 
 
 def refuse_other_members(source: ConfigSource, config: ClusterConfig) -> None:
-    """Raise ConfigurationError if the file's epoch is none of this cluster, or if its members belong to two clusters that both serve.
+    """Raise ConfigurationError if the file's epoch is not this cluster's, or if its members belong to two clusters that both serve.
 
     A command would count or change the wrong members.
     """
@@ -96,7 +96,7 @@ def refuse_other_members(source: ConfigSource, config: ClusterConfig) -> None:
 
 
 def await_client_network(config: ClusterConfig, host: str) -> None:
-    """Wait until this machine has the address `host`, and a way to the cluster; after it was started, that may take a while."""
+    """Wait until this machine has the address `host` and a route to the cluster. After a boot, that may take a while."""
     from stretto.runtime.net.sockets import await_network, check_is_ours, open_client_sockets
 
     def attempt() -> None:
@@ -107,7 +107,7 @@ def await_client_network(config: ClusterConfig, host: str) -> None:
 
 
 async def ask_leader(config: ClusterConfig, ask: Callable[[int], OperatorCommand], reply: type[Reply], timeout_s: float) -> Reply:
-    """Ask the question that `ask` makes with a nonce, until the leader answers. Raises ClusterUnavailable if it does not in time."""
+    """Send the request that `ask` builds from a nonce until the leader replies. Raises ClusterUnavailable on timeout."""
     from stretto.catalog import protocol_for
     from stretto.replication.clients.admin import OperatorRequest
     from stretto.runtime.admin.status import deposed_leaders
@@ -128,4 +128,4 @@ async def ask_leader(config: ClusterConfig, ask: Callable[[int], OperatorCommand
 
 
 def _report(event: str, details: dict[str, Any]) -> None:
-    """Nothing: the answer says what happened."""
+    """Ignore events: the reply carries the outcome."""

@@ -1,4 +1,4 @@
-"""`stretto backup`: a cluster's state as a file, with which another cluster can begin."""
+"""`stretto backup`: write a cluster's state to a file, from which a new cluster can be restored."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ file_argument = click.argument("file", type=click.Path(path_type=Path))
 
 @click.group()
 def command() -> None:
-    """Copy a cluster's state into a file, while it runs, and check such files.
+    """Back up a running cluster, verify a backup, or rescue the state of surviving replicas.
 
-    A new cluster begins with it: stretto cluster up --restore FILE, or stretto replica --restore FILE on each machine and then stretto
-    begin. It may have another number of replicas, and another protocol.
+    A restore creates a new cluster: run stretto cluster up --restore FILE, or stretto replica --restore FILE on each machine and
+    then stretto begin. The new cluster may have a different number of replicas, and a different protocol.
     """
 
 
@@ -48,7 +48,10 @@ def command() -> None:
 @source_option
 @json_option
 def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: bool) -> None:
-    """Write the state of a running cluster into FILE: everything that calls had returned before this command was started."""
+    """Back up a running cluster to FILE.
+
+    The backup includes every call that had returned before this command started.
+    """
     from stretto.catalog import protocol_for
     from stretto.storage.backup import BackupWriter
 
@@ -57,7 +60,7 @@ def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: b
     with ended_by_signals(), BackupWriter(file, header_for(config, life, target)) as writer, progress_line(start="copying") as progress:
         try:
             asyncio.run(copy_state(asked, protocol_for(config).message_types, replica, target, writer, progress))
-        except ClusterUnavailable:  # the answers of a new life are ignored, so it looks like silence
+        except ClusterUnavailable:  # replies with a new cluster ID are ignored, so it looks like silence
             _require_life(asked, replica, life)
             raise
         writer.finish()
@@ -68,7 +71,7 @@ def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: b
 @file_argument
 @json_option
 def verify(file: Path, as_json: bool) -> None:
-    """Check every byte of a backup, and show what it is of."""
+    """Check every byte of a backup, and show its service, cluster and log position."""
     import msgspec
 
     from stretto.storage.backup import check
@@ -87,11 +90,11 @@ def verify(file: Path, as_json: bool) -> None:
 @config_option
 @json_option
 def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bool) -> None:
-    """Write what the best survivor has into FILE, when a majority of the replicas is gone for good.
+    """Write the best survivor's state to FILE, after a majority of the replicas is permanently lost.
 
-    A SOURCE is the HOST:PORT of a replica or observer that runs, or the data directory of a replica that does not. Name every survivor:
-    the command compares their logs. Even the best one may lack answered calls. Entries that were not known to be committed are kept,
-    since their callers may have got answers.
+    A SOURCE is the HOST:PORT of a running replica or observer, or the data directory of a stopped replica. Name every survivor:
+    the command compares their logs. Even the best one may lack acknowledged calls. Entries that were not known to be committed
+    are kept, since their callers may have received replies.
     """
     from stretto.core.config import load_config
 
@@ -117,7 +120,7 @@ def _is_address(source: Path) -> bool:
 
 
 def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered | None = None) -> None:
-    """Say what was written. `entered`: the last view of the replica that was rescued."""
+    """Report the finished backup. `entered`: the last view of the replica that was rescued."""
     if as_json:
         print_json({"file": str(file), "position": position, "bytes": size, **({} if entered is None else entered._asdict())})
     else:
@@ -126,7 +129,7 @@ def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered 
 
 
 def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:
-    """Raise StrettoError if the cluster was started anew during a copy."""
+    """Raise StrettoError if the cluster was re-created during a copy."""
     from stretto.runtime.admin.metrics import status_or_silent
 
     told = (status_or_silent(config, (source + step) % config.n).life for step in range(config.n))
@@ -135,7 +138,7 @@ def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:
 
 
 def backup_reader(config: ClusterConfig, file: Path) -> Callable[[], Backup]:
-    """What returns the backup in a file, as `backup_for` does. It reads the file only when it is called, and again if that has changed."""
+    """Return a lazy `backup_for`: it reads the file at its first call, and again only if the file has changed."""
     checked = lru_cache(1)(lambda version: backup_for(config, file))
 
     def read() -> Backup:
@@ -149,7 +152,7 @@ def backup_reader(config: ClusterConfig, file: Path) -> Callable[[], Backup]:
 
 
 def backup_for(config: ClusterConfig, file: Path) -> Backup:
-    """The backup in a file, with which a cluster of this configuration can begin. Raises ConfigurationError."""
+    """Read a backup, and check that this configuration can restore it. Raises ConfigurationError."""
     from functools import reduce
     from hashlib import blake2b
     from operator import or_
@@ -176,7 +179,7 @@ def backup_for(config: ClusterConfig, file: Path) -> Backup:
 
 
 def _lacking_methods(service: str, records: Iterable[Message]) -> list[str]:
-    """The methods whose calls in these records the service's code cannot decode. They may have failed at first too, so this is no error."""
+    """The methods whose logged calls this code cannot decode. That is not an error: they may have failed originally too."""
     import msgspec
 
     from stretto.catalog import service_class

@@ -1,4 +1,4 @@
-"""From which replica `stretto backup make` copies, and up to which position, so that the backup has every call that has returned."""
+"""Chooses the replica and log position that `stretto backup make` copies, so that the backup includes every acknowledged call."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _Answers: TypeAlias = "dict[int, MemberStatus]"
 """The status of some replicas, by index."""
 
 _PAUSE_SECONDS = 0.02
-"""The time between two looks at what the replicas have committed, in seconds."""
+"""The interval at which the replicas' commit positions are polled, in seconds."""
 _PATIENCE_SECONDS = 30.0
 """The longest wait for a replica that has committed enough, in seconds."""
 
@@ -28,7 +28,7 @@ class _MembersChanged(ClusterUnavailable):
 
 
 def choose_source(source: ConfigSource, observer: HostPort | None) -> tuple[ClusterConfig, int, int, bytes]:
-    """The configuration with the present members, and what `_wait_until_committed` returns for them. Raises StrettoError."""
+    """The current configuration, followed by the result of `_wait_until_committed`. Raises StrettoError."""
     from stretto.runtime.admin.metrics import require_admin
 
     config = load_present(source)
@@ -41,10 +41,10 @@ def choose_source(source: ConfigSource, observer: HostPort | None) -> tuple[Clus
 
 
 def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> tuple[int, int, bytes]:
-    """A replica that has committed all that any has now, the position, and the life of the cluster. A follower, if there is one.
+    """Wait until a replica, preferably a follower, has committed all current entries. Returns its index, position and cluster ID.
 
-    With an `observer`, that has it too. Only the latest epoch counts: replicas that have missed the end of an earlier one know nothing of
-    the calls since.
+    An `observer` must have caught up too. Only the latest epoch counts: replicas that have missed the end of an earlier one know
+    nothing of the calls since.
     """
     from stretto.runtime.admin.metrics import fetch_status
 
@@ -61,7 +61,7 @@ def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> t
             target = max(map(_last_position, known.values()))
         if target == 0:
             raise StrettoError("the cluster has executed nothing yet, so there is nothing to copy")
-        # What is not committed may be rolled back, so that no log reaches the target. Then all logs end at one committed position.
+        # Uncommitted entries may be rolled back, so that no log reaches the target. Then all logs end at one committed position.
         ends = {position for status in known.values() for position in (status.committed, _last_position(status))}
         is_quiet = len(known) > config.n // 2 and len(ends) == 1
         for index, status in sorted(known.items(), key=lambda item: item[0] == item[1].leader):
@@ -79,12 +79,12 @@ def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> t
 
 
 def _last_position(status: MemberStatus) -> int:
-    """Where a replica's log ends, at most. One that is busy may have rolled back entries of answered calls, and be about to redo them."""
+    """An upper bound for the end of a replica's log. A busy one may have rolled back acknowledged entries, and be about to redo them."""
     return max(status.last_position, status.rolled_back_from if status.busy else 0)
 
 
 def _in_service(config: ClusterConfig) -> _Answers:
-    """Ask the replicas. Returns those that are in service in the life of a majority."""
+    """The statuses of the replicas that are in service with the majority's cluster ID."""
     from stretto.runtime.admin.discovery import majority_cluster_id
     from stretto.runtime.admin.metrics import status_or_silent
 
@@ -96,7 +96,7 @@ def _in_service(config: ClusterConfig) -> _Answers:
 def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:
     """The replicas that know of no later members. Raises _MembersChanged if a majority would need the others.
 
-    A replica counts only under its own index: an outdated record of another's name may lead to it too.
+    A replica counts only under its own index: a stale DNS record of another replica may lead to it too.
     """
     epoch = config.epoch_number
     named = {index: members for index, status in known.items() if (members := status.membership) is not None}

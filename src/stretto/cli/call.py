@@ -1,4 +1,4 @@
-"""`stretto call`: any method of one's own service from the shell."""
+"""`stretto call`: call any method of a service from the shell."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def command(source: ConfigSource | str, service_name: str | None, method: str, a
 
 
 def _values(method: Method, texts: Sequence[str]) -> list[Any]:
-    """The arguments, as the method's annotations say. Raises click.UsageError that names the one that does not fit."""
+    """Parse the arguments by the method's annotations. Raises click.UsageError, which names an invalid one."""
     if len(texts) > len(method.parameters):
         raise click.UsageError(f"too many arguments ({len(texts)}) for {method.signature()}")
     values = [_value(name, kind, text) for (name, kind), text in zip(method.parameters.items(), texts, strict=False)]
@@ -70,7 +70,7 @@ def _values(method: Method, texts: Sequence[str]) -> list[Any]:
 
 
 def _value(name: str, kind: Any, text: str) -> Any:
-    """The first meaning of the text that has this type."""
+    """The first interpretation of the text that has this type."""
     reason = ""
     for meaning in _meanings(text):
         try:
@@ -87,7 +87,7 @@ def _value(name: str, kind: Any, text: str) -> Any:
 
 
 def _meanings(text: str) -> Iterator[Any]:
-    """What the text may stand for: a literal of JSON or Python, itself, or its bytes."""
+    """The interpretations of the text: a JSON or Python literal, the text itself, and its bytes."""
     for read in (json.loads, literal_eval):  # Python reads some escapes of JSON otherwise
         try:
             yield read(text)

@@ -1,4 +1,4 @@
-"""What `stretto call` and `stretto kv` share: they reach a service through its replicas, or through a gateway."""
+"""Connects `stretto call` and `stretto kv` to a service, through its replicas or through a gateway."""
 
 from __future__ import annotations
 

@@ -23,13 +23,14 @@ if TYPE_CHECKING:
 @click.option("--serve", is_flag=True, help="Stand in for this machine's members that are not running yet, until Ctrl-C.")
 @json_option
 def command(source: ConfigSource, data: Path | None, serve: bool, as_json: bool) -> int:
-    """Measure the network, disks and clocks of a cluster, and say which settings do not fit them.
+    """Measure the network, disks and clocks of a cluster, and report the settings that do not fit them.
 
-    The cluster may be running. If not, first run this with --serve on the other machines; for the members of this one, it answers itself.
+    The cluster may be running. If it is not, first run this with --serve on the other machines. The command itself stands in for
+    this machine's members.
 
-    From here it measures round trips, clocks, the largest datagram, and whether multicasts arrive. From the replicas come their round
-    trips, the syncs of their disks, and the share of recent requests that took one round trip. Exit status 1 if something must be
-    changed.
+    It measures round-trip times, clock offsets, the largest datagram, and multicast delivery from this machine. The replicas
+    report their own round-trip times, their disk sync times, and the share of recent requests that took one round trip. Exit
+    status 1 if something must be changed.
     """
     from stretto.catalog import protocol_for
     from stretto.checkup import check

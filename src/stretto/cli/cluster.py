@@ -25,9 +25,9 @@ directory_argument = click.argument("directory", type=click.Path(file_okay=False
 
 @click.group()
 def command() -> None:
-    """Set up, start, watch and end a cluster on this machine.
+    """Set up, start, watch and stop a cluster on this machine.
 
-    DIR holds its configuration, cluster.toml, and the replicas' logs and data; without it, the current directory does.
+    DIR holds its configuration, cluster.toml, and the replicas' logs and data. The default is the current directory.
     """
 
 
@@ -82,7 +82,7 @@ def _check(config: ClusterConfig) -> None:
 
 
 def _with_keys(directory: Path, config: ClusterConfig) -> ClusterConfig:
-    """The configuration with a new ring, which is written into the directory. Raises ConfigurationError if one is there."""
+    """Write a new keyring into the directory, and return a configuration that uses it. Raises ConfigurationError if one exists."""
     import msgspec
 
     from stretto.cli.keys import KEYRING_NAME
@@ -108,7 +108,7 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
     cluster = LocalCluster(directory)
     _check(cluster.config)
     if restore is not None:
-        backup_for(cluster.config, restore)  # all of its mistakes, before anything is started
+        backup_for(cluster.config, restore)  # report a bad backup before anything is started
     tell = partial(echo, err=True)
     with ended_by_signals():
         started = cluster.start(tell, repair=repair, restore=restore)
@@ -125,7 +125,7 @@ def up(directory: Path, repair: bool, restore: Path | None) -> None:
 @command.command()
 @directory_argument
 def down(directory: Path) -> None:
-    """End all replicas and sequencers. What they have in memory is lost; logs, configuration and data on disk stay."""
+    """Stop all replicas and sequencers. State in memory is lost; logs, configuration and data on disk stay."""
     from stretto.runtime.local.cluster import LocalCluster
 
     cluster = LocalCluster(directory)

@@ -74,4 +74,4 @@ async def copy_state(
 
 
 def _report(event: str, details: dict[str, Any]) -> None:
-    """Nothing: errors are raised."""
+    """Ignore events: failures are raised."""

@@ -14,7 +14,7 @@ _EXTRA_OF = {
 
 
 def remedy(error: ModuleNotFoundError) -> str | None:
-    """The line that says what to install, if a package of an extra is missing; None if the error has another reason."""
+    """Advice on which extra to install; None if the missing package belongs to no extra."""
     package = (error.name or "").partition(".")[0]
     extra = _EXTRA_OF.get(package)
     return None if extra is None else f"this needs {package}: pip install 'stretto[{extra}]'"

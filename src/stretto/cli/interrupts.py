@@ -20,7 +20,7 @@ def obey_sigterm_as_init() -> None:
 
 @contextmanager
 def ended_by_signals() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP as Ctrl-C, so that everything which this process has started is ended before it ends itself.
+    """Treat SIGTERM and SIGHUP as Ctrl-C, so that this process stops its children before it exits.
 
     SIGHUP comes when a terminal is closed. If it is ignored, as nohup does, it stays so.
 

@@ -29,9 +29,9 @@ keyring_option = click.option(
 
 @contextmanager
 def _changing(ring: Path) -> Iterator[None]:
-    """Wait for other commands that change this ring, or one would undo the other."""
+    """Lock the keyring, so that concurrent commands do not undo each other's changes."""
     with ExitStack() as opened:
-        with suppress(OSError):  # reading the ring says what is missing, and some file systems have no locks
+        with suppress(OSError):  # reading the keyring reports a missing file, and some file systems have no locks
             while True:
                 locked = opened.enter_context(ring.open("rb"))
                 fcntl.flock(locked, fcntl.LOCK_EX)
@@ -42,17 +42,17 @@ def _changing(ring: Path) -> Iterator[None]:
 
 @click.group()
 def command() -> None:
-    """Make and revoke the keys of a cluster and its clients.
+    """Create and revoke the keys of a cluster and its clients.
 
-    All members have the same key file, the ring. Each client has a file of its own, made from the ring. The configuration on each machine
-    names its file: keys = "FILE". A changed file is read again within ten seconds.
+    All members share one key file, the keyring. Each client has its own key file, derived from the keyring. The configuration on
+    each machine names its file: keys = "FILE". A changed file is reloaded within ten seconds.
     """
 
 
 @command.command()
 @click.argument("file", type=click.Path(path_type=Path), default=KEYRING_NAME, metavar="[FILE]")
 def new(file: Path) -> None:
-    """Make the ring of a new cluster. Copy it to all members, and to nobody else."""
+    """Create the keyring of a new cluster. Copy it to all members, and to nobody else."""
     from stretto.security.keys import new_keyring, write_keys
 
     write_keys(file, new_keyring(), new=True)
@@ -65,9 +65,10 @@ def new(file: Path) -> None:
 @click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="The client's key file.  [default: NAME.keys]")
 @keyring_option
 def client(name: str, role: str, out: Path | None, ring: Path) -> None:
-    """Make the key of a client.
+    """Create a client's key.
 
-    A reader may call what changes nothing. A writer may call all methods of the service. An admin may also upgrade it and skip operations.
+    A reader may make only calls that change nothing. A writer may call all methods of the service. An admin may also upgrade it
+    and skip operations.
     """
     from stretto.core.roles import Role
     from stretto.security.keys import client_key, read_keyring, with_name, write_keys
@@ -85,7 +86,7 @@ def client(name: str, role: str, out: Path | None, ring: Path) -> None:
 @click.option("--unknown", is_flag=True, help="Revoke the name even if this keyring has issued no key for it.")
 @keyring_option
 def revoke(name: str, unknown: bool, ring: Path) -> None:
-    """Do not hear a client any more. This takes effect where the changed ring is copied to, and cannot be taken back."""
+    """Revoke a client's key permanently. This takes effect on each member once it has the changed keyring."""
     from stretto.security.keys import OPERATOR, read_keyring, revoked, write_keys
 
     with _changing(ring):
@@ -102,10 +103,10 @@ def revoke(name: str, unknown: bool, ring: Path) -> None:
 @command.command()
 @keyring_option
 def rotate(ring: Path) -> None:
-    """Replace the keys in three steps, one with each call, while the cluster runs.
+    """Rotate the keys while the cluster runs. This takes three steps, one for each run of the command.
 
-    Run it on one machine only. After each step, copy the ring to all members, sequencers and observers included, and wait until all have
-    read it: the next step relies on that.
+    Run it on one machine only. After each step, copy the keyring to all members, sequencers and observers included, and wait
+    until all have read it: the next step relies on that.
     """
     from stretto.security.keys import read_keyring, rotated, write_keys
 
@@ -120,7 +121,7 @@ def rotate(ring: Path) -> None:
 @click.argument("file", type=click.Path(path_type=Path), default=KEYRING_NAME, metavar="[FILE]")
 @json_option
 def show(file: Path, as_json: bool) -> None:
-    """Show whose keys a file has, without the secrets."""
+    """Describe a key file, without its secrets."""
     from stretto.security.keys import Keyring, read_keys
 
     keys = read_keys(file)

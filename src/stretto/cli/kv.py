@@ -15,7 +15,7 @@ from stretto.cli.output import echo, print_json
 from stretto.core.cluster_url import ConfigSource
 
 INTEGER = click.IntRange(-(1 << 63), (1 << 63) - 1)
-"""What a call can carry."""
+"""The integers that a call can carry."""
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -40,7 +40,7 @@ class Store:
         self._has_escaped = False
 
     def encode(self, text: str) -> bytes:
-        """A key or a value as it was given."""
+        """Convert a key or value from the command line to bytes."""
         if not self._as_hex:
             return os.fsencode(text)
         try:
@@ -49,7 +49,7 @@ class Store:
             raise click.UsageError(f"{text!r} is not hexadecimal") from None
 
     def decode(self, data: bytes) -> str:
-        """A key or a value as it is printed."""
+        """Format a key or value for printing."""
         if self._as_hex:
             return data.hex()
         text = data.decode("utf-8", "backslashreplace")
@@ -131,7 +131,7 @@ def delete(store: Store, key: str) -> int:
 @click.argument("value")
 @_options
 def append(store: Store, key: str, value: str) -> None:
-    """Add VALUE to the end of what KEY has; prints the new length in bytes."""
+    """Append VALUE to the value of KEY; prints the new length in bytes."""
     length = store.call("append", store.encode(key), store.encode(value))
     store.show(length, str(length))
 
@@ -157,7 +157,7 @@ def cas(store: Store, key: str, values: tuple[str, ...], absent: bool) -> int:
 @click.argument("amount", type=INTEGER, default=1)
 @_options
 def incr(store: Store, key: str, amount: int) -> None:
-    """Add AMOUNT, or 1, to the decimal number that KEY has; prints the new number."""
+    """Add AMOUNT, or 1, to the decimal number stored at KEY; prints the new number."""
     number = store.call("increment", store.encode(key), amount)
     store.show(number, str(number))
 

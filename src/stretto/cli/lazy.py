@@ -33,7 +33,7 @@ class LazyGroup(click.Group):
         self._packages = dict.fromkeys((*summaries, *hidden), package) | dict.fromkeys(laboratory, "stretto.lab.cli")
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names, in the order in which a reader wants them."""
+        """The command names, in the order of the help."""
         return [name for summaries in self._sections.values() for name in summaries]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:

@@ -1,4 +1,4 @@
-"""`stretto leader`: which replica leads."""
+"""`stretto leader`: leadership transfer."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _BETWEEN_VIEWS = ("view change", "sealed", "repairing")
 
 @click.group()
 def command() -> None:
-    """Choose which replica leads, for example before its machine is stopped."""
+    """Transfer leadership, for example before stopping the leader's machine."""
 
 
 @command.command()
@@ -35,9 +35,9 @@ def command() -> None:
 @click.option("--timeout", default=30.0, show_default=True, type=click.FloatRange(0, min_open=True), help="How long to wait, in seconds.")
 @json_option
 def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool) -> int:
-    """Let replica INDEX lead; without INDEX, the follower that lags least.
+    """Transfer leadership to replica INDEX; by default, to the follower that lags least.
 
-    Calls go on, and wait for one view change. Without this, the others notice a leader that stops only after leader_timeout_ms. Exit status
+    Calls pause for one view change. Without this, the others notice a leader that stops only after leader_timeout_ms. Exit status
     1 if another replica leads afterwards.
     """
     from stretto.replication.messages import TransferLeadership, TransferReply
@@ -63,7 +63,7 @@ def move(index: int | None, source: ConfigSource, timeout: float, as_json: bool)
 
 
 def _successor(config: ClusterConfig, index: int | None, timeout_s: float) -> int:
-    """The replica that is to lead. Waits for a candidate that is between two views. Raises StrettoError if none can lead."""
+    """Choose the next leader. Waits for a candidate that is between two views. Raises StrettoError if none can lead."""
     deadline, roles = time.monotonic() + timeout_s, ("follower",) if index is None else ("follower", "leader")
     while True:
         candidates = [replica for replica in _replicas(config) if index in (None, replica["index"])]

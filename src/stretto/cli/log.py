@@ -24,10 +24,10 @@ directory_argument = click.argument("directory", type=click.Path(path_type=Path)
 
 @click.group()
 def command() -> None:
-    """Look at the data that a replica keeps on disk, or skip an operation that does not end.
+    """Inspect a replica's data on disk, or skip a stuck operation.
 
-    DIR is a replica's data directory: the directory given to `stretto replica` with --data, or replica-N.data of a `stretto cluster`.
-    Looking changes nothing, and the replica may be running.
+    DIR is a replica's data directory: the directory given to `stretto replica` with --data, or replica-N.data of a `stretto
+    cluster`. Inspection changes nothing, and the replica may be running.
     """
 
 
@@ -63,10 +63,10 @@ def inspect(directory: Path, as_json: bool) -> None:
 @directory_argument
 @json_option
 def verify(directory: Path, as_json: bool) -> int:
-    """Check every byte that a restart would read. The verdict is ok, torn (a restart cuts the torn end off) or corrupt (a restart refuses).
+    """Check every byte that a restart would read. The verdict is ok, torn (a restart truncates the tail) or corrupt (a restart fails).
 
-    A torn end is what a crash leaves of a burst that was not acknowledged (or, while the replica runs, one that is being written). Exit
-    status 1 if anything is corrupt.
+    A torn tail is an unacknowledged write that a crash has cut short, or that a running replica has not finished. Exit status 1
+    if anything is corrupt.
     """
     from stretto.runtime.datadir.disk import check_trust
     from stretto.storage.files import REPAIR, Corrupt
@@ -127,7 +127,7 @@ def records_of(files: ReadableFiles, contents: list[File]) -> list[Any]:
 def check_epoch_file(directory: Path, records: list[Any]) -> None:
     """Raise ConfigurationError if the directory's epoch file is damaged, or is missing although these records need it.
 
-    Records of later epochs do not name the life, and the names of sessions depend on it.
+    Records of later epochs do not contain the cluster ID, on which session names depend.
     """
     from stretto.replication.records import EpochBegan
     from stretto.runtime.datadir.epoch_file import EPOCH, read_epoch
@@ -137,7 +137,7 @@ def check_epoch_file(directory: Path, records: list[Any]) -> None:
 
 
 class Entered(NamedTuple):
-    """The last view that a replica has entered, and the epoch of that view. None if it has entered none, or does not tell."""
+    """The last view that a replica has entered, and the epoch of that view. None if it has entered none, or that is unknown."""
 
     epoch: int | None = None
     view: int | None = None

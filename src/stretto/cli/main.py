@@ -1,6 +1,6 @@
 """The `stretto` command: finds the subcommand's module, and turns errors into one line and an exit status.
 
-Exit status: 0 good; 1 an operation failed or a violation was found; 2 wrong use or configuration; 130 ended by Ctrl-C.
+Exit status: 0 success; 1 an operation failed or a violation was found; 2 wrong use or configuration; 130 interrupted by Ctrl-C.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _COMMANDS = {
     "gateway": "Serve a service over HTTP.",
     "redis": "Let Redis clients use a cluster.",
 }
-"""What programs and operators need, with a summary."""
+"""The commands for developers and operators, with their summaries."""
 _LABORATORY = {
     "demo": "Kill one of three replicas under load; then compare protocols and multicast designs.",
     "bench": "Measure throughput and latency of real processes.",
@@ -54,7 +54,7 @@ _LABORATORY = {
     "explore": "Model-check small clusters through every order of events.",
     "mutants": "Plant bugs in copies of the package, and see whether they are found.",
 }
-"""What proves and measures Stretto."""
+"""The commands that test and measure Stretto."""
 
 
 @click.group(
@@ -88,25 +88,25 @@ def run(arguments: list[str]) -> int:
         if (line := remedy(error)) is None:
             raise
         return _fail(f"stretto: {line}", 2)
-    except OSError as error:  # such as a full disk: the system says no, and the command has no better words for it
+    except OSError as error:  # such as a full disk, if the command has no more specific message
         place = "" if error.filename is None else f"{error.filename}: "
         return _fail(f"stretto: {place}{error.strerror or error}", 1)
     return status if isinstance(status, int) else 0
 
 
 def main() -> None:
-    """What the installed script calls."""
+    """The entry point of the installed script."""
     obey_sigterm_as_init()
     from stretto.runtime.system.threads import detect_failed_starts
 
     detect_failed_starts()
-    # A service of one's own is found in the directory where the command is run, as with `python -m`.
+    # A user's service is found in the directory where the command is run, as with `python -m`.
     sys.path.append(os.getcwd())
     sys.exit(run(sys.argv[1:]))
 
 
 def _reason(error: click.UsageError) -> str:
-    """What is wrong, in a line. For a group without a command click would say the whole help."""
+    """A usage error as one line. For a group without a command, click would print the whole help."""
     group = None if error.ctx is None else error.ctx.command
     if error.ctx is not None and isinstance(group, click.Group) and (name := unknown_command(error)) is not None:
         meant = suggestion(error.ctx, name)

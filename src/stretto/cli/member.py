@@ -1,4 +1,4 @@
-"""`stretto member`: which machines the replicas run on."""
+"""`stretto member`: membership changes."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
 _PAUSE_SECONDS = 0.02
 _PATIENCE_SECONDS = 10.0
-"""If the members have not changed by then, though the leader has begun, another one leads by now: it is asked again."""
+"""How long to wait for an accepted change, in seconds. After that the leader has probably changed, so the request is repeated."""
 _FETCHING_PAUSE_SECONDS = 0.2
 _SHOWN_SECONDS = 2.0
-"""The least time between two lines about new members that fetch the state, in seconds."""
+"""The minimum interval between progress lines during a state transfer, in seconds."""
 _KEEP_RUNNING = "keep all machines running until stretto member list shows that the new ones have the state"
 
 timeout_option = click.option(
@@ -43,13 +43,13 @@ places = click.argument("places", nargs=-1, required=True, type=MemberPlace())
 
 @click.group()
 def command() -> None:
-    """Change the machines of a cluster while it runs.
+    """List, add, remove or replace the members of a running cluster.
 
-    Start each new replica first: stretto replica --at HOST:PORT. It fetches the state while calls go on. A command waits for that, changes
-    the members, and ends when the new ones have the state. Until then, keep all machines running.
+    Start each new replica first: stretto replica --at HOST:PORT. It fetches the state while calls continue. A command waits for
+    that, changes the members, and exits when the new ones have the state. Until then, keep all machines running.
 
-    The configuration file gets the new members: copy it to where programs and machines have theirs. Those that run learn of the change by
-    themselves.
+    The command writes the new members into the configuration file: copy it to all machines and clients. Running processes learn
+    of the change by themselves.
     """
 
 
@@ -58,7 +58,7 @@ def command() -> None:
 @source_option
 @json_option
 def show(source: ConfigSource, write: bool, as_json: bool) -> None:
-    """Show the members that the cluster has now, who waits to become one, and which of them lack the state."""
+    """Show the current members, the replicas that wait to join, and which of them lack the state."""
     from stretto.runtime.admin.seeds import load_source
 
     if write and isinstance(source, ClusterUrl):
@@ -81,7 +81,7 @@ def show(source: ConfigSource, write: bool, as_json: bool) -> None:
 
 
 def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]:
-    """By place, what is known of the members and observers that may not have the state."""
+    """The members and observers that may lack the state, each with the reason, by HOST:PORT."""
     from stretto.runtime.admin.member_status import decode_status
     from stretto.runtime.admin.status import DOING, ask_members, ask_observers
 
@@ -111,7 +111,7 @@ def _lacking(config: ClusterConfig, *, observers: bool = True) -> dict[str, str]
 @timeout_option
 @json_option
 def add(places: tuple[HostPort, ...], source: ConfigSource, timeout: float, as_json: bool) -> None:
-    """Make the replicas that wait at these PLACES members. There must be an odd number of members afterwards."""
+    """Add the replicas that wait at these addresses. The number of members must be odd afterwards."""
     config, _ = _present(source)
     _change(source, config, [*config.places, *places], places, timeout, as_json)
 
@@ -122,7 +122,7 @@ def add(places: tuple[HostPort, ...], source: ConfigSource, timeout: float, as_j
 @timeout_option
 @json_option
 def remove(places: tuple[HostPort, ...], source: ConfigSource, timeout: float, as_json: bool) -> None:
-    """Let the replicas at these PLACES leave. Their processes end by themselves; they need not run."""
+    """Remove the members at these addresses. They may be down; running ones exit by themselves."""
     from stretto.runtime.admin.seeds import load_source
 
     config, _ = _present(source)
@@ -139,7 +139,7 @@ def remove(places: tuple[HostPort, ...], source: ConfigSource, timeout: float, a
 @timeout_option
 @json_option
 def replace(former: HostPort, new: HostPort, source: ConfigSource, timeout: float, as_json: bool) -> None:
-    """Let the replica that waits at NEW take the place of the one at FORMER, which need not run."""
+    """Replace the member at OLD, which may be down, by the replica that waits at NEW."""
     config, joining = _present(source)
     if new not in config.places:  # else that has been done
         _require_member(config, former)
@@ -157,7 +157,7 @@ def _require_member(config: ClusterConfig, place: HostPort) -> None:
 
 
 def _present(source: ConfigSource) -> tuple[ClusterConfig, list[str]]:
-    """The configuration with the members that the cluster has now, and who waits to become one."""
+    """The configuration with the current members, and the addresses of the replicas that wait to join."""
     from stretto.runtime.admin.discovery import present_members
     from stretto.runtime.admin.seeds import load_source
 
@@ -170,7 +170,7 @@ def _present(source: ConfigSource) -> tuple[ClusterConfig, list[str]]:
 def _change(
     source: ConfigSource, config: ClusterConfig, wanted: Sequence[HostPort], new: Sequence[HostPort], timeout_s: float, as_json: bool
 ) -> None:
-    """Let these be the members, wait until the state is safe among them, and write them into the file.
+    """Change the members to `wanted`, wait until a majority of them has the state, and update the file.
 
     The `new` ones must serve by then, even if the file has them already: it may have been edited by hand.
 
@@ -220,7 +220,7 @@ def _change(
 
 
 class _Patience:
-    """The time for which a command still waits. It begins anew whenever the new members are further than ever before."""
+    """A timeout that restarts whenever the new members make progress."""
 
     def __init__(self, timeout_s: float) -> None:
         self.timeout_s = timeout_s
@@ -233,7 +233,7 @@ class _Patience:
         return self._since + self.timeout_s - time.monotonic()
 
     def note(self, progress: int) -> None:
-        """Take the `progress` that the leader has named."""
+        """Record the `progress` that the leader has reported."""
         if progress > self._furthest:
             self._since, self._furthest = time.monotonic(), progress
 
@@ -241,7 +241,7 @@ class _Patience:
 def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], patience: _Patience) -> None:
     """Ask the leader until it begins the change, and show meanwhile how much the new members have fetched.
 
-    Raises StrettoError; that is ClusterUnavailable if a leader may have obeyed, or obey yet.
+    Raises StrettoError; that is ClusterUnavailable if a leader may have accepted the change, or still may.
     """
     from stretto.replication.clients.admin import IN_DOUBT
     from stretto.replication.messages import Reconfigure, ReconfigureReply
@@ -301,7 +301,7 @@ def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[MemberStatus]
 
 
 def _of_other_lives(config: ClusterConfig, new: Sequence[HostPort], lives: set[str]) -> list[str]:
-    """The new members that have observed none of the members' `lives`. They would end as soon as they noticed."""
+    """The new members whose cluster ID is not among `cluster_ids`. They would exit as soon as they noticed."""
     from stretto.runtime.admin.metrics import status_or_silent
     from stretto.runtime.system.threads import side_by_side
 
@@ -310,7 +310,7 @@ def _of_other_lives(config: ClusterConfig, new: Sequence[HostPort], lives: set[s
 
 
 def _held_up(config: ClusterConfig, places: Sequence[HostPort]) -> str:
-    """What the new members among `places` say that they wait for. The leader does not hear one whose disk is full."""
+    """Describe why new members are blocked. The leader cannot know: one whose disk is full sends it nothing."""
     from stretto.runtime.admin.metrics import status_or_silent
 
     said = {place: status_or_silent(config.observed_at(place), 0).busy for place in places if place not in config.places}
@@ -320,7 +320,7 @@ def _held_up(config: ClusterConfig, places: Sequence[HostPort]) -> str:
 def _await_state(config: ClusterConfig, new: Sequence[str], timeout_s: float) -> str:
     """Wait until the `new` members serve. Returns what is missing; empty if nothing is.
 
-    A new one learns only from former members that it is a member. If those died before, the others would lack its vote.
+    A new member learns of its membership only from the previous members. If those died first, the others would lack its vote.
     """
     deadline = time.monotonic() + timeout_s
     while missing := [f"{place} {what}" for place, what in _lacking(config, observers=False).items() if place in new]:
@@ -371,7 +371,7 @@ def _write_after_a_call(source: ConfigSource, config: ClusterConfig, timeout_s: 
 
 
 def with_members(text: str, config: ClusterConfig) -> str:
-    """The text of a configuration file, with other members. Raises ConfigurationError if that would be none."""
+    """Replace the members in the text of a configuration file. Raises ConfigurationError if the result is invalid."""
     import re
     import tomllib
 

@@ -1,7 +1,7 @@
 """Data of earlier releases: it is converted once, when a replica starts, before anything else reads it.
 
-New files are written beside the old ones, which stay until the new ones are whole. So an interrupted conversion is repeated at the next
-start, and a full disk changes nothing. Later starts find data of today, and look at the headers of its files alone.
+New files are written beside the old ones, which stay until the new ones are whole. So an interrupted conversion is repeated at
+the next start, and a full disk changes nothing. Later starts find the current format, and read only the file headers.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from stretto.storage.store import codec_of, decode_records, rewrite
 
 
 def codec_for(files: ReadableFiles, contents: Sequence[File]) -> Codec:
-    """The codec that reads these files, of today or of the first format. Raises ConfigurationError if their layout is not known."""
+    """The codec that reads these files, in the current or the first format. Raises ConfigurationError if their layout is not known."""
     today = protocol_of_data(contents[-1].header.identity.protocol).record_types
     return codec_of([Codec(today), Codec(FIRST_RECORDS)], files, contents)
 
 
 def convert(data: Path, config: ClusterConfig, index: int) -> bool:
-    """Let the directory of replica `index` hold data of today, marked as that of this cluster, if it holds such of an earlier release.
+    """Convert the directory of replica `index` to the current format and cluster digest, if an earlier release wrote it.
 
     Returns whether it did.
 
@@ -86,7 +86,7 @@ def is_of_first_format(files: ReadableFiles, contents: Sequence[File], config: C
 
 
 def previous_digests(config: ClusterConfig) -> set[bytes]:
-    """What files of this cluster may name in place of its `data_digest`: the first format had another one, or the service another name."""
+    """The digests that this cluster's files may have besides `data_digest`: of older formats, or of previous names of the service."""
     spelled = [msgspec.structs.replace(config, service=name) for name in names_of(config.service)]
     digests = {digest(one) for one in spelled for digest in (_first_digest, ClusterConfig.data_digest, ClusterConfig.former_data_digest)}
     return digests - {config.data_digest()}

@@ -23,12 +23,12 @@ SOURCE_HELP = f"The cluster's configuration file, or its URL: stretto://HOST:POR
 
 
 class MemberPlace(click.ParamType[Any]):
-    """The type of an option that says where a member listens."""
+    """The type of a HOST:PORT parameter."""
 
     name = "host:port"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Host and port. Fails, as click does, for what is neither."""
+        """Parse host and port, or fail with a usage error."""
         if not isinstance(value, str):
             return value
         host, _, port = value.rpartition(":")

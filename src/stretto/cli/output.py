@@ -1,4 +1,4 @@
-"""How commands show results and progress, write files, and what they exit with."""
+"""Output helpers for commands: results, progress, written files and exit statuses."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Fact = tuple[str, "str | Text"]
 """A name and its value, for `print_facts`."""
 
 INTERRUPTED = 130
-"""The exit status of a command that Ctrl-C ended."""
+"""The exit status of a command that Ctrl-C interrupted."""
 
 
 def exit_status(failed: bool, interrupted: bool) -> int:
@@ -120,5 +120,5 @@ def writing(file: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise ConfigurationError(f"cannot be written: {error.strerror or error}", file=file) from None
-    except ValueError as error:  # of a library that draws: it does not know the format that the file's name asks for
+    except ValueError as error:  # the plotting library does not know the file name's format
         raise ConfigurationError(f"cannot be written: {error}", file=file) from None

@@ -1,4 +1,4 @@
-"""What a cluster for Redis clients has in its configuration."""
+"""The configuration of a cluster for Redis clients."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from importlib import import_module
 from stretto.core.config import ClusterConfig, Durability
 
 LISTEN = ("127.0.0.1", 6379)
-"""Where clients expect a Redis."""
+"""The default address of Redis."""
 REDIS_STORE = "stretto.redis.store:RedisStore"
 LARGEST_REQUEST_BYTES = 16 << 20
 """The largest command in clusters that are made for Redis clients, in bytes."""
 
 LARGEST_RESULT_BYTES = 40 << 20
-"""The same for the answers to the commands of one request: 32 MB for one command, and less than 4 MB for those before it."""
+"""The same for the replies to the commands of one request: 32 MB for one command, and less than 4 MB for those before it."""
 
 
 def redis_config(

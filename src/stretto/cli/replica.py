@@ -35,8 +35,8 @@ def command(
 ) -> None:
     """Run one replica of a cluster, until SIGTERM or Ctrl-C.
 
-    One start line serves for ever. The replica restarts from its data, or, if it has none, recovers from a majority of the others. A new
-    cluster waits for stretto begin, and a new machine waits until stretto member makes it a member.
+    Use the same command line for every start. The replica restarts from its data, or, if it has none, recovers from a majority of
+    the others. A new cluster waits for stretto begin, and a new machine waits until stretto member adds it.
     """
     from stretto.catalog import protocol_for, service
     from stretto.cli.backup import backup_reader

@@ -1,4 +1,4 @@
-"""What `stretto backup rescue` takes from the survivors: from their processes, or from their data directories."""
+"""Copies the state of surviving replicas for `stretto backup rescue`, from their processes or their data directories."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, resc
 
 
 def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -> list[Survivor]:
-    """These survivors, each given with its life, in one history. Raises ConfigurationError if they have none in common."""
+    """Map the survivors, each paired with its cluster ID, into one history. Raises ConfigurationError if they share none."""
     from stretto.cli.old_data import previous_digests
     from stretto.replication.legacy_records import is_converted
 
@@ -77,7 +77,7 @@ def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -
 
 
 def _reaching(config: ClusterConfig, place: HostPort) -> ClusterConfig:
-    """The configuration of the observer at `place`, or of the replica in its own epoch. Raises ConfigurationError if there is neither."""
+    """The configuration of the observer at `host_port`, or of the replica there in its own epoch. Raises ConfigurationError if neither."""
     from contextlib import suppress
 
     from msgspec.structs import replace
@@ -88,7 +88,7 @@ def _reaching(config: ClusterConfig, place: HostPort) -> ClusterConfig:
     from stretto.runtime.admin.metrics import ask, status_or_silent
     from stretto.runtime.net.addresses import endpoint_of, member_endpoint
 
-    if status_or_silent(observed := config.observed_at(place), 0).is_observer:  # also at a member's place
+    if status_or_silent(observed := config.observed_at(place), 0).is_observer:  # even at a member's address
         return observed
     with suppress(StrettoError):
         status = decode_status(ask(config, "the replica", endpoint_of(member_endpoint(observed, 0)), 1.0))
@@ -103,7 +103,7 @@ def _reaching(config: ClusterConfig, place: HostPort) -> ClusterConfig:
 
 
 def rescue_running(config: ClusterConfig, place: HostPort, file: Path) -> Rescued:
-    """Copy all that the replica at `place` has into `file`."""
+    """Copy the whole state and log of the replica at `host_port` into `file`."""
     from stretto.catalog import protocol_for
     from stretto.runtime.admin.metrics import fetch_status, require_admin
     from stretto.storage.backup import BackupWriter

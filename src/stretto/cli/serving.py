@@ -1,4 +1,4 @@
-"""What `stretto redis` and `stretto gateway` share: options for passwords and TLS, and running until a signal."""
+"""Shared by `stretto redis` and `stretto gateway`: options for passwords and TLS, and running until a signal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`stretto log skip`: give up an operation that does not end."""
+"""`stretto log skip`: abort a stuck operation."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _IN_MEMORY = (
 
 
 class Stuck(NamedTuple):
-    """An operation that replicas are busy with: its request, its method, and by replica, for how many seconds that has been in it."""
+    """An operation that blocks replicas: its request, its method, and the seconds that each replica has spent in it."""
 
     session: int
     number: int
@@ -38,7 +38,7 @@ class Stuck(NamedTuple):
 
     @property
     def whole_story(self) -> str:
-        """The process that is in it, and since when."""
+        """The operation, the replicas that it blocks, and for how long."""
         who = f"replica{'' if len(self.replicas) == 1 else 's'} {', '.join(map(str, self.replicas))}"
         return f"{self}, which has been running on {who} for {max(self.replicas.values()):.1f} s"
 
@@ -49,13 +49,13 @@ class Stuck(NamedTuple):
 @click.option("--timeout", default=60.0, show_default=True, type=click.FloatRange(0, min_open=True), help="How long to wait, in seconds.")
 @json_option
 def command(operation: str | None, source: ConfigSource, timeout: float, as_json: bool) -> int:
-    """Skip an operation that does not end.
+    """Skip an operation that does not terminate.
 
-    Without SESSION:NUMBER, this shows the operation that the replicas are busy with, and asks whether to skip it. With it, that one is
-    skipped without a question. `stretto cluster status` shows both numbers.
+    Without SESSION:NUMBER, this shows the operation that the replicas are busy with, and asks whether to skip it. With it, that
+    one is skipped without a prompt. `stretto cluster status` shows both numbers.
 
-    The replicas are interrupted, and the caller gets OperationSkipped: the operation has changed nothing, on any replica. One that may have
-    completed keeps its own result. Other calls that travelled with it go on. Exit status 1 if it was not skipped.
+    The replicas are interrupted, and the caller gets OperationSkipped: the operation has changed nothing, on any replica. One
+    that may have completed keeps its own result. Other calls in the same request proceed. Exit status 1 if it was not skipped.
     """
     from stretto.catalog import protocol_for
 
@@ -106,7 +106,7 @@ def _confirm(name: str, stuck: Stuck) -> None:
 
 
 def _skip(config: ClusterConfig, name: str, stuck: Stuck, timeout_s: float) -> str | None:
-    """Ask the replicas until one says what has become of the operation, and none is in it. Returns why it was not skipped; None if it was.
+    """Repeat the request until a replica reports the outcome, and none is still blocked. Returns None if skipped, else the reason.
 
     Raises StrettoError if that does not happen in time.
     """

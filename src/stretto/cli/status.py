@@ -1,4 +1,4 @@
-"""`stretto status`: what a cluster does, on whatever machines it is."""
+"""`stretto status`: the members and the health of a cluster."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _WATCH_SECONDS = 1.0
 Members = list[dict[str, Any]]
 
 Ask = Callable[[], tuple["ClusterConfig", Members]]
-"""Asks the members, and says of which configuration they are: they may change while they are watched."""
+"""Returns the current configuration and its members' statuses. The membership may change during --watch."""
 
 watch_option = click.option("--watch", is_flag=True, help="Refresh every second, until Ctrl-C.")
 """`watch`."""
@@ -36,8 +36,8 @@ watch_option = click.option("--watch", is_flag=True, help="Refresh every second,
 def command(source: ConfigSource, watch: bool, as_json: bool) -> int:
     """Show the members of a cluster, and what is wrong with it, from any machine that reaches them.
 
-    For each member: its role, its view, how many requests it lags behind, how far its clock is ahead and how wrong it may be, its
-    durability, and the active version of the service. Exit status 1 unless all of them serve as one cluster, and calls complete.
+    For each member: its role, its view, how many requests it lags behind, its clock offset and error bound, its durability, and
+    the active version of the service. Exit status 1 unless all of them serve as one cluster, and calls complete.
     """
     from stretto.runtime.admin.status import ask_present_members
 

@@ -1,4 +1,4 @@
-"""`stretto store`: a store over several groups."""
+"""`stretto store`: maintenance of a store that is sharded over several groups."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from stretto.core.cluster_url import is_url
 
 @click.group()
 def command() -> None:
-    """Look after a store over several groups."""
+    """Maintain a store that is sharded over several groups."""
 
 
 @command.command()
@@ -23,13 +23,13 @@ def command() -> None:
 @click.option("--by-hash/--by-range", default=None, help="How the store was sharded, if its map and its keys do not show it.")
 @json_option
 def repair(groups: tuple[str, ...], lost: bool, by_hash: bool | None, as_json: bool) -> None:
-    """Give each key one owner again, after a group has begun with a backup, or empty.
+    """Give each key one owner again, after a group was restored from a backup or re-created empty.
 
     Name all groups as programs do, each with its configuration file or URL, and the one with the map first:
 
     stretto store repair north=north/cluster.toml south=south/cluster.toml
 
-    Groups that were not restored keep what they have. Transactions fail with GroupReset while this runs. If it is interrupted, run it
+    Groups that were not restored keep their data. Transactions fail with GroupReset while this runs. If it is interrupted, run it
     again.
     """
     import stretto

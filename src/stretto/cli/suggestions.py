@@ -1,4 +1,4 @@
-"""What somebody may have meant who named a command that does not exist."""
+"""Suggestions for mistyped commands."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from difflib import get_close_matches
 import click
 
 _OTHER_WORDS = {"start": "up", "run": "up", "stop": "down", "create": "init", "list": "status", "set": "put", "del": "delete"}
-"""What other programs call some commands, and our names."""
+"""Maps command names that are common elsewhere to ours."""
 
 _UNKNOWN = re.compile(r"No such command '(.*?)'")
 

@@ -1,4 +1,4 @@
-"""`stretto upgrade`: make a later version of a service active."""
+"""`stretto upgrade`: activate a newer version of the service."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ _PAUSE_SECONDS = 0.05
 @click.option("--timeout", default=60.0, show_default=True, type=click.FloatRange(0, min_open=True), help="How long to wait, in seconds.")
 @json_option
 def command(source: ConfigSource, without: tuple[int, ...], timeout: float, as_json: bool) -> int:
-    """Make the newest version of the service active that the replicas' code knows.
+    """Activate the newest version of the service that the replicas' code supports.
 
-    The cluster does that by itself when all replicas know it. This command goes on without replicas that are down, or that are to be
-    replaced later: with code older than the active version they stop. And it tries an upgrade again that has failed. Exit status 1 if that
-    version is not active afterwards.
+    The cluster does that by itself once all replicas support the version. Use this command to retry a failed upgrade, or to
+    proceed without replicas that are down or will be replaced later. A replica whose code is older than the active version stops.
+    Exit status 1 if the version is not active afterwards.
     """
     from stretto.catalog import protocol_for
     from stretto.replication.messages import Upgrade, UpgradeReply
@@ -42,7 +42,7 @@ def command(source: ConfigSource, without: tuple[int, ...], timeout: float, as_j
     answer = asyncio.run(ask_leader(config, lambda nonce: Upgrade(nonce, without), UpgradeReply, timeout))
     members = [index for index in range(config.n) if index not in without]
     if answer.reason and _is_newest(config, answer.version, members):
-        reason = ""  # as the second of two who ask, or a script that is run again
+        reason = ""  # already active, as after a concurrent or repeated command
     else:
         reason = answer.reason or _wait_until_active(config, answer.version, timeout)
     if as_json:
@@ -55,7 +55,7 @@ def command(source: ConfigSource, without: tuple[int, ...], timeout: float, as_j
 
 
 def _is_newest(config: ClusterConfig, active: int, members: list[int]) -> bool:
-    """Whether the code of none of these members knows a later version than the active one, and they are enough to say so."""
+    """Whether these members are a majority, and none has code for a version after the active one."""
     from stretto.runtime.admin.metrics import status_or_silent
 
     known: dict[str, int] = {}
