@@ -1,4 +1,4 @@
-"""The one place that knows protocols, services and models by name, and hands their factories out.
+"""The registry of protocols, services and models: maps their names to factories.
 
 Everything else is given a `ProtocolDefinition` or a factory of state machines. Modules are imported when they are asked for, so that
 a command that needs one protocol does not pay for the others.
@@ -36,7 +36,7 @@ _MODELS = {
     ("kv", "jsonl"): "stretto.lab.models.kv_model:model",
     ("kv", "edn"): "stretto.lab.models.kv_model:model_of_texts",
 }
-"""What makes a model, by its name and the format of the histories. The stores of texts need not be ours, and differ from it."""
+"""Model factories, by name and history format. Text histories may come from other stores, whose semantics differ from ours."""
 _SERVICES = ("stretto.apps.kv:KeyValueStore", "stretto.core.state_machine:NullMachine")
 BUILT_IN_SERVICES = (
     *_SERVICES,
@@ -59,7 +59,7 @@ def protocol_names() -> tuple[str, ...]:
 
 
 def protocol(name: str) -> ProtocolDefinition:
-    """The protocol of that name. Raises ConfigurationError with the names that there are."""
+    """The protocol of that name. Raises ConfigurationError with the known names."""
     place = _PROTOCOLS.get(name)
     if place is None:
         raise ConfigurationError(f"{name!r} is not a protocol; there are {', '.join(_PROTOCOLS)}", key="protocol")
@@ -69,7 +69,7 @@ def protocol(name: str) -> ProtocolDefinition:
 
 
 def protocol_of_data(data_name: str) -> ProtocolDefinition:
-    """The protocol that a data directory names. Raises ConfigurationError with the names that there are."""
+    """The protocol that a data directory names. Raises ConfigurationError with the known names."""
     matches = [name for name in _PROTOCOLS if protocol(name).data_name == data_name]
     return protocol(matches[0] if matches else data_name)
 
@@ -104,7 +104,7 @@ def model_names() -> tuple[str, ...]:
 
 
 def model(name: str, history_format: str) -> Model:
-    """The model of that name for histories of that format. Raises ConfigurationError with the formats that there are."""
+    """The model of that name for histories of that format. Raises ConfigurationError with the known formats."""
     place = _MODELS.get((name, history_format))
     if place is None:
         formats = [known for model_name, known in _MODELS if model_name == name]
@@ -115,7 +115,7 @@ def model(name: str, history_format: str) -> Model:
 
 
 def model_beside(service_name: str) -> Model | None:
-    """The model of a service: what `model()` of the module beside it makes whose name ends in `_model`; None if there is none."""
+    """The model of a service: `model()` of the sibling module whose name ends in `_model`; None if there is none."""
     beside = service_class(service_name).__module__ + "_model"
     if find_spec(beside) is None:
         return None
@@ -124,7 +124,7 @@ def model_beside(service_name: str) -> Model | None:
 
 
 def workload_beside(service_name: str) -> Callable[..., bytes] | None:
-    """What draws operations for a service: `workload(random, keys)` of the module beside it whose name ends in `_workload`; else None."""
+    """A service's operation generator: `workload(random, keys)` of the sibling module whose name ends in `_workload`; else None."""
     beside = service_class(service_name).__module__ + "_workload"
     if find_spec(beside) is None:
         return None
@@ -135,7 +135,7 @@ def workload_beside(service_name: str) -> Callable[..., bytes] | None:
 def service_class(name: str) -> type:
     """The class that `name`, of the form `package.module:Class`, stands for: a `Service`, or a plain state machine.
 
-    Raises ConfigurationError if the module cannot be imported, or has no such class, with what there is.
+    Raises ConfigurationError if the module cannot be imported, or has no such class.
     """
     module_name, colon, class_name = name.partition(":")
     if not (module_name and colon and class_name):
@@ -175,7 +175,7 @@ def callers_class(name: str) -> type:
 
 
 def service(name: str) -> Callable[[], StateMachine]:
-    """What makes the state machine of a service: one that replicas can be built with.
+    """Return a factory for the state machine of a service.
 
     A `Service` is wrapped in a `ServiceMachine`, a plain state machine in a `SingleVersion`. Raises ConfigurationError as `service_class`
     does, and if the class cannot be made into a state machine, with the reason.
@@ -193,7 +193,7 @@ def service(name: str) -> Callable[[], StateMachine]:
 
 
 def next_release(name: str) -> Callable[[], StateMachine] | None:
-    """What makes the state machine of a service whose version is one higher, and which is else the same; None if it has no versions."""
+    """A state machine factory for the same service with its version raised by one; None if it has no versions."""
     from stretto.services.service import Service, ServiceMachine
 
     found = service_class(name)

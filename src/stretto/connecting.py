@@ -30,12 +30,12 @@ Target = ClusterConfig | str | Path | type[Service] | EmbeddedCluster
 
 
 def connect(config: Target | None = None, *, request_timeout_ms: float | None = None) -> Cluster:
-    """Open a cluster for plain code: `with stretto.connect("cluster.toml") as cluster: ...`.
+    """Open a cluster for synchronous code: `with stretto.connect("cluster.toml") as cluster: ...`.
 
     `config`: a URL such as `stretto://a:7000,b:7000/orders`, a configuration, or its file; by default, the URL or path in
-    `STRETTO_CLUSTER`. `request_timeout_ms`: how long this client's calls wait for an answer, by default as the configuration says.
-    Nothing is sent before the first call, so this succeeds even if the replicas are down. Raises ConfigurationError if the URL, the
-    configuration or the key file is wrong, or this machine has no route to the replicas.
+    `STRETTO_CLUSTER`. `request_timeout_ms`: how long this client's calls wait for a reply, by default as the configuration says.
+    Nothing is sent before the first call, so this succeeds even if the replicas are down. Raises ConfigurationError if the URL,
+    the configuration or the key file is wrong, or this machine has no route to the replicas.
 
     With a URL, `STRETTO_KEYS` names the key file. The first call fetches the configuration, and raises ConfigurationError if a seed
     belongs to another cluster.

@@ -1,4 +1,4 @@
-"""Former names. Programs, configurations and scripts may use them for ever; this is the one place that keeps them."""
+"""Aliases for previous names, which programs, configurations and scripts may use for ever."""
 
 from __future__ import annotations
 
@@ -60,13 +60,13 @@ MODULES = {
     "stretto.torture": "stretto.lab.torture",
     "stretto.verify": "stretto.lab.verify",
 }
-"""Modules by their former names. Each stands for all that is in it."""
+"""Maps previous module names to current ones. A package's entry covers its submodules."""
 
 FUNCTIONS = {"stretto.load": "load_config", "stretto.core.config.load": "load_config"}
-"""What functions of a module are called now."""
+"""Maps previous function names to current ones."""
 
 SETTINGS = {"limits": {"max_held_requests": "max_pending_requests"}}
-"""What keys of a configuration file are called now, by their table."""
+"""Maps previous configuration keys to current ones, by table."""
 
 REPORTED = (
     ("absent", "unresponsive"),
@@ -77,7 +77,7 @@ REPORTED = (
     ("tip", "last_position"),
     ("ways", "paths"),
 )
-"""What keys in the JSON of commands and replicas are called now, metrics above all."""
+"""Pairs of previous and current keys in the JSON of commands and replicas, mostly metrics."""
 
 
 class OldNames:
@@ -104,7 +104,7 @@ def _new(name: str) -> str:
 
 
 def functions_of(module: str) -> Callable[[str], Any]:
-    """A `__getattr__` for this module, which finds its functions by their former names."""
+    """A `__getattr__` for this module, which finds its functions by their previous names."""
 
     def find(name: str) -> Any:
         new = FUNCTIONS.get(f"{module}.{name}")
@@ -116,7 +116,7 @@ def functions_of(module: str) -> Callable[[str], Any]:
 
 
 def with_previous_keys(reported: Mapping[str, Any]) -> dict[str, Any]:
-    """What is reported, with the values that have a former key under that too."""
+    """Return a copy that also has each renamed value under its previous key."""
     return {**reported, **{old: reported[new] for old, new in REPORTED if new in reported}}
 
 

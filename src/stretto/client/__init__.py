@@ -1,1 +1,1 @@
-"""The client library: what a program needs to call the service of a cluster."""
+"""The client library, through which programs call a cluster's service."""

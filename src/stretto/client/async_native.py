@@ -108,7 +108,7 @@ class AsyncNativeConnection(AsyncConnection):
             for subscription in tuple(self._beginning):
                 await subscription.has_begun.wait()
         self._check_open()
-        if life not in (0, self.life):  # as for any call that has waited since a former life
+        if life not in (0, self.life):  # as for any call that was queued before the cluster was re-created
             raise other_cluster()
         return deadline_ns - monotonic_ns()
 

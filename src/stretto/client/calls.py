@@ -1,4 +1,4 @@
-"""Calls of a service's methods as operations: what every kind of cluster object has in common."""
+"""Encodes method calls as operations and decodes their results, for all kinds of client."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ServiceLoader = Callable[[], type[Service] | None]
 
 
 def other_cluster() -> ClusterReset:
-    """The error of a call that is meant for a life of the cluster which is over."""
+    """The error of a call that is pinned to a cluster which has since been re-created."""
     return ClusterReset("the cluster was re-created since the calls that this one depends on; it was not sent")
 
 

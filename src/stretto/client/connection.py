@@ -1,9 +1,10 @@
-"""What `Cluster` and `AsyncCluster` need of a connection.
+"""The interface between a handle (`Cluster` or `AsyncCluster`) and its connections.
 
 A handle knows the service: it encodes calls, decodes results, and picks the connection of the current process or event loop. A connection
 carries encoded operations. It keeps no reference to its handle, so a handle that the program drops can release it.
 
-In all methods, `timeout_ns=None` means the connection's default, `reads` is as in `Cluster.execute`, and `life` as in `Cluster.in_life`.
+In all methods, `timeout_ns=None` means the connection's default, `reads` is as in `Cluster.execute`, and `cluster_tag` is the
+argument of `Cluster.in_life`.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class Finalizer(msgspec.Struct, gc=False):
 
 
 class BaseConnection(Protocol):
-    """What blocking and asyncio connections share."""
+    """The methods that blocking and asyncio connections share."""
 
     @property
     def life(self) -> int:

@@ -1,4 +1,4 @@
-"""Which thread runs a blocking client's node: a caller that is alone, or else the network thread.
+"""Chooses the thread that runs a blocking client's node: a lone caller, or else the network thread.
 
 Passing a call to another thread and back costs several times as much as the call itself. So a lone caller takes the node's socket and
 timers, and runs the node in *steps*: one for the call, and one each time that datagrams arrive or a timer is due.

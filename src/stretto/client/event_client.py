@@ -28,7 +28,7 @@ _LINGER_S = 2.0
 """How long a connection keeps these sockets after its last subscription has ended, in seconds."""
 
 _RETRANSMISSIONS = 20
-"""The least time that a subscription waits for each replica, as a multiple of `client_retransmit_ms`: two of its intervals of asking."""
+"""The minimum wait of a subscription for each replica, as a multiple of `client_retransmit_ms`: two of its polling intervals."""
 
 
 class Source(NamedTuple):
@@ -41,7 +41,7 @@ class Source(NamedTuple):
 
 
 def source_of(definition: ProtocolDefinition, client: ClientHost, observer: str | None, timeout_ns: int = 0) -> Source:
-    """Where events come from: the members, or the observer at this `HOST:PORT`. Raises ConfigurationError.
+    """The source of events: the members, or the observer at this `HOST:PORT`. Raises ConfigurationError.
 
     The source's `request_timeout_ms` is raised to `timeout_ns`, and to the time that it takes to ask each replica in turn.
     """

@@ -28,7 +28,7 @@ Job = tuple[Callable[..., None], Callable[[Any], None], tuple[Any, ...]]
 
 
 class Owner(Protocol):
-    """What a network thread calls, in that thread."""
+    """The callbacks of a network thread, which run in that thread."""
 
     def on_start(self) -> None:
         """The thread has started, and has run no job yet."""
@@ -89,7 +89,7 @@ class NetworkThread(Thread):
     def call(
         self, done: Done, operation: bytes, timeout_ns: int | None, reads: bool, life: int, is_cancelled: Callable[[], bool] | None = None
     ) -> None:
-        """Replicate an operation, unless it is meant for another `life` of the cluster."""
+        """Replicate an operation, unless it is pinned to another cluster's tag."""
         client = self.client
         if not life or life == client.life:
             client.call(operation, done, timeout_ns, 0, reads, is_cancelled)

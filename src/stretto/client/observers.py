@@ -22,8 +22,9 @@ from stretto.runtime.system.threads import aside
 R = TypeVar("R")
 
 _PATIENCE_S = 1.0
-"""The wait for an observer's answer before another observer is asked, in seconds. It doubles with each timeout, as all observers may be
-busy with long operations.
+"""The timeout before failing over to another observer, in seconds.
+
+It doubles each time, as all observers may be busy with long operations.
 """
 
 _PAUSE_S = 0.1
@@ -31,7 +32,7 @@ _PAUSE_S = 0.1
 
 
 class Observers:
-    """Sends a program's late reads to one observer until that observer times out, then to the next. Runs on the event loop `loop`.
+    """Sends a program's stale reads to one observer until that observer times out, then to the next. Runs on the event loop `loop`.
 
     `client`: the program's client, which knows the present members; `before_call`: readies it for a call.
     """
@@ -51,9 +52,9 @@ class Observers:
         self._asked: tuple[HostPort, NodeHost, StaleReader] | None = None
 
     async def read(self, operation: bytes, max_age_s: float, timeout_ns: int | None = None) -> StaleReply:
-        """Ask for the result of an encoded operation, in the life of the cluster that the client knows.
+        """Have an observer execute a query. Its reply must have the cluster tag that the client knows.
 
-        Raises ClusterUnavailable if no observer answers in time, and ClusterReset if that life is over.
+        Raises ClusterUnavailable if no observer replies in time, and ClusterReset if the cluster was re-created.
         """
         timeout_ns = self._client.timeout_ns if timeout_ns is None else timeout_ns
         deadline_s = self._loop.time() + timeout_ns / 1e9

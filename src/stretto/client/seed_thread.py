@@ -30,7 +30,7 @@ _DEFAULT_TIMEOUT_NS = round(DEFAULT_TIMEOUT_S * 1e9)
 
 
 class UrlOptions:
-    """What a connection by URL starts from. Raises ConfigurationError if the timeout or the key file in `STRETTO_KEYS` is unusable."""
+    """The options of a connection by URL. Raises ConfigurationError if the timeout or the key file in `STRETTO_KEYS` is unusable."""
 
     def __init__(
         self, url: ClusterUrl, protocol_for: Callable[[ClusterConfig], ProtocolDefinition], request_timeout_ms: float | None

@@ -16,8 +16,9 @@ R = TypeVar("R")
 
 
 class Stale(NamedTuple, Generic[R]):
-    """The answer of an observer: the `value` after the committed log up to `position`. It reflects at least every operation that had
-    completed `age_s` seconds ago.
+    """The result of a stale read: the `value` after the committed log up to `position`.
+
+    It reflects at least every operation that had completed `age_s` seconds ago.
     """
 
     value: R
@@ -29,14 +30,14 @@ Late = Stale  # the previous name
 
 
 def check_age(max_age_s: float) -> float:
-    """Raise ValueError if this cannot be the age of a state, in seconds; else return it."""
+    """Return `max_age_s`. Raises ValueError unless it is between 0 and a day."""
     if not 0 <= max_age_s <= LONGEST_MS / 1e3:
         raise ValueError(f"max_age_s={max_age_s} is out of range: use 0 to 86400 seconds")
     return max_age_s
 
 
 def decoded(cluster: Calls, method: Method, answer: StaleReply) -> Stale[Any]:
-    """Decode an observer's answer to a call of `method`. Raises NotPermitted if the call would change the state."""
+    """Decode an observer's reply to a call of `method`. Raises NotPermitted if the call would change the state."""
     if answer.result is None:
         raise NotPermitted(f"an observer cannot answer {method.name}: it changes something, or uses the time or randomness")
     return Stale(cluster._decode_any(method, answer.result), answer.position, answer.age_ns / 1e9)

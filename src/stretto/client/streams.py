@@ -70,7 +70,7 @@ class _Stream:
 
 
 class Streams:
-    """See the module. `config()` returns the configuration with the present members."""
+    """Multiplexes cursors over streams. `config()` returns the configuration with the present members."""
 
     def __init__(self, port: Port, config: Callable[[], ClusterConfig]) -> None:
         self.wait_queues = WaitQueueClient(port, config())

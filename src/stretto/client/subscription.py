@@ -1,4 +1,4 @@
-"""Events for programs: a subscription is an iterator over what operations have published, each event once and in the order of the log."""
+"""Subscriptions: iterators over the events that operations publish, each once and in log order."""
 
 from __future__ import annotations
 
@@ -25,8 +25,11 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 class Event(NamedTuple):
-    """Something that an operation has published. `position`: of the log entry, which may hold several operations; `number`: of the
-    event in that entry, from 0 on; `life`: which life of the cluster it belongs to."""
+    """An event that an operation has published.
+
+    `position`: the position of its log entry, which may hold several operations. `number`: its index in that entry, from 0.
+    `life`: the cluster ID.
+    """
 
     topic: str
     value: Any
@@ -61,7 +64,7 @@ def check_subscription(topics: Sequence[str], after: Event | int | None) -> None
 
 
 class Interest(NamedTuple):
-    """What a caller of `Cluster.wakeups` waits for."""
+    """The topic and the wait queue of a caller of `Cluster.wakeups`."""
 
     topic: str
     queue: str | None  # the name that it shares with the callers that want the same thing; None if it competes with nobody
@@ -99,15 +102,15 @@ whether more are wanted now. `fail(error)`: no more events will come."""
 
 
 class Subscription:
-    """Events for plain code. `Cluster.subscribe` makes it.
+    """A blocking iterator over events. `Cluster.subscribe` makes it.
 
         with cluster.subscribe("orders") as events:
             for event in events:
                 print(event.value)
 
-    Iteration waits for the next event. It ends when the subscription is closed. It raises EventsMissed if the next events are not kept any
-    more, ClusterReset if the cluster was started anew, ClusterUnavailable if no replica answers for long, and ClusterClosed if the cluster
-    was closed, or if this thread may not wait.
+    Iteration waits for the next event. It ends when the subscription is closed. It raises EventsMissed if the next events are no
+    longer retained, ClusterReset if the cluster was re-created, ClusterUnavailable if no replica replies for a long time, and
+    ClusterClosed if the cluster was closed, or if this thread may not wait.
 
     `check_may_wait` raises in that last case: in the network thread, and in the child of a fork. The constructor runs in `loop`.
     """

@@ -1,7 +1,7 @@
 """The one way to write a file that must survive a power failure. (A replica's data directory has its own, `stretto.runtime.datadir.files`.)
 
-The new contents are written beside the file and synced, take its name, and the directory is synced. So the file has its former contents or
-the new ones, whole, whenever the power fails, and the new ones from the end of `finish` on.
+The new contents go to a temporary file, which is synced and renamed; then the directory is synced. After a power failure the file
+has either its previous contents or the new ones, and always the new ones once `finish` has returned.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ _READABLE = 0o666
 class Replacement:
     """A new file that replaces `file` when `finish` is called. Write into `stream`, and use this as a context manager.
 
-    An unfinished file has a unique name, so concurrent writers do not collide. It gets the permissions of the former file, and
-    its owner and group as far as this process may give them. `mode`: the permissions if there is no former file. All methods raise OSError.
+    An unfinished file has a unique name, so concurrent writers do not collide. It gets the permissions of the previous file, and
+    its owner and group as far as this process may give them. `mode`: the permissions if there is no previous file. All methods
+    raise OSError.
     """
 
     def __init__(self, file: Path, mode: int | None = None) -> None:

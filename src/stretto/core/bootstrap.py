@@ -1,10 +1,10 @@
-"""How an operator begins a cluster.
+"""The protocol by which an operator bootstraps a cluster.
 
-    operator ---Begin-----------> all members ---BeginReply(ticket)---> operator      a ticket only from a member without state
-    operator ---Begin(ticket)---> all members                                         if all n have given one: their first start
+    operator ---Begin-----------> all members ---BeginReply(nonce)----> operator      a nonce only from a member without state
+    operator ---Begin(nonce)----> all members                                         if all n have sent one: they bootstrap
 
-Replicas that have all lost their state cannot be told from new ones, so an operator has to declare a first start. A ticket is a random
-number that one process accepts once, so a delayed copy of the order cannot begin a process that was started later.
+Replicas that have all lost their state look like new ones, so an operator has to request the bootstrap. A server nonce is a
+random number that one process accepts once, so a delayed copy of the request cannot bootstrap a process that was started later.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 from stretto.core.node import Address, Message, Port
 
 _AGAIN_NS = 50_000_000
-"""The time after which the members are asked again, in nanoseconds."""
+"""The retransmission interval, in nanoseconds."""
 
 _EARLIEST_YEAR = 2026
 """The earliest year that a member's clock may show: that of this release. The cluster's time starts from the clocks."""
@@ -24,20 +24,21 @@ _SECONDS_A_YEAR = 31_556_952
 
 
 class Begin(Message, frozen=True, array_like=True, tag=120, gc=False):
-    """An operator asks whether a member has state. A member without state makes a first start if `server_nonce` is the one it issued."""
+    """An operator asks whether a member has state. A member without state bootstraps if `server_nonce` is the one it issued."""
 
     nonce: int
     server_nonce: int = 0
 
 
 class BeginReply(Message, frozen=True, array_like=True, tag=121, gc=False):
-    """A member's answer to `Begin`.
+    """A member's reply to `Begin`.
 
-    - `server_nonce`: the number that makes this process begin; 0 if it has state. `status`: as in its metrics.
-    - `knows_of_state`: whether the member has been in service, or has heard of one that is.
-    - `backup`: the backup with which it would begin, in words; empty for none. `problem`: why it cannot use that backup; empty if it can.
+    - `server_nonce`: the number that makes this process bootstrap; 0 if it has state. `status`: as in its metrics.
+    - `knows_of_state`: whether the member has been in service, or knows of one that is.
+    - `backup`: a description of the backup that it would restore; empty for none. `problem`: why it cannot use that backup; empty if it
+      can.
     - `wall_s`: its clock, in seconds since 1970; None if it has none.
-    - `observer`: the address of an observer with state that the member has heard while it had none; empty for none.
+    - `observer`: the address of an observer with state that contacted the member while that had none; empty for none.
     """
 
     nonce: int
@@ -51,7 +52,7 @@ class BeginReply(Message, frozen=True, array_like=True, tag=121, gc=False):
 
 
 def objections(answers: Mapping[Address, BeginReply], n: int, *, lost: bool, heeds_observers: bool = True) -> list[str]:
-    """Why no cluster of `n` may begin after these answers. `lost`: the operator accepts that a former state is lost."""
+    """The reasons not to bootstrap `n` replicas, given these replies. `lost`: the operator accepts the loss of a previous state."""
     found = []
     for member, answer in sorted(answers.items()):
         if answer.status == "recovering":
@@ -114,14 +115,14 @@ def _names(members: Sequence[Address]) -> str:
 
 
 class Beginning:
-    """The node of an operator who begins a cluster of `n` replicas. It gives its order once, or never.
+    """The operator's node that bootstraps a cluster of `n` replicas. It decides at most once.
 
     Parameters: `lost`, see `objections`; `listen_ns`, for how long each member must have been without state, so that a running cluster
     which counts it as a member, or an observer, has had time to contact it. With 0, observers do not count: chance would decide.
 
-    - `answers`: each member's last answer. `ready`: the members that have been without state for long enough.
-    - `server_nonces`: the tickets sent with the order; empty until then. `backup`: the backup that the cluster begins with, in words.
-    - `objections`: why the order is not given. They are final: a member with state that ends meanwhile changes nothing.
+    - `answers`: each member's last reply. `ready`: the members that have been without state for long enough.
+    - `server_nonces`: those sent with the bootstrap request; empty until then. `backup`: a description of the backup to restore.
+    - `objections`: the reasons not to bootstrap. They are final, even if a member with state exits meanwhile.
     """
 
     def __init__(self, port: Port, n: int, *, lost: bool = False, listen_ns: int = 0) -> None:
@@ -134,25 +135,25 @@ class Beginning:
         self._n = n
         self._lost = lost
         self._listen_ns = listen_ns
-        self._since_ns: dict[Address, int] = {}  # when each member has first named its present ticket
+        self._since_ns: dict[Address, int] = {}  # when each member first sent its current nonce
         self._nonce = port.random.getrandbits(32)
         self.on_timer("ask")
 
     @property
     def is_obeyed(self) -> bool:
-        """Whether the order is given, and no member waits for it any more."""
+        """Whether the bootstrap request was sent, and no member still waits for it."""
         return bool(self.server_nonces) and all(
             self.answers[member].server_nonce != server_nonce for member, server_nonce in self.server_nonces.items()
         )
 
     def on_timer(self, name: str) -> None:
-        """Ask all members, or give them the order."""
+        """Poll all members, or send them the bootstrap request."""
         for member in range(self._n):
             self._port.send(member, Begin(self._nonce, self.server_nonces.get(member, 0)))
         self._port.set_timer("ask", _AGAIN_NS)
 
     def on_message(self, source: Address, message: Any) -> None:
-        """Keep an answer. Give the order when all members are ready for it."""
+        """Record a reply. Request the bootstrap once all members are ready."""
         if type(message) is not BeginReply or message.nonce != self._nonce or source >= self._n:
             return
         former, self.answers[source] = self.answers.get(source), message
@@ -170,11 +171,11 @@ class Beginning:
             self.on_timer("ask")
 
     def snapshot(self) -> Any:
-        answers = () if self.server_nonces or self.objections else sorted(self.answers.items())  # later answers decide nothing
+        answers = () if self.server_nonces or self.objections else sorted(self.answers.items())  # later replies decide nothing
         return [self._nonce, answers, sorted(self.ready), sorted(self.server_nonces.items()), bool(self.objections)]
 
     def check_invariants(self) -> None:
-        """See `stretto.core.node.Node`."""
+        """This node has no invariants."""
 
     def metrics(self) -> dict[str, Any]:
         """This node has no metrics."""

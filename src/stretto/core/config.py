@@ -3,7 +3,7 @@
     name = "orders"
     protocol = "adaptive"
     service = "stretto.apps.kv:KeyValueStore"
-    keys = "cluster.keys"   # for a cluster that others than this machine can reach
+    keys = "cluster.keys"   # for a cluster that other machines can reach
 
     [[replicas]]            # and two more; [[sequencers]] are written alike, for a protocol that has some
     host = "10.0.0.1"
@@ -14,7 +14,7 @@
     port = 7100
     interface = "10.0.0.1"
 
-    [http]                  # without this table, members answer nothing over HTTP
+    [http]                  # without this table, members have no HTTP listener
     listen = "127.0.0.1:7200"
 
 Every datagram carries the `digest` of the settings that must be equal in a cluster, and nodes refuse datagrams with another one. Everything
@@ -71,7 +71,7 @@ LARGEST_LIMIT = (1 << 62) - 1
 
 
 class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A replica or sequencer: where it listens for both UDP and TCP.
+    """The address at which a replica or sequencer listens, for both UDP and TCP.
 
     - `host`: an IPv4 address, or a name that resolves to one, as clients and replicas reach it;
     - `port`: the UDP and TCP port.
@@ -82,10 +82,10 @@ class Member(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Epoch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How often the members have changed. `stretto member` writes this table; a file without it has the cluster's first members.
+    """The version of the membership. `stretto member` writes this table; a file without it lists the initial members.
 
     - `number`: the number of changes so far;
-    - `cluster`: the digest of the configuration with which the cluster began, in hexadecimal digits.
+    - `cluster`: the digest of the cluster's initial configuration, in hexadecimal digits.
     """
 
     number: int
@@ -123,7 +123,7 @@ class Multicast(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Timeouts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """All times, in milliseconds (fractions allowed).
+    """Timeouts and intervals, in milliseconds (fractions allowed).
 
     - `sync_interval_ms`: the longest time between two synchronisations of the leader, which also serve as heartbeats.
     - `sync_patience_ms`: how long a follower whose log is shorter than a Sync waits for the missing messages before it reports the gap.
@@ -132,12 +132,12 @@ class Timeouts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `leader_timeout_ms`: after this silence a follower suspects its leader, and a leader suspects itself.
     - `max_operation_ms`: how long a replica may be busy with one operation, or wait for its disk, before it counts as silent.
     - `view_change_timeout_ms`: how long a view may take to start before the replicas try the next; doubles with each attempt.
-    - `retransmit_ms`: how long a replica waits for another replica's answer before it asks again.
-    - `client_retransmit_ms`: how long a client waits for answers, at least, before it sends the request again. It waits longer if round
-      trips take longer, and each time; with jitter.
-    - `max_clock_skew_ms`: how far the clocks of replicas may differ. A client's request is dropped if it is stamped more than twice as far
-      ahead of the cluster's time, or more than 0.2 s.
-    - `request_timeout_ms`: how long a call waits for a quorum before it ends with `RequestTimeout` or `ClusterUnavailable`.
+    - `retransmit_ms`: how long a replica waits for another replica's reply before it retransmits.
+    - `client_retransmit_ms`: a client's minimum retransmission timeout. The timeout grows with the round-trip time and with each
+      retransmission, and has jitter.
+    - `max_clock_skew_ms`: how far the clocks of replicas may differ. A client's request is dropped if its timestamp is more than twice as
+      far ahead of the cluster's time, or more than 0.2 s.
+    - `request_timeout_ms`: how long a call waits for a quorum before it raises `RequestTimeout` or `ClusterUnavailable`.
     """
 
     sync_interval_ms: float = 10
@@ -166,7 +166,7 @@ LONGEST_MS = 86_400_000
 
 
 def timeout_in_ns(milliseconds: float) -> int:
-    """A time-out in nanoseconds. Raises ConfigurationError unless it is more than 0 and less than a day."""
+    """Convert a timeout to nanoseconds. Raises ConfigurationError unless it is more than 0 and less than a day."""
     if not 0 < milliseconds < LONGEST_MS:
         raise ConfigurationError(f"{milliseconds} is not a time in milliseconds (more than 0, less than a day)", key="request_timeout_ms")
     return round(milliseconds * 1_000_000)
@@ -177,21 +177,21 @@ _EACH_CALL = 1 << 20
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """All sizes and counts.
+    """Limits on sizes and counts.
 
     - `max_datagram_bytes`: the largest datagram, header included; larger messages go over a stream. The default fits an Ethernet frame;
       `stretto cluster init` writes 16384 for the loopback interface.
     - `max_request_bytes`: the largest encoded operation that a client sends.
     - `max_result_bytes`: the largest encoded result. An operation that returns more fails with `ResultTooLarge` and changes nothing.
-    - `client_sessions`: how many requests a client has outstanding at most; calls beyond that wait, and travel together.
-    - `operations_per_request`: how many calls travel in one request at most; 1 to 1,024.
+    - `client_sessions`: how many requests a client has outstanding at most; calls beyond that wait, and are batched.
+    - `operations_per_request`: the largest number of calls in one request; 1 to 1,024.
     - `max_sessions`: how many sessions the replicas keep. Beyond it they drop a sixteenth of them, the least recently used.
     - `max_pending_requests`: how many requests a replica keeps while it cannot append them.
     - `checkpoint_operations`: the smallest number of operations between two checkpoints of a replica. Each compacts the log before it.
     - `sync_operations`: after this number of requests the leader synchronises, even if the interval has not passed.
     - `batch_size`: the largest number of requests in one Prepare of `multipaxos-batched` or `adaptive`.
-    - `pipeline`: the largest number of rounds of Prepares in flight. A round is all that waits. If it is not set, it is 32 in memory
-      and 2 on disk, where each round costs the followers a sync.
+    - `pipeline`: the largest number of rounds of Prepares in flight. A round takes all waiting requests. If it is not set, it is 32 in
+      memory and 2 on disk, where each round costs the followers a sync.
     - `max_transfer_bytes`: the largest chunk of log in one message of a state transfer.
     - `max_stream_bytes`: the largest message that a stream may carry.
     """
@@ -216,7 +216,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a node has to know about its cluster.
+    """The configuration of a cluster, as replicas and clients need it.
 
     `replicas` and `sequencers` are in the order of their indices; the addresses of the sequencers follow those of the replicas. `epoch` is
     None while the cluster has its first members. The constructor checks nothing; `load_config` and `validate` do.
@@ -224,13 +224,13 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     - `protocol`: "adaptive"; "speculative", as published; the baselines "multipaxos", "multipaxos-batched", "fastpaxos" and "nopaxos",
       which needs an active and a standby sequencer; or "unreplicated", a single server.
     - `service`: the replicated class, as `module:Class`.
-    - `durability`: with "memory", a replica that ends has lost its state and recovers from its peers (the model of the paper). With
-      "disk", a replica sends a message only after everything it depends on is on disk, so operations survive the end of all replicas.
-    - `name`: tells apart clusters that share a network: nodes hear only their own cluster. `stretto cluster init` makes one up.
-    - `keys`: this node's key file, relative to the configuration file: the members' ring, or a client's key. The environment variable
+    - `durability`: with "memory", a replica that exits loses its state and recovers from its peers (the model of the paper). With "disk", a
+      replica sends a message only after everything it depends on is on disk, so operations survive a crash of all replicas.
+    - `name`: separates clusters that share a network: nodes ignore other clusters' messages. `stretto cluster init` generates one.
+    - `keys`: this node's key file, relative to the configuration file: the members' keyring, or a client's key. The environment variable
       `STRETTO_KEYS` overrides it.
-    - `security`: whether a cluster that other machines can reach may run without keys. "none" allows it, with "auto" the members warn,
-      and with "keys" no node starts.
+    - `security`: whether a cluster that other machines can reach may run without keys. "none" allows it, with "auto" the members warn, and
+      with "keys" no node starts.
     - `order`: how replicas order requests: by "arrival"; by a "deadline" that the client sets, if the protocol has deadlines; or "auto",
       which is the same as "arrival".
     """
@@ -297,7 +297,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def epoch_number(self) -> int:
-        """How often the members have changed."""
+        """The number of membership changes so far."""
         return 0 if self.epoch is None else self.epoch.number
 
     def with_members(self, membership: Membership) -> ClusterConfig:
@@ -309,7 +309,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.structs.replace(self, replicas=tuple(Member(host, port) for host, port in named), epoch=epoch)
 
     def for_bootstrap(self) -> ClusterConfig:
-        """Return the configuration with which these members begin a new cluster; see `BootstrapEpoch`."""
+        """Return the configuration with which these members bootstrap a new cluster; see `BootstrapEpoch`."""
         if self.epoch is None or not self.epoch.number:
             return self
         return msgspec.structs.replace(self, epoch=BootstrapEpoch(0, self.epoch.cluster, self.epoch.number))
@@ -352,7 +352,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return config
 
     def validate_each(self) -> None:
-        """Check each setting by itself. That is enough for a simulation: safety must not rest on times that fit each other."""
+        """Check each setting by itself. That is enough for a simulation: safety must not depend on consistent timeouts."""
         _check_members(self)
         if self.epoch is not None:
             _check_epoch(self.epoch)
@@ -441,7 +441,7 @@ def parse(table: dict[str, Any]) -> ClusterConfig:
 
 
 def with_present_names(table: dict[str, Any]) -> dict[str, Any]:
-    """Return the same data with former names of settings replaced by their present names."""
+    """Return the same data with previous names of settings replaced by their current names."""
     renamed = dict(table)
     for name, former in SETTINGS.items():
         if not isinstance(settings := table.get(name), dict):
@@ -536,5 +536,5 @@ def _toml(value: str | float | bool) -> str:
     return msgspec.json.encode(value).decode()
 
 
-if not TYPE_CHECKING:  # keeps former names working for older programs
+if not TYPE_CHECKING:  # keeps previous names working for older programs
     __getattr__ = functions_of(__name__)

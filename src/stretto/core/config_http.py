@@ -1,4 +1,4 @@
-"""The table `[http]` of a configuration: where members answer questions of operators and their programs."""
+"""The `[http]` table of a configuration: the members' listener for metrics, status and health checks."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from stretto.core.membership import HostPort
 
 
 class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Where each member listens for HTTP.
+    """Each member's HTTP listener.
 
-    - `listen`: `host:port`, the same for each member on its own machine; or `host:+number`, a port that is so far above the member's own;
-    - `token`: the secret that each request must show, as `Authorization: Bearer TOKEN`. Without it, `/livez` and `/readyz` give their
+    - `listen`: `host:port`, the same for each member on its own machine; or `host:+number`, an offset from the member's own port;
+    - `token`: the secret that each request must carry, as `Authorization: Bearer TOKEN`. Without it, `/livez` and `/readyz` give their
       status and no details. The environment variable `STRETTO_HTTP_TOKEN` overrides it;
     - `certificate`, `key`: files for TLS, in PEM. In a file, they are relative to that file;
-    - `insecure`: whether an address that other machines reach may do without token and TLS.
+    - `insecure`: whether a non-loopback address is allowed without a token and TLS.
     """
 
     listen: str
@@ -35,7 +35,7 @@ class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return host_and_port(self.listen, "http.listen")
 
     def check(self, members: Sequence[HostPort]) -> None:
-        """Raise ConfigurationError if this does not fit members at these places."""
+        """Raise ConfigurationError if this does not fit members at these addresses."""
         places = [(host, self.place(port)[1]) for host, port in members]
         if len(set(places)) < len(places):
             host = self.listen.rpartition(":")[0]

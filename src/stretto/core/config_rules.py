@@ -1,4 +1,4 @@
-"""Times and sizes that can contradict each other, and which of them gives way."""
+"""Constraints between settings, and the adjustment of defaults that violate them."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Relation(NamedTuple):
 
 
 _MESSAGE_BYTES = 1_024
-"""The size of the largest message without its payload (an operation, entries or a piece of a checkpoint), in bytes."""
+"""The size of the largest message without its payload (an operation, entries or a chunk of a checkpoint), in bytes."""
 
 RELATIONS = (
     Relation(
@@ -74,7 +74,7 @@ _NEVER_SHORTER = "leader_timeout_ms"
 
 
 def fitted(table: str, settings: Settings, chosen: Collection[str]) -> Settings:
-    """The settings of a table, in which defaults give way to the keys in `chosen`: first some grow, then others shrink.
+    """Adjust a table's defaults to fit the keys in `chosen`: first raise some, then lower others.
 
     Raises ConfigurationError if chosen settings contradict each other.
     """

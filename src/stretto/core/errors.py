@@ -4,23 +4,23 @@ The exceptions of this module are exported from `stretto`; a program that calls 
 rest belong to the packages that raise them.
 
     Exception
-    ├── StrettoError                     the base; raised itself where a command cannot go on: the text says why
+    ├── StrettoError                     the base; raised itself where a command cannot continue: the text says why
     │   ├── ConfigurationError           the configuration is wrong: nothing was started or sent
     │   │   └── NetworkMissing           the same, or the machine's network is not there yet
     │   ├── RequestTooLarge              the operation was not sent, so it did not happen
     │   ├── ClusterClosed                the cluster object cannot be used: the operation was not sent, so it did not happen
     │   ├── OutcomeUnknown               the operation may have happened, may happen later, or never
-    │   │   ├── RequestTimeout           the same: no quorum of replicas answered in time
+    │   │   ├── RequestTimeout           the same: no quorum of replicas replied in time
     │   │   │   └── ClusterOverloaded    see below: it has two bases
-    │   │   ├── ClusterUnavailable       the same: no replica answered
+    │   │   ├── ClusterUnavailable       the same: no replica replied
     │   │   │   ├── ConnectFailed        the same: no TCP connection to a member could be opened
     │   │   │   └── ClusterOverloaded    the same: the cluster works, but gets more calls than it can execute
     │   │   └── SessionExpired           the operation may have happened before its session was dropped; it will not happen later
     │   │       └── ClusterReset         the same, in a cluster whose state is gone
     │   ├── EventsMissed                 the next events are not kept any more: the subscription has ended
     │   ├── ApplicationError             the operation failed on all replicas alike and changed nothing
-    │   │   ├── OperationFailed          the same, because of a mistake in the service
-    │   │   │   └── OperationSkipped     the same: it did not end, and an operator has skipped it
+    │   │   ├── OperationFailed          the same, because of a bug in the service
+    │   │   │   └── OperationSkipped     the same: it was stuck, and an operator has skipped it
     │   │   ├── NotActive                the same, since the cluster has not activated the version that has this method
     │   │   ├── NotPermitted             the same, since the role of the client's key does not allow it
     │   │   ├── OutOfMemory              the same, since it would grow the state while a replica is near its memory limit
@@ -33,20 +33,20 @@ rest belong to the packages that raise them.
     │   │   ├── WrongVersion             the same, in the records
     │   │   ├── Conflict                 the transaction has not happened, since others have changed what it has read
     │   │   ├── NotHere                  the same, in one group; it is tried again in the group that has the key
-    │   │   ├── GroupReset               the same, since a group has begun again: the store has to be mended
+    │   │   ├── GroupReset               the same, since a group was re-created: the store needs a repair
     │   │   ├── KeyTooLong               the same, in the key-value store
     │   │   ├── ValueTooLong             the same, in the key-value store
     │   │   ├── NotANumber               the same, in the key-value store
     │   │   └── BadLimit                 the same, in the key-value store
     │   ├── InvalidRequest               the HTTP gateway has refused a request: nothing was sent to the cluster
-    │   ├── GroupUnavailable             a group did not answer: the transaction has not happened
+    │   ├── GroupUnavailable             a group did not reply: the transaction has not happened
     │   ├── BadTransaction               the same, since it writes what cannot be stored, or is used after its end
     │   ├── LockLost                     the lease of a lock has ended: somebody else may hold it
     │   ├── JobLost                      the lease of a job has ended: somebody else may do it again
     │   ├── NoJob                        a queue had no job for as long as the caller would wait
     │   ├── NotLocked                    others held the lock for as long as the caller would wait
     │   ├── StorageFailure               a disk operation failed: what is on disk is unknown, and the replica stops
-    │   │   └── NoSpace                   the disk is full: nothing was written
+    │   │   └── NoSpace                  the disk is full: nothing was written
     │   ├── Corrupt                      data on disk is damaged: the replica does not start, and changed nothing
     │   ├── ClusterFailure               a replica process did not start, or died
     │   ├── LoadFailure                  a measuring client failed: there is no measurement
@@ -64,14 +64,14 @@ rest belong to the packages that raise them.
     ├── BadHeader                        a file does not begin with a header; reported as Corrupt
     ├── OtherVersion                     a file has an unknown version of the layout; reported as ConfigurationError
     ├── DamageCopied                     a simulated replica has copied a damaged state: the run says nothing more
-    ├── Violation                        a checker saw what must never happen
-    ├── ProtocolError                    what a Redis client sends is not its protocol: the connection is closed
-    ├── CommandError                     a Redis command failed: it is the answer
+    ├── Violation                        a checker found a broken guarantee
+    ├── ProtocolError                    a Redis client sent invalid RESP: the connection is closed
+    ├── CommandError                     a Redis command failed: the error is its reply
     │   ├── WrongType                    the same: the key holds a value of another type
     │   ├── SyntaxFailure                the same: the arguments do not fit each other
     │   └── NotHere                      the same: a transaction goes on without the command
     ├── LibraryError                     a script has passed what a library cannot encode or decode
-    ├── Unreadable                       what is to be restored is no value of a Redis
+    ├── Unreadable                       the payload to restore is not a Redis value
     ├── GaveUp                           the search for a linearization used up its budget: nothing was decided
     └── Missing                          an experiment lacks the rows for a figure: it is reported as not measured
 """
@@ -89,7 +89,7 @@ class StrettoError(Exception):
 
 
 class ConfigurationError(StrettoError):
-    """A configuration is wrong. The text says where (file and key), what is wrong, and what would be right.
+    """A configuration is invalid. The message gives the file, the key, the fault and the remedy.
 
     Parameters: `reason`, a sentence; `key`, the dotted key it is about, if there is one; `file`, the file that holds it, if there is one.
     """
@@ -110,7 +110,7 @@ class RequestTooLarge(StrettoError):
 
 
 class ClusterClosed(StrettoError):
-    """The cluster object was closed or cannot wait here, or a forked child has used what is its parent's. The operation was not sent."""
+    """The handle is closed or cannot block here, or a forked child has used its parent's connection. The operation was not sent."""
 
 
 class OutcomeUnknown(StrettoError):
@@ -121,11 +121,11 @@ class OutcomeUnknown(StrettoError):
 
 
 class RequestTimeout(OutcomeUnknown):
-    """Replicas answered, but no quorum of them within `request_timeout_ms`."""
+    """Some replicas replied, but no quorum did within `request_timeout_ms`."""
 
 
 class ClusterUnavailable(OutcomeUnknown):
-    """No replica answered."""
+    """No replica replied."""
 
 
 class ClusterOverloaded(ClusterUnavailable, RequestTimeout):
@@ -140,14 +140,14 @@ class SessionExpired(OutcomeUnknown):
 
 
 class ClusterReset(SessionExpired):
-    """The cluster was started anew since this client opened its session, as f+1 replicas have confirmed. So the session is gone too.
+    """The cluster was re-created after this client opened its session, as f+1 replicas have confirmed. The session is gone too.
 
     The operation may have happened before that; it will not happen later. The next call goes to the new cluster.
     """
 
 
 class EventsMissed(StrettoError):
-    """The events after the last one of a subscription are not kept any more. Read the state of the service, and subscribe anew."""
+    """The subscription's next events are no longer retained. Subscribe again, and then read the state of the service."""
 
 
 class ApplicationError(StrettoError):
@@ -159,11 +159,11 @@ class ApplicationError(StrettoError):
 
 
 class OperationFailed(ApplicationError):
-    """The operation raised an exception that is no ApplicationError: a mistake in the service. The text names the exception."""
+    """The operation raised an exception other than ApplicationError, which is a bug in the service. The message names it."""
 
 
 class OperationSkipped(OperationFailed):
-    """The operation did not end, so an operator has skipped it (`stretto log skip`). It has changed nothing, and will not happen later."""
+    """The operation was stuck, so an operator skipped it (`stretto log skip`). It changed nothing, and will not happen later."""
 
 
 class NotActive(ApplicationError):

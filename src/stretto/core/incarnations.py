@@ -1,4 +1,4 @@
-"""Incarnations: the names of a replica's starts. Each has the start's number, some bits of the cluster's life, and random bits.
+"""Incarnations identify a replica's starts. Each consists of the start's number, some bits of the cluster ID, and random bits.
 
 `stretto.replication.recovery.startup` has the protocol by which a start gets its number.
 """
@@ -11,17 +11,17 @@ RANDOM_BITS = 24
 """The number of random bits in an incarnation, in case two starts take the same number."""
 
 _TIED = (1 << RANDOM_BITS) - 1
-"""What takes the place of the random bits once two starts are known to have taken one number."""
+"""Replaces the random bits once two starts are known to have taken the same number."""
 
 CLUSTER_TAG_BITS = 16
-"""The number of bits of the cluster's life in an incarnation, which tell it from the incarnations of an earlier life."""
+"""The number of cluster ID bits in an incarnation. They distinguish it from the incarnations of a previous cluster."""
 
 FIRST = 1
 """The number of a replica's first start."""
 
 
 def new_incarnation(start: int, life: bytes, random_bits: int) -> int:
-    """The incarnation of a replica's start number `start` in this life of the cluster; `life` is empty while that is not known.
+    """The incarnation of a replica's start number `start`. `cluster_id` is empty while it is unknown.
 
     The random bits tell two starts apart that took the same number.
     """
@@ -41,14 +41,15 @@ def have_one_number(one: int, other: int) -> bool:
 def merged(known: int, heard: int) -> int:
     """The higher of two incarnations of a member. If that replaces one with the same number, it is the highest with this number instead.
 
-    So no two views admit different starts with one number: they share a voter, and that names neither start once it has heard of both.
+    So no two views admit different starts with one number: they share a voter, and that names neither start once it has learned
+    of both.
     """
     is_tie = heard > known and have_one_number(heard, known)
     return heard | _TIED if is_tie else max(known, heard)
 
 
 def carried_over(remembered: int, epoch: int, membership: Membership, place: HostPort) -> int:
-    """The incarnation with which the member at `place` comes to a later epoch, if it has `remembered` all its promises of `epoch`.
+    """The incarnation in which the member at `host_port` enters a later epoch, if it has `remembered` all its promises of `epoch`.
 
     The next epoch may name it by a start that took its number, and never served. Beyond that, only random bits tell starts apart: former
     members that have missed the end of their epoch still give numbers out, unknown to later members.

@@ -15,12 +15,11 @@ _CLUSTER_TAG_BITS = 14
 class Membership(msgspec.Struct, frozen=True, array_like=True):
     """The members of an epoch after the first. This is the last log entry of the previous epoch.
 
-    - `epoch`: how often the members have changed; `cluster`: the digest of the configuration with which the cluster began; `life`: which
-      life of the cluster it is;
-    - `replicas`: where the members are, by their indices;
+    - `epoch`: the number of membership changes; `cluster`: the digest of the cluster's initial configuration; `life`: the cluster ID;
+    - `replicas`: the members' addresses, by index;
     - `incarnations`: each member's incarnation when the epoch begins. A member in any other incarnation has lost its state;
     - `view`: the view with which the epoch begins;
-    - `position`: where the entry stands in the log. The epoch begins with the state there;
+    - `position`: the entry's log position. The epoch begins with the state there;
     - `hash`: the hash of the log including this entry, taken as if the entry were empty. So equal memberships end equal logs, even after an
       abandoned change.
     """
@@ -36,5 +35,5 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
 
 def cluster_tag_of(life: bytes) -> int:
-    """A life of the cluster as the names of its sessions show it."""
+    """The cluster tag: the short form of a cluster ID that session names contain."""
     return 1 << _CLUSTER_TAG_BITS | int.from_bytes(life[:2]) >> 16 - _CLUSTER_TAG_BITS

@@ -1,4 +1,4 @@
-"""The contract of models: what a service does, one operation after the other, for the linearizability checker.
+"""The interface of models: sequential specifications of services, for the linearizability checker.
 
 A model knows nothing of replicas. It is written without the code of its service, because the checker cannot find a mistake that both share.
 """

@@ -24,7 +24,7 @@ from stretto.core.state_machine import StateMachine
 Address: TypeAlias = int
 """Identifies a node. The address of a replica is its index in the configuration; the addresses of the sequencers follow. All other numbers
 are addresses of clients. A client's address is only a name (`stretto.core.roles`): a member's host replies to the endpoint where it last
-heard that name."""
+saw that name."""
 
 TRIM_LOG = "trim log"
 """The timer that a host sets for its replica when memory is scarce: the node should drop old entries early."""
@@ -33,7 +33,7 @@ MEMORY_LOW = "memory low"
 """The timer that a host sets for its replica, at least once a second, while the state must not grow."""
 
 COMPACT_NOW = "compact now"
-"""The timer that a host sets for its replica or observer when room is scarce: the node should call `Port.compact` soon."""
+"""The timer that a host sets for its replica or observer when disk space is scarce: the node should call `Port.compact` soon."""
 
 RECLAIMED = "deleted data reclaimed"
 """The event that a node reports after it has freed much memory. The host then returns free memory to the operating system."""
@@ -64,18 +64,18 @@ class Busy(Message, frozen=True, array_like=True, tag=25, gc=False):
 
 
 class Ended(Message, frozen=True, array_like=True, tag=26, gc=False):
-    """A notice that a member's process has ended. The receiver's own host gives it, with that member as its source.
+    """An exit notification: a member's process has exited. The receiver's own host delivers it, with that member as its source.
 
-    `is_leaving`: the process has been told to end, and sends the notice itself. It goes on to serve for up to `leader_timeout_ms`.
+    `is_leaving`: the process is shutting down, and sends the notification itself. It still serves for up to `leader_timeout_ms`.
 
-    A notice may be wrong or late. Like a timeout, it makes a replica suspect the member, and safety does not depend on it.
+    A notification may be wrong or late. Like a timeout, it makes a replica suspect the member, and safety does not depend on it.
     """
 
     is_leaving: bool = False
 
 
 class Port(Protocol):
-    """What a node may ask of its host. A call takes effect at once and returns no answer; answers come as later calls of the node."""
+    """The host's interface for a node. A call takes effect at once and returns no reply; replies arrive as later calls of the node."""
 
     @property
     def address(self) -> Address:
@@ -113,7 +113,7 @@ class Port(Protocol):
         """
 
     def cancel_timer(self, name: str) -> None:
-        """Forget the timer, if it is waiting."""
+        """Cancel the timer, if it is pending."""
 
     @property
     def durable(self) -> bool:
@@ -132,7 +132,7 @@ class Port(Protocol):
         """How many datagrams have come from the multicast group; None if there is no group, or the host does not count."""
 
     def rest(self, is_resting: bool) -> None:
-        """Tell the host that the node rests (repeated twice a second) or has woken. The host may check a resting node less often."""
+        """Report that the node is quiescent (repeated twice a second) or active again. The host may check a quiescent node less often."""
 
     def join_group(self) -> None:
         """Join the multicast group again, because no multicasts arrive."""
@@ -143,7 +143,7 @@ class Port(Protocol):
 
     @property
     def room_bytes(self) -> int | None:
-        """The largest request for which there is room on the disk, in bytes; None if there is room for all.
+        """The largest request that fits in the disk's free space, in bytes; None if any request fits.
 
         The protocol's other records can still be persisted.
         """
@@ -164,7 +164,7 @@ class Port(Protocol):
         """
 
     def succeed(self, membership: Membership) -> None:
-        """Announce a change of members. After this burst, the host ends a replica's node, or calls `follow` on a client's node."""
+        """Announce a change of members. After this burst, the host stops a replica's node, or calls `follow` on a client's node."""
 
     def stop(self, reason: str, *, distrust: bool = False) -> None:
         """Stop this node, for this reason. The host does not call it again, and what it sent in this burst does not leave.
@@ -177,7 +177,7 @@ class Port(Protocol):
 
 
 class Node(Protocol):
-    """What a host may call. Calls never overlap, and the port never calls the node back."""
+    """A node's interface for its host. Calls never overlap, and the port never calls the node back."""
 
     def on_message(self, source: Address, message: Any) -> None:
         """Handle a decoded message. Whatever the message says, this does not raise and the node stays usable."""
@@ -261,7 +261,7 @@ class ExecutedLog(Protocol):
 class Standing(NamedTuple):
     """The facts that a replica in service is certain of.
 
-    - `incarnation`: which of its starts without state this is; `life`: which first start of all replicas, as the hash at position 0 says;
+    - `incarnation`: which of its starts without state this is; `life`: the cluster ID, which is the hash at position 0;
     - `entered`: the last view that it has entered; `led`: whether it leads that view, or led it until it left;
     - `matched`: up to this position its log is that of this view's leader, or committed.
     """
@@ -315,7 +315,7 @@ class CheckpointingReplica(Replica, Protocol):
 
 @runtime_checkable
 class SkippingReplica(Replica, Protocol):
-    """A replica on which an operator can skip a request whose operation does not end."""
+    """A replica on which an operator can skip a request whose operation does not terminate."""
 
     @property
     def answering(self) -> Sequence[bytes]:
@@ -325,21 +325,21 @@ class SkippingReplica(Replica, Protocol):
         """Skip this request, at an operator's order. The metric `skipped` reports the outcome later."""
 
     def interrupt(self, frame: FrameType, session: int, number: int) -> None:
-        """Skip a request while the node is busy: end whichever operation runs in the calling thread, if that is possible.
+        """Skip a request while the node is busy: abort whichever operation runs in the calling thread, if that is possible.
 
         A signal handler calls this with the frame that it has interrupted, and lets its exception propagate.
         """
 
     def interrupt_query(self, frame: FrameType) -> bool:
-        """End the query that the calling thread answers, so that the client resends it as an operation, which can be skipped.
+        """Abort the query that runs in the calling thread, so that the client resends it as an operation, which can be skipped.
 
-        Returns False if there is none, True if it cannot be ended just now. A signal handler calls this, as `interrupt`.
+        Returns False if there is none, True if it cannot be aborted just now. A signal handler calls this, as `interrupt`.
         """
 
 
 @runtime_checkable
 class MembershipListener(Node, Protocol):
-    """A node of a client that goes on when the members have changed."""
+    """A client's node that follows membership changes."""
 
     def follow(self, membership: Membership) -> None:
         """Adopt these members, which the host can reach already, and retransmit all unanswered requests."""
@@ -382,11 +382,11 @@ class Client(Node, Protocol):
     def call(self, operation: bytes, done: Done, timeout_ns: int | None = None, order: int = 0, reads: bool = False) -> Any:
         """Replicate `operation`, and call `done` exactly once.
 
-        `reads`: the operation probably changes nothing. Then it is answered without a place in the log, if that can be done; if it does
+        `reads`: the operation probably changes nothing. Then it is answered without a log entry, if that can be done; if it does
         change something, it costs a round trip more. This makes no other difference.
         `order`: calls with the same number, except 0, take effect in the order in which they were made, though they do not wait for each
         other's ends. If one of them times out, those after it may have happened all the same.
-        `timeout_ns`: after this time without an answer, the call ends with an error; None for the configuration's `request_timeout_ms`.
+        `timeout_ns`: after this time without a reply, the call ends with an error; None for the configuration's `request_timeout_ms`.
         `done` may be called before this returns (if the operation is too large), and may itself call `call`.
 
         Returns None, or a `stretto.replication.clients.inflight.Call` through which the host can cancel the call until it is sent.

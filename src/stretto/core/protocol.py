@@ -13,8 +13,10 @@ from stretto.core.state_machine import StateMachine
 
 
 class Backup(NamedTuple):
-    """The saved state of a cluster. `name` tells it apart from other backups; `life`: the life of the cluster that it was taken from;
-    `records`: the state itself; `description`: a phrase for people.
+    """The saved state of a cluster.
+
+    `name` identifies the backup; `life` is the ID of the cluster that it was taken from; `records` hold the state; `description`
+    appears in messages.
     """
 
     name: bytes
@@ -25,15 +27,15 @@ class Backup(NamedTuple):
 
 @dataclass(frozen=True)
 class Start:
-    """How a replica starts. This decides which messages it may send before it has answers from its peers.
+    """How a replica starts. This decides which messages it may send before it has replies from its peers.
 
     - `bootstrap`: the whole cluster starts for the first time, with an empty log;
-    - `unattended`: no operator has confirmed `bootstrap`: it comes from a start command, which may be left over from an earlier life;
+    - `unattended`: no operator has confirmed `bootstrap`: it comes from a start command, which may be left over from a previous cluster;
     - `first`: the first incarnations of all replicas, if this one has been in service before and knows nothing else; see `Port.identify`;
     - `records`: what this replica persisted in its earlier incarnations, the oldest first;
     - `written`: with records, `Port.written` as it was when the last of them ended; None if the host has no such number.
-    - `backup`: the state for a first start, equal on all replicas; None for an empty state. A function is called only when a cluster is
-      about to begin, and may raise ConfigurationError.
+    - `backup`: the state to bootstrap from, equal on all replicas; None for an empty state. A function is called only when a cluster is
+      about to bootstrap, and may raise ConfigurationError.
     - `membership`: the members of this epoch; None in the first one;
     - `incarnation`: the one in which this process has taken part since the epoch before, or has waited to become a member; 0 for none;
     - `former`: the replica of the epoch before in this process, whose state this one takes over; None for none;
@@ -79,9 +81,9 @@ class ObserverDefinition(NamedTuple):
     """How a process follows a cluster without being a member.
 
     - `message_types`: the messages between an observer and programs, which reach it by `ClusterConfig.observed_at`;
-    - `observe(port, own_port, config, place, machine, client, joined, name)` builds two nodes: a client of the cluster that follows it,
-      and with `own_port` the one that answers programs at `place`. It calls `joined` with the members and its incarnation when the observer
-      becomes a member. Starts with the same `name` have the same incarnation; None gives a new one.
+    - `observe(port, own_port, config, host_port, machine, client, joined, name)` builds two nodes: a client of the cluster that follows it,
+      and with `own_port` the one that serves clients at `host_port`. It calls `joined` with the members and its incarnation when the
+      observer becomes a member. Starts with the same `name` have the same incarnation; None gives a new one.
     """
 
     message_types: tuple[type[Message], ...]
@@ -119,5 +121,5 @@ class ProtocolDefinition:
 
     @property
     def data_name(self) -> str:
-        """The name of the protocol in a data directory, which has room for 16 characters."""
+        """The name of the protocol in a data directory, which stores at most 16 characters."""
         return self.name[:16]

@@ -1,4 +1,4 @@
-"""Results as they appear in logs and answers: a large result is replaced by a reference, and an oversize result by a failure.
+"""Results as they appear in logs and replies: a large result is replaced by a reference, and an oversize result by a failure.
 
 A logged result must be equal on all replicas and lives as long as the log, so it is kept small. A client fetches a large result once, from
 one replica (`stretto.replication.reads.large_results`). The results of one request are also limited in total.

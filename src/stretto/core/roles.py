@@ -18,7 +18,7 @@ from stretto.core.state_machine import FAILURE, encode
 
 
 class Role(IntEnum):
-    """What a client may do: an admin anything; a writer any call of the service; a reader only calls that change nothing."""
+    """A client's permissions: an admin may do anything, a writer may call any method, and a reader may not change the state."""
 
     ADMIN = 0
     WRITER = 1

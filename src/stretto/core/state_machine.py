@@ -1,4 +1,4 @@
-"""What is replicated: a deterministic state machine whose operations can be undone."""
+"""The interface of a replicated state machine: deterministic, with operations that can be undone."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from zlib import crc32
 import msgspec
 
 Undo: TypeAlias = Any
-"""What a state machine needs to undo one operation; opaque to its callers. None: the operation changed nothing."""
+"""The undo record of one operation; opaque to callers. None: the operation changed nothing."""
 
 encode = msgspec.msgpack.Encoder(order="deterministic").encode
 """Encode plain data canonically, as MessagePack: equal data gives equal bytes. Used for snapshots and for other state that is compared."""
@@ -36,7 +36,7 @@ _decode_name = msgspec.msgpack.Decoder(str).decode
 
 
 class Interrupted(BaseException):
-    """The running operation was ended from outside, and the state is as it was before. This is as if its request had been lost.
+    """The running operation was aborted from outside, and the state is as it was before. This is as if its request had been lost.
 
     `operation`: which one of its request it was, counted from 0.
     """
@@ -61,7 +61,7 @@ def mutable_attribute_warning(attribute: str) -> str:
 
 
 def comparable(result: bytes) -> bytes:
-    """What must be equal in the results of one operation on two replicas: all of it, except for the text of some failures."""
+    """The part of a result that replicas compare: all of it, except for the text of some failures."""
     if result[:1] == FAILURE:
         try:
             name, _ = _decode_failure(memoryview(result)[1:])
@@ -89,7 +89,7 @@ class StateMachine(Protocol):
     """
 
     def execute(self, operation: bytes, time_ns: int, entropy: int) -> tuple[bytes, Undo]:
-        """Run one operation and return its result and what undoes it.
+        """Run one operation and return its result and its undo record.
 
         `time_ns` (nanoseconds since 1970, never less than for the operation before) and `entropy` (32 random bits) come with the operation,
         so they are the same on every replica. The machine must use no other time and no other randomness. It must not raise, whatever the
@@ -130,7 +130,7 @@ class BatchMachine(StateMachine, Protocol):
 
 
 class Past(Protocol):
-    """The state of a machine at an earlier moment. It is read in pieces, while the machine goes on; nothing was copied at that moment."""
+    """A machine's state at an earlier moment. It is read in chunks while the machine keeps running; nothing is copied up front."""
 
     def note(self, undo: Undo) -> None:
         """Note an operation that was executed since that moment, by its undo data.
@@ -142,11 +142,11 @@ class Past(Protocol):
         """Forget the operation that was noted last, because it is being undone."""
 
     def read(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
-        """The piece at a place, of about `room` bytes, and the place of the next one; None if this is the last.
+        """Return the chunk at the cursor `place`, of about `room` bytes, and the next cursor; None after the last chunk.
 
-        The first piece is at b"". Equal states are read as equal pieces, whatever operations led to them. An empty piece means that more
-        work has to be done first: the next place is the same, and the next call goes on. Raises msgspec.DecodeError if there is no such
-        place.
+        The first cursor is b"". Equal states give equal chunks, whatever operations led to them. An empty chunk means that more
+        work is needed first: the cursor stays the same, and the next call continues. Raises msgspec.DecodeError for an invalid
+        cursor.
         """
 
     def unread(self) -> Past:
@@ -157,18 +157,18 @@ class Past(Protocol):
 
 
 class Refill(Protocol):
-    """A state that comes in pieces, as a `Past` was read, to take the place of a machine's own."""
+    """Receives the chunks of a `Past`, and then replaces a machine's state with them."""
 
     def add(self, piece: bytes) -> None:
-        """Take the next piece. The machine does not change. Raises msgspec.DecodeError if it is no piece of such a machine."""
+        """Add the next chunk. The machine does not change. Raises msgspec.DecodeError if the chunk is invalid for this machine."""
 
     def finish(self) -> None:
-        """Replace the machine's state, after the last piece has been added."""
+        """Replace the machine's state, after the last chunk has been added."""
 
 
 @runtime_checkable
 class LargeMachine(StateMachine, Protocol):
-    """A state machine whose state may be large, since it need not be copied at once: it is read and replaced in pieces."""
+    """A state machine whose state may be large, since it need not be copied at once: it is read and replaced in chunks."""
 
     def past(self) -> Past:
         """The present state, to be read later."""
@@ -189,45 +189,41 @@ class SizedMachine(StateMachine, Protocol):
 
 
 class Copy:
-    """A snapshot as a Past: for a machine that is no LargeMachine."""
+    """A snapshot as a Past: for a machine that is not a LargeMachine."""
 
     def __init__(self, snapshot: bytes) -> None:
         self._snapshot = snapshot
 
     def note(self, undo: Undo) -> None:
-        """See Past."""
+        """Later operations do not affect a copy."""
 
     def forget(self, undo: Undo) -> None:
-        """See Past."""
+        """Nothing was noted."""
 
     def read(self, place: bytes, room: int) -> tuple[bytes, bytes | None]:
-        """See Past."""
         start = int.from_bytes(place)
         end = start + room
         return self._snapshot[start:end], end.to_bytes(8) if end < len(self._snapshot) else None
 
     def unread(self) -> Copy:
-        """See Past."""
         return self
 
     def free(self) -> bool:
-        """See Past."""
         return False
 
 
 class CopyRefill:
-    """The Refill of a machine that is no LargeMachine."""
+    """The Refill of a machine that is not a LargeMachine."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
         self._snapshot = bytearray()
 
     def add(self, piece: bytes) -> None:
-        """See Refill."""
         self._snapshot += piece
 
     def finish(self) -> None:
-        """See Refill. Raises msgspec.DecodeError if the machine does."""
+        """Restore the snapshot. Raises msgspec.DecodeError if the machine does."""
         self._machine.restore(bytes(self._snapshot))
 
 
@@ -243,10 +239,10 @@ def refill_of(machine: StateMachine) -> Refill:
 
 @runtime_checkable
 class InterruptibleMachine(StateMachine, Protocol):
-    """A state machine whose operations can be ended while they run."""
+    """A state machine whose operations can be aborted while they run."""
 
     def interrupt(self, frame: FrameType) -> None:
-        """End the operation that runs in the calling thread, if there is one: its `execute` raises Interrupted, and it has changed nothing.
+        """Abort the operation that runs in the calling thread, if any: its `execute` raises Interrupted, and it has changed nothing.
 
         A signal handler calls this with the frame that it has interrupted, and lets its exception propagate. It may have to be called
         again.
@@ -271,7 +267,7 @@ class AlarmMachine(StateMachine, Protocol):
 
 @runtime_checkable
 class QueryableMachine(StateMachine, Protocol):
-    """A state machine that can answer operations without a place in the log, if they only read."""
+    """A state machine that can answer operations without a log entry, if they only read."""
 
     def query(self, operation: bytes) -> bytes | None:
         """The result of an operation that changes nothing and depends on nothing but the state. It is what `execute` would give now.
@@ -314,7 +310,7 @@ class VersionedMachine(StateMachine, Protocol):
 
 @runtime_checkable
 class RestoredMachine(StateMachine, Protocol):
-    """A state machine that wants to know when a cluster begins with a backup."""
+    """A state machine that is notified when a cluster is restored from a backup."""
 
     def restored(self, time_ns: int, entropy: int) -> None:
         """Tell the machine that its state comes from a backup, whose last entry had this time. `entropy` is new with each restore. This
@@ -338,11 +334,10 @@ class SingleVersion:
         self.restore = machine.restore
 
     def change_version(self, version: int, time_ns: int, entropy: int) -> bytes:
-        """See VersionedMachine. There is no other version to change to."""
+        """There is no other version to change to."""
         return encode(version)
 
     def signature(self, version: int) -> tuple[str, ...]:
-        """See VersionedMachine."""
         return (f"state machine {self._name}",)
 
 
@@ -361,7 +356,7 @@ _OPTIONAL = (
     "raise_shortages",
     "set_memory_alarm",
 )
-"""What the protocols above add to StateMachine, except `version`, which changes."""
+"""The attributes that the protocols above add to StateMachine, except `version`, which changes."""
 
 
 class Wrapper:
@@ -378,7 +373,6 @@ class Wrapper:
 
     @property
     def version(self) -> Any:
-        """See VersionedMachine."""
         return self.__getattr__("version")
 
     def __getattr__(self, name: str) -> Any:

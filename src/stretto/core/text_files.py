@@ -45,8 +45,8 @@ def has_mark(file: str | Path) -> bool:
 def opened_text(file: str | Path, *, errors: str = "strict") -> Iterator[TextIOWrapper]:
     """The text of a file, to be read line by line. A byte-order mark is no part of it, and each line ends with "\\n".
 
-    `errors`: what becomes of bytes that are no text, as in `open`. Raises ConfigurationError that names the file if it cannot be read, or
-    if it is no text, which may be noticed in the middle.
+    `errors`: the handling of undecodable bytes, as in `open`. Raises ConfigurationError that names the file if it cannot be read,
+    or if it is not text, which may be noticed in the middle.
     """
     try:
         with open(file, "rb") as raw:

@@ -1,4 +1,4 @@
-"""What the dashboard remembers: a row of figures for each second, and what has happened, both within bounds."""
+"""The dashboard's bounded history: a row of figures for each second, and a list of events."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _Counter = Callable[[MemberStatus], int | None]
 
 
 class Row(NamedTuple):
-    """What a cluster did in the second before `time_s`. What is not known is None.
+    """A cluster's figures for the second before `time_s`. Unknown values are None.
 
     - `operations`, `queries`, `rolled_back`: how many a second; the last are requests, over all replicas;
     - `median_ms`, `p99_ms`: how long calls took that the dashboard made;
@@ -38,7 +38,7 @@ class Row(NamedTuple):
 
 
 class Event(NamedTuple):
-    """Something that happened. `kind`: `view`, `lost`, `back` or `members`."""
+    """An entry in the event list. `kind`: `view`, `lost`, `back` or `members`."""
 
     time_s: float
     kind: str
@@ -46,8 +46,10 @@ class Event(NamedTuple):
 
 
 class History:
-    """The last hour of a cluster. `rows` and `events` are in the order of time; `state` is the configuration and what its members answered
-    last: both change when the members do."""
+    """The last hour of a cluster.
+
+    `rows` and `events` are in chronological order. `state` is the current configuration and its members' latest replies.
+    """
 
     def __init__(self, config: ClusterConfig) -> None:
         self.rows: deque[Row] = deque(maxlen=MAX_ROWS)
@@ -60,7 +62,7 @@ class History:
     def add(
         self, time_s: float, config: ClusterConfig, members: Members, own_calls: int, latency_ms: tuple[float | None, float | None]
     ) -> None:
-        """Take what the members have answered. `own_calls`: how many of the operations since the last time were the dashboard's."""
+        """Record the members' replies. `own_calls`: how many operations since the last poll were the dashboard's."""
         former = {member["address"]: member for member in self.state[1]}
         if former:
             self.events += _changes(time_s, config, former, members)
@@ -85,7 +87,7 @@ class History:
 
 
 def _changes(time_s: float, config: ClusterConfig, former: dict[str, dict[str, Any]], members: Members) -> Iterator[Event]:
-    """The members that came, left, were lost or are back. `former`: what the members answered before, by their places."""
+    """Events for members that joined, left, failed or recovered. `previous`: their previous replies, by HOST:PORT."""
     present = {member["address"]: member for member in members}
     came, left = (", ".join(sorted(these - others)) for these, others in ((present.keys(), former.keys()), (former.keys(), present.keys())))
     if came or left:

@@ -1,4 +1,4 @@
-"""The pages of the dashboard: its files, and the data that the page asks for each second."""
+"""The HTTP endpoints of the dashboard: its files, and the data that the page fetches each second."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def _number(text: str) -> float:
 
 
 def _exposed(history: History) -> bytes:
-    """What only the dashboard knows, for Prometheus."""
+    """The dashboard's own metrics, in Prometheus format."""
     last = history.rows[-1] if history.rows else None
     calls = {} if last is None else {"call_ms": {"p50": last.median_ms, "p99": last.p99_ms}}
     return Exposition().text(calls, warned(*history.state)).encode()
 
 
 def data(history: History, after_s: float) -> bytes:
-    """What the page shows, as JSON: the rows that are later than `after_s`, and everything else as it is now."""
+    """The page's data as JSON: the rows after `after_s`, and the current value of everything else."""
     config, members = history.state
     found = warned(config, members)
     return msgspec.json.encode(

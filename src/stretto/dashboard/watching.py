@@ -1,4 +1,4 @@
-"""The threads behind the dashboard: one asks the members each second, another measures how long calls take."""
+"""The dashboard's threads: one polls the members each second, and another measures call latency."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _REMEMBERED_SECONDS = 5.0
 
 
 class Latency:
-    """How long calls take, by making some. `call` makes one; None if there is nothing that could be called."""
+    """Measures latency by making calls. `call` makes one; None turns the measurement off."""
 
     def __init__(self, call: Callable[[], object] | None) -> None:
         self.calls = 0
@@ -39,7 +39,7 @@ class Latency:
         while self._call is not None and not ended.wait(_BETWEEN_CALLS_S):
             with self.calling:
                 self._began = began = time.monotonic()
-                with suppress(StrettoError, OSError, RuntimeError):  # how long it took until then is what counts
+                with suppress(StrettoError, OSError, RuntimeError):  # a failed call counts with its duration
                     self._call()
                 self._times.append((began, time.monotonic() - began))
                 self._began = None
@@ -71,7 +71,7 @@ class Watcher:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self._ended.set()  # a call that is being made may take long, and nobody needs its end
+        self._ended.set()  # do not join: a call in progress may take long
 
     def _run(self) -> None:
         due = time.monotonic()
@@ -79,7 +79,7 @@ class Watcher:
             due = max(due + INTERVAL_SECONDS, time.monotonic())
             try:
                 self._look()
-            except Exception as error:  # there may be no room for a thread or a socket now; the next look is as good
+            except Exception as error:  # threads or sockets may be exhausted for now; the next poll retries
                 self._failures.bear("polling the members", error)
 
     def _look(self) -> None:
@@ -94,7 +94,7 @@ class Watcher:
         self._counted = calls
 
     def _ask(self, config: ClusterConfig) -> tuple[ClusterConfig, Members]:
-        """Ask the members where they were. If some are silent, ask at the file's addresses too; where more answer counts."""
+        """Poll the known addresses. If some are silent, poll the file's addresses too, and use the set with more replies."""
         asked = [ask_present_members(config, _ANSWER_SECONDS)]
         if self._file is not None and _silent(asked[0][1]):
             with suppress(ConfigurationError):  # the file may be half written

@@ -1,10 +1,10 @@
-"""Help for tests: of a service, and of a protocol.
+"""Tools for testing services and protocols.
 
 - `check_service`: a property test, which finds what cannot be replicated in a service. Needs hypothesis: `pip install 'stretto[testing]'`.
 - `EmbeddedCluster`: a cluster in this process, for code that calls `stretto.connect`.
 - `local`: a service without a cluster, with a clock that the test moves.
-- `Stage`: a protocol's real nodes in a world that the test moves by hand, step by step; `Transcript`: what happened there, as text.
-- `RecordingPort`: a port without a world, for tests of a single node.
+- `Stage`: a protocol's real nodes on a network that the test drives step by step; `Transcript`: what happened there, as text.
+- `RecordingPort`: a port that only records, for tests of a single node.
 """
 
 from stretto.client.embedded.cluster import EmbeddedCluster

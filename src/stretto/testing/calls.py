@@ -1,4 +1,4 @@
-"""The calls that a check makes, and another process that makes them too, in which sets and hashes have another order."""
+"""The calls of `check_service`, and a subprocess that repeats them with a different hash seed."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Call(NamedTuple):
 
 
 _PROGRAM = "from stretto.testing.calls import serve; serve()"
-"""What the other process runs."""
+"""The subprocess's program."""
 
 _SHOWN_BYTES = 20_000
 """The most output of the other process that an error repeats."""

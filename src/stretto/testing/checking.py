@@ -102,7 +102,7 @@ def check_service(
 
 
 class _Progress:
-    """What a check has reached: how many sequences, and which methods have succeeded."""
+    """The coverage of a check so far: the number of sequences, and the methods that have succeeded."""
 
     def __init__(self, codec: ServiceCodec, max_examples: int, max_seconds: float) -> None:
         self.succeeded: set[str] = set()
@@ -129,7 +129,7 @@ class _Progress:
         self._sequences += 1
 
     def shortcomings(self) -> Iterator[str]:
-        """What was not checked well, a line for each thing."""
+        """One warning for each gap in the coverage."""
         never = [name for name in self._methods if name not in self.succeeded]
         if never:
             shown = [f"{name} ({_shown(self.errors[name]) if name in self.errors else 'never called'})" for name in never]

@@ -17,7 +17,7 @@ from stretto.services.values.models import ModelUnion, expand, is_model, is_text
 from stretto.testing.calls import Call
 
 Arguments = Mapping[str, Mapping[str, st.SearchStrategy[Any]]]
-"""By method and parameter: what to draw an argument from, where its annotation allows too much."""
+"""Strategies by method and parameter, for arguments whose annotation allows too much."""
 
 _INT64 = 2**63
 

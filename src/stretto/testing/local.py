@@ -43,7 +43,7 @@ class Local:
     def advance(self, seconds: float) -> None:
         """Move the clock that the service reads as `self.now_ns` forward by `seconds`.
 
-        Raises ValueError if the time is negative, infinite or not a number, TypeError if it is no number at all.
+        Raises ValueError if the time is negative, infinite or NaN, and TypeError if it is not a number.
         """
         self._now_ns += clock_step_ns(seconds)
 
@@ -77,8 +77,8 @@ def local(service_class: type[Service], *, seed: int = 0, check_determinism: boo
         lock.advance(11)
         assert lock.acquire("Bob", 10)
 
-    The clock starts at one second and moves on by a millisecond at each call, and by `advance(seconds)`. `seed`: where the service's
-    randomness comes from. Raises TypeError if the class is no service.
+    The clock starts at one second and moves on by a millisecond at each call, and by `advance(seconds)`. `seed`: seeds the
+    service's randomness. Raises TypeError if the class is not a service.
 
     Each call is also executed, undone and executed again on a second instance, and a UserWarning names a method whose effects differ.
     So side effects outside the service, such as calls of a mock, happen three times. `check_determinism=False` turns that off.

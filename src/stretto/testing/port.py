@@ -1,4 +1,4 @@
-"""A port without a world: it records what a node asks for, so that a test of one node needs no other."""
+"""A port that only records a node's requests, for testing one node in isolation."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class RecordingPort:
 
     @property
     def boot_ns(self) -> int:
-        """The same: the machine never sleeps."""
+        """Equal to `now_ns`: the machine never sleeps."""
         return self.now_ns
 
     @property
@@ -69,11 +69,11 @@ class RecordingPort:
 
     @property
     def multicasts(self) -> int | None:
-        """Nobody counts."""
+        """None: multicasts are not counted."""
         return None
 
     def rest(self, is_resting: bool) -> None:
-        """Nothing changes."""
+        """Ignore quiescence."""
 
     def join_group(self) -> None:
         """There is no group to join."""
@@ -95,7 +95,7 @@ class RecordingPort:
         self._now_ns += duration_ns
 
     def take_sent(self) -> list[tuple[Address, Message]]:
-        """What was sent since the last call of this, and forget it."""
+        """Return and clear the messages sent so far."""
         sent, self.sent = self.sent, []
         return sent
 

@@ -1,6 +1,6 @@
-"""A world moved by hand: every message and every timer waits until the test makes it happen.
+"""A manually driven cluster: every message and timer waits until the test delivers or fires it.
 
-It is meant for scenarios in which the order of single steps matters. (`stretto.lab.simulation` is a world that runs by itself.)
+It is meant for scenarios in which the order of single steps matters. (`stretto.lab.simulation` runs by itself.)
 `stretto.testing.transcript` writes down what happens on a stage.
 """
 
@@ -52,7 +52,7 @@ class StagePort(RecordingPort):
         self._stage.send(self.address, destination, message)
 
     def stop(self, reason: str, *, distrust: bool = False) -> None:
-        """End the node: nothing is delivered to it any more."""
+        """Stop the node: nothing is delivered to it any more."""
         super().stop(reason, distrust=distrust)
         self._stage.end(self.address)
         self.report("stopped", reason=reason)
@@ -142,7 +142,7 @@ class Stage:
         return port
 
     def client(self) -> Client:
-        """One more client."""
+        """Add a client."""
         address = CLIENT_BASE + self._clients
         self._clients += 1
         client = self._definition.client(self._port(address), self.config)
@@ -150,7 +150,7 @@ class Stage:
         return client
 
     def call(self, client: Client, operation: bytes, reads: bool = False) -> int:
-        """Begin a call; `results` has its end under the handle that this returns. `reads`: see `stretto.core.node.Client.call`.
+        """Start a call; `results` gets its outcome under the handle that this returns. `reads`: see `stretto.core.node.Client.call`.
 
         Raises ValueError if the client is another stage's.
         """
@@ -177,7 +177,7 @@ class Stage:
             return f"c{address - CLIENT_BASE}"
         return f"r{address}" if address < self.config.n else f"s{address - self.config.n}"
 
-    # What the ports call
+    # Called by the ports
 
     def send(self, source: Address, destination: Address, message: Message) -> None:
         """Put a message in flight."""
@@ -192,7 +192,7 @@ class Stage:
         self.ports[address].timers.clear()
 
     def report(self, address: Address, event: str, details: dict[str, Any]) -> None:
-        """Keep what a node reported."""
+        """Record a node's event."""
         self.reports.append((address, event, details))
         self._tell(address, event, **details)
 
@@ -226,7 +226,7 @@ class Stage:
         ]
 
     def deliver(self, *types: type[Message], source: Address | None = None, to: Address | None = None) -> int:
-        """Deliver what is `waiting` now, not what that causes; returns how many."""
+        """Deliver the matching messages that are in flight now, but not those that they cause. Returns their number."""
         chosen = self.waiting(*types, source=source, to=to)
         for flight in chosen:
             self.deliver_one(flight)
@@ -247,7 +247,7 @@ class Stage:
             self._end_burst(flight.destination)
 
     def lose(self, *types: type[Message], source: Address | None = None, to: Address | None = None) -> int:
-        """Lose what is `waiting`; returns how many."""
+        """Drop the matching messages that are in flight. Returns their number."""
         chosen = self.waiting(*types, source=source, to=to)
         for flight in chosen:
             self._lose_one(flight)
@@ -290,17 +290,17 @@ class Stage:
             port.timers.clear()  # it stopped in this burst
 
     def crash(self, address: Address) -> None:
-        """End a node, and forget its timers. What it sent is still in flight."""
+        """Crash a node, and cancel its timers. Its messages stay in flight."""
         self._trace(FaultBegun(self.now_ns, address, "crash", {}))
         del self.nodes[address]
         self.end(address)
 
     def restart(self, address: Address) -> Replica:
-        """Start a replica again that has crashed, with what it persisted; without any state if that is nothing."""
+        """Restart a crashed replica from its persisted records; without state if it has none."""
         return self._begin_again(address, Start(records=list(self.ports[address].records)))
 
     def bootstrap(self, address: Address) -> Replica:
-        """Start a replica that has crashed as if it were its first start."""
+        """Start a crashed replica as if its cluster were bootstrapping."""
         self.ports[address].records = []
         return self._begin_again(address, BOOTSTRAP)
 
@@ -310,7 +310,7 @@ class Stage:
         return replica
 
     def settle(self, keep: Callable[[InFlight], bool] = lambda flight: True, steps: int = 10_000) -> None:
-        """Deliver everything, and what that causes, until nothing is in flight. Messages that are not to `keep` are lost."""
+        """Deliver messages until none is in flight. Those for which `keep` returns False are dropped."""
         for _ in range(steps):
             if not self.in_flight:
                 return

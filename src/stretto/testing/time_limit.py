@@ -11,10 +11,10 @@ from typing import Any
 from stretto.services.interruption import RUN, raise_interrupted
 
 _LOOK_SECONDS = 0.1
-"""The pause between two looks at what runs, in seconds."""
+"""The interval between checks of the running operation, in seconds."""
 
 _WAITING = 10
-"""The limit of the real time of an operation, in limits of its processor time: on a busy machine, it waits for others."""
+"""An operation's wall time limit, as a multiple of its CPU time limit: on a busy machine, it waits for the CPU."""
 
 _SHOWN_CHARACTERS = 500
 
@@ -66,4 +66,4 @@ class TimeLimit:
         if thread_time() - computed_s > self._seconds or monotonic() - seen_s > self._seconds * _WAITING:
             self.ended = repr(call)[:_SHOWN_CHARACTERS]
             assert frame is not None
-            raise_interrupted(frame)  # or at the next look, if a container is being changed
+            raise_interrupted(frame)  # or at the next check, if a container is being changed

@@ -1,4 +1,4 @@
-"""What happens on a stage as text, to be read by people and compared with a file.
+"""A readable record of the steps on a stage, for comparison with a file.
 
     call 1 at c0: b'a'
       c0 -> r0 r1 r2: Request client=c0 session=1 number=1 operation=b'a'
@@ -30,7 +30,7 @@ _INCARNATION_BITS = 40
 
 
 class Transcript:
-    """Records what happens on a stage from now on, in the place of an earlier transcript. `str()` of it is the text.
+    """Records what happens on a stage from now on, replacing an earlier transcript. `str()` of it is the text.
 
     Parameters: `stage`; `hidden`, the names of the fields of messages that are left out.
 

@@ -57,7 +57,7 @@ class WatchedMachine(Wrapper):
 
 
 class _WatchedPast:
-    """The past of a watched machine: what undoes an operation has the operation with it."""
+    """The `Past` of a watched machine, whose undo records also hold their operations."""
 
     def __init__(self, past: Past) -> None:
         self._past = past
