@@ -36,7 +36,10 @@ from stretto.runtime.host.client_host import ClientHost
 from stretto.runtime.host.node_host import NodeHost
 from stretto.runtime.net.mmsg import send_many
 from stretto.runtime.net.sockets import open_member_sockets
-from stretto.runtime.system.loop import DatagramLoop, Iteration
+from stretto.runtime.system.loop import DatagramLoop
+
+Iteration = Callable[[], None]
+"""One loop iteration of a node. It is not imported, because older checkouts have it under another name."""
 
 OPERATIONS = 2_000
 """How many calls are made for one set of figures."""
