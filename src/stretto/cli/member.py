@@ -38,7 +38,7 @@ timeout_option = click.option(
     type=click.FloatRange(0, min_open=True),
     help="How long to wait without progress, in seconds.",
 )
-places = click.argument("places", nargs=-1, required=True, type=MemberPlace())
+places = click.argument("places", nargs=-1, required=True, type=MemberPlace(), metavar="HOST:PORT...")
 
 
 @click.group()
@@ -133,7 +133,7 @@ def remove(places: tuple[HostPort, ...], source: ConfigSource, timeout: float, a
 
 
 @command.command()
-@click.argument("former", type=MemberPlace())
+@click.argument("former", type=MemberPlace(), metavar="OLD")
 @click.argument("new", type=MemberPlace())
 @source_option
 @timeout_option
