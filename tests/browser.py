@@ -31,7 +31,7 @@ class Browser:
         self.ask("Performance.enable")
 
     def ask(self, method: str, **parameters: Any) -> dict[str, Any]:
-        """Call a method of the protocol, and return its result. Events are not heard."""
+        """Call a method of the protocol, and return its result. Events are ignored."""
         self._asked += 1
         question = {"id": self._asked, "method": method, "params": parameters, **self._session}
         self._connection.sendall(json.dumps(question).encode() + b"\0")

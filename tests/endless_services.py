@@ -26,7 +26,7 @@ class Endless(Service):
 
     @query
     def look(self) -> int:
-        """What only reads has no place in the log at first, and so no name."""
+        """A query has no log entry at first, and so no request number."""
         while True:
             sum(range(1_000))
 

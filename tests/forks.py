@@ -45,7 +45,7 @@ from stretto.runtime.system.pid_file import PidFile
 STRETTO = (sys.executable, "-m", "stretto")
 
 _KEPT = (*(sysconfig.get_path(kind) for kind in ("stdlib", "platstdlib", "purelib", "platlib")), str(Path(stretto.__file__).parent))
-"""Where modules are that are the same for everybody. All others are imported anew: a service may have another release there."""
+"""The directories of modules that all processes share. Other modules are imported again: a service's code may differ."""
 
 pytest_threads: set[threading.Thread] = {threading.main_thread()}
 """The threads that ran before the first test."""

@@ -22,7 +22,7 @@ _CALL_S = 0.001
 
 
 class Client:
-    """A client in the middle of its steps. `calls`: those that it makes now and that have no answer yet."""
+    """A client in the middle of its steps. `calls`: those that it makes now and that have no reply yet."""
 
     def __init__(self, world: World, steps: Generator[Any, Any, Any]) -> None:
         self._world = world

@@ -305,7 +305,7 @@ def moments(protocol: str, durable: bool) -> Iterator[list[Node]]:
     yield from disturb(6)
     stage.run(200 * MS)
     yield look()
-    stage.run(1_500 * MS)  # the cluster rests
+    stage.run(1_500 * MS)  # the cluster is quiescent
     yield from [look()] * EVERY
 
 

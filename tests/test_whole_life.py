@@ -87,7 +87,7 @@ listen = "127.0.0.1:7200"
 
 
 class Operator:
-    """A machine from which a person runs commands, with the ring, and on which a program with a key of its own runs."""
+    """An operator's machine with the keyring. A program with its own client key also runs there."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder / "operator"

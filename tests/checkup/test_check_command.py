@@ -46,7 +46,7 @@ def others(report: dict[str, Any]) -> list[str]:
 
 
 def healthy(check: Callable[[], dict[str, Any]]) -> dict[str, Any]:
-    """The first report without findings: on a busy machine, answers may come too late."""
+    """The first report without findings: on a busy machine, replies may come too late."""
     reports: list[dict[str, Any]] = []
 
     def finds_nothing() -> bool:
@@ -93,7 +93,7 @@ def test_there_is_nobody_to_answer_for_where_all_run(cluster: LocalCluster, caps
 
 @pytest.mark.thorough
 def test_from_machine_to_machine(network: Network, tmp_path: Path, start_stretto: Callable[..., subprocess.Popen[str]]) -> None:
-    """One machine hears no multicast, and packets to and from another may be smaller than the interfaces of the others say."""
+    """One machine receives no multicast, and packets to and from another may be smaller than the interfaces of the others say."""
     members = tuple(Member(host_address(index), 7000) for index in range(3))
     config = ClusterConfig(members, service=NULL, multicast=Multicast("239.83.84.1", 7100), security="none").validate()
     file = tmp_path / "cluster.toml"

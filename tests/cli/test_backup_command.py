@@ -271,7 +271,7 @@ class Frail(KeyValueStore):
 
 @contextmanager
 def running_with_a_key(former, new):
-    """The cluster `former` runs, and has the key "a". Both clusters end with the block."""
+    """The cluster `previous` runs, and has the key "a". Both clusters stop with the block."""
     with ExitStack() as ending:
         ending.callback(former.stop)
         ending.callback(new.stop)
@@ -316,7 +316,7 @@ def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoc
 
 @pytest.mark.thorough
 def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkeypatch, capsys):
-    """The file would name the former life, so a restore would refuse every call in it."""
+    """The file would have the previous cluster ID, so a restore would refuse every call in it."""
     config = patient(loopback_config(1, "adaptive", SERVICE))
     former, new = (LocalCluster.create(tmp_path / name, config) for name in ("former", "new"))
 
@@ -454,7 +454,7 @@ def test_a_majority_of_the_former_members_gives_no_backup_of_a_cluster_that_has_
 
 @pytest.mark.parametrize("has_present_file", [True, False])
 def test_replicas_that_have_missed_the_end_of_their_epoch_do_not_say_how_far_a_backup_must_go(monkeypatch, has_present_file):
-    """Two members are in the former epoch. Then one of them enters a later one, far behind the third."""
+    """Two members are in the previous epoch. Then one of them enters a later one, far behind the third."""
     config = loopback_config(3, "adaptive", SERVICE)
     members = Membership(2, config.cluster_digest(), b"\xaa", config.places, (1, 2, 3), 0, 20, b"")
     sealed = {"status": "sealed", "in_service": True, "life": "aa", "view": 1, "leader": 1, "epoch": 0, "committed": 9, "last_position": 10}

@@ -368,7 +368,7 @@ def test_a_machine_that_left_a_former_life_joins_although_the_members_that_it_kn
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", False)], indirect=True)
 def test_an_observer_compacts_its_data_when_its_host_asks(machines):
-    """The host asks when room is scarce, or as here, when a file is lost."""
+    """The host asks when disk space is scarce, or as here, when a file is lost."""
     machines.begin_alone(1)
     machines.run("call", "add_to_counter", "calls", "1")
     data = machines.data(machines.places[1])
@@ -503,7 +503,7 @@ def test_later_members_are_followed_unless_a_majority_serves_another_life_on_pur
     ],
 )
 def test_an_empty_member_follows_no_stranger_while_a_peer_may_have_another_life(monkeypatch, life, peers, follows):
-    """The stranger is a member from before a restore, whose machine was down then."""
+    """The unknown sender is a member from before a restore, whose machine was down then."""
     config, followed, stranger = parse(tomllib.loads(TABLES)), [], 1 << 16
     later = Membership(1, config.cluster_digest(), life, (("a", 1), ("b", 2), ("d", 4)), (1, 2, 3), 0, 0, b"")
     told = {"serves": {"in_service": True, "status": "normal", "life": b"present".hex()}, "empty": {"status": "lost state"}}
@@ -623,7 +623,7 @@ def test_a_member_that_was_only_written_into_the_file_is_no_success(monkeypatch,
 
 @pytest.mark.parametrize("is_answered", [False, True])
 def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, is_answered):
-    """The leader has begun it, or its answer was lost."""
+    """The leader has begun it, or its reply was lost."""
     config = loopback_config(3, "adaptive", "stretto.batteries:Counters", multicast=False)
     ask_leader = member_command.ask_leader
 
@@ -632,7 +632,7 @@ def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, i
         return ReconfigureReply(0, "", None) if is_answered else await ask_leader(*question)
 
     monkeypatch.setattr(member_command, "_present", lambda _: (config, []))
-    monkeypatch.setattr(member_command._Patience, "left_s", 0.05)  # no time passes before the first question
+    monkeypatch.setattr(member_command._Patience, "left_s", 0.05)  # no time passes before the first request
     monkeypatch.setattr(member_command, "ask_leader", ask_until_timeout)
     leaving = [f"{host}:{port}" for host, port in config.places[1:]]
     with pytest.raises(stretto.OutcomeUnknown, match="may have changed, or still may: keep all machines running") as raised:
@@ -673,7 +673,7 @@ def test_a_file_of_the_present_epoch_keeps_its_addresses_unless_they_are_reorder
 @pytest.mark.thorough
 @pytest.mark.parametrize("machines", [("disk", True)], indirect=True)
 def test_a_replica_takes_an_edited_address_though_the_former_process_has_spoken_since_the_edit(machines):
-    """With keys, the others follow a process that proves its place, and stay there when it ends."""
+    """With keys, the others follow a process that proves its address, and stay there when it exits."""
     *others, former, new = machines.places[:4]
     file = machines.folder / "cluster.toml"
     machines.begin_alone(1)
@@ -825,7 +825,7 @@ def test_a_leader_that_dies_while_the_members_change_is_replaced_without_a_timeo
     wait_for(lambda: len(machines.joining()) == 3, "a process does not wait to become a member")
     machines.member("add", second, third)
     wait_for(machines.serving, "a member does not serve")
-    time.sleep(1)  # until the process that waits has tripwires to these three
+    time.sleep(1)  # until the waiting process's exit detector watches these three
 
     def kill_leader() -> None:
         until, seen = time.monotonic() + 60, ""
@@ -976,7 +976,7 @@ def test_a_refusal_is_not_final_after_a_question_without_an_answer(monkeypatch, 
 
 @pytest.mark.parametrize(("life", "said"), [("bb", "the state at e:5 is from before"), ("aa", "it is asked"), ("", "it is asked")])
 def test_an_observer_of_a_former_life_is_not_made_a_member(monkeypatch, life, said):
-    """It was paused during a restore, and answers only when the leader has been asked once."""
+    """It was paused during a restore, and replies only when the leader has been asked once."""
     config, asked = parse(tomllib.loads(TABLES)), []
 
     def metrics_of(own, *_):
@@ -1000,7 +1000,7 @@ def test_an_observer_of_a_former_life_is_not_made_a_member(monkeypatch, life, sa
 )
 @pytest.mark.parametrize("read", [member_command._present, load_present])
 def test_a_file_of_a_former_life_is_refused(monkeypatch, tmp_path, read, epoch, hosts, answering, is_refused):
-    """A restored cluster counts its epochs anew. To replace c by that file would remove e."""
+    """A restored cluster reuses epoch numbers. To replace c by that file would remove e."""
     first = parse(tomllib.loads(TABLES))
     named = Membership(1, first.cluster_digest(), b"life", first.places, (1, 2, 3), 0, 0, b"")
     (file := tmp_path / "cluster.toml").write_text(with_members(TABLES, first.with_members(named)))
@@ -1051,7 +1051,7 @@ def test_the_first_members_leave_and_come_back_with_their_data(machines):
 
 
 def restores_seven(machines, place):
-    """Rescue the process at `place`, and check what a new cluster finds in the copy."""
+    """Rescue the process at `address`, and check what a new cluster finds in the copy."""
     machines.run("backup", "rescue", place, "rescued")
     machines.end(*machines.processes)
     shutil.rmtree(machines.data(machines.places[0]))

@@ -100,7 +100,7 @@ def test_a_checkpoint_that_has_come_in_part_does_not_count(tmp_path):
 
 
 def test_a_directory_that_has_lost_its_epoch_file_is_refused(tmp_path, capsys):
-    """Only that file names the life. With another life, a restore would refuse every call of the log."""
+    """Only that file has the cluster ID. With a wrong one, a restore would refuse every call in the log."""
     assert rescue(tmp_path, [EpochBegan(1, False), LATER, *after_appends(2).records()]) == 2
     assert "lacks the file epoch" in capsys.readouterr().err
     assert run(["log", "verify", str(tmp_path / "data")]) == 2

@@ -43,7 +43,7 @@ class Shop(stretto.Service):
 
 
 def run(line: str, *, succeeds: bool | None = True) -> str:
-    """The output of a command. Each has its own process, which imports the service anew."""
+    """The output of a command. Each has its own process, which imports the service again."""
     done = subprocess.run([sys.executable, "-m", "stretto", *line.split()], capture_output=True, text=True, timeout=120, check=False)
     assert succeeds in (None, done.returncode == 0), done.stdout + done.stderr
     return done.stdout + done.stderr

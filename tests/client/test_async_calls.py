@@ -43,7 +43,7 @@ async def warm(cluster):
 
 
 async def begun(cluster, call):
-    """A task whose call is open: it is sent, and the loop has not looked for its answers."""
+    """A task with an outstanding call: it is sent, and the loop has not read the replies."""
     loop, sock, is_sent = asyncio.get_running_loop(), cluster._connected()._client.host.sockets.datagrams, asyncio.Event()
 
     async def run():

@@ -157,7 +157,7 @@ def test_a_started_call_happens_unless_cancel_succeeds_and_its_callback_cannot_w
 
 
 def test_an_object_that_is_deleted_when_the_program_ends_cannot_wait() -> None:
-    """Nobody would answer: the thread for the network ends before such objects do."""
+    """The call could never complete: the network thread stops before such objects are finalized."""
     program = """
 import stretto
 from stretto.core.config import ClusterConfig, Member

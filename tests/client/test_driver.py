@@ -296,7 +296,7 @@ def test_calls_go_on_while_a_replica_is_dead(processes):
 
 @pytest.mark.thorough
 def test_members_that_are_replaced_or_get_other_keys_lose_no_call(processes, tmp_path):
-    """A member that starts anew knows nobody, and asks; with other keys, nobody hears anybody until all have read them."""
+    """A restarted member must repeat its handshakes. After a key change, no traffic passes until all have read the new keys."""
     config = with_keys(local_config(3, protocol="adaptive", multicast=True), tmp_path)
     cluster = processes(config)
     with stretto.connect(config) as client:

@@ -1,4 +1,4 @@
-"""Programs ask an observer: their answers are as new as they want, and say how old they are."""
+"""Stale reads from an observer: results respect the requested age bound, and report their age."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ def test_a_late_read_is_of_the_life_that_the_client_knows(machines):
 
 
 class TwoLives:
-    """A client of the life `PRESENT`, and an observer and its host, which answer from these lives in turn."""
+    """A client of the cluster `PRESENT`, and a fake observer and host whose replies carry these cluster IDs in turn."""
 
     PRESENT, FORMER = b"\1" * 16, b"\2" * 16
     life, timeout_ns = cluster_tag_of(PRESENT), 60 * 10**9
@@ -200,10 +200,10 @@ def test_late_reads_for_asyncio(machines: Machines) -> None:
 
 
 def test_an_observer_that_is_slow_is_given_more_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once, nobody ever got an answer whose observer was busy for more than a second at a time."""
+    """A fixed timeout would fail every read from an observer that is busy for more than a second at a time."""
 
     class Slow:
-        """An observer that takes 2 seconds for each answer, and its host."""
+        """An observer that takes 2 seconds for each reply, and its host."""
 
         asked = 0
 

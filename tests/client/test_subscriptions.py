@@ -168,7 +168,7 @@ def test_a_full_subscription_gives_all_its_events_after_its_cluster_was_closed(m
 
 
 def test_in_asyncio_no_call_overtakes_a_subscription_that_was_made_before_it(processes: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first question is lost, as if it had gone to a dead replica."""
+    """The first request is lost, as if it had gone to a dead replica."""
     config = config_of("unreplicated", 1)
     processes(config)
 
@@ -189,7 +189,7 @@ def test_in_asyncio_no_call_overtakes_a_subscription_that_was_made_before_it(pro
 
 
 def test_a_call_that_waits_for_a_subscription_does_not_reach_a_new_life(monkeypatch):
-    """It may finish a job of the former life, whose number belongs to another job now."""
+    """It may finish a job of the previous cluster, whose number belongs to another job now."""
 
     async def main():
         async with stretto.connect_async(config_of()) as cluster:
@@ -293,7 +293,7 @@ def test_a_subscription_goes_on_from_a_position_only_if_the_log_has_it(processes
 
 @pytest.mark.parametrize("stored", [("7", 0, b"life"), (7, "0", b"life"), (7, 0, "bGlmZQ=="), (0, 0, b"life"), (1 << 70, 0, b"life")])
 def test_an_event_that_was_changed_by_its_storage_is_refused(stored):
-    """It would end the client for all of its callers, or look like one of another life."""
+    """It would end the client for all of its callers, or look like one of another cluster."""
     with stretto.connect(local_config(1, service=SERVICE, timeouts=Timeouts(request_timeout_ms=10))) as cluster:
         with pytest.raises((TypeError, ValueError), match="after="):
             cluster.subscribe(after=Event("orders", None, *stored))

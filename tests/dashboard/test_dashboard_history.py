@@ -1,4 +1,4 @@
-"""The figures of the dashboard, from what members answer."""
+"""The figures of the dashboard, from the members' statuses."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ COUNTS = {"operations": 0, "last_position": 0, "queries": 0, "rolled_back_operat
 
 
 def answers(*changes: dict[str, Any] | None, view: int = 0) -> list[dict[str, Any]]:
-    """What three replicas answer, with these counts; None for one that does not."""
+    """The statuses of three replicas with these counts; None for one that does not reply."""
     healthy = {"status": "normal", "in_service": True, "view": view, "leader": view % 3, "committed": 0, **COUNTS}
     return [
         {"index": index, "address": f"h:{index}", "state": "silent", "metrics": None, "problem": "it is away"}
@@ -30,7 +30,7 @@ def answers(*changes: dict[str, Any] | None, view: int = 0) -> list[dict[str, An
 def test_rates() -> None:
     history = History(CONFIG)
     history.add(10.0, CONFIG, answers({}, {}, {}), 0, (None, None))
-    assert list(history.rows) == []  # a rate needs two answers
+    assert list(history.rows) == []  # a rate needs two samples
     first = {
         "operations": 500,
         "last_position": 100,
@@ -74,7 +74,7 @@ def test_events() -> None:
 
 
 def test_a_change_of_members() -> None:
-    """The rates are those of the members that stay. Views begin anew."""
+    """The rates are those of the members that stay. View numbers restart."""
     history = History(CONFIG)
     history.add(10.0, CONFIG, answers({"operations": 9_000}, {"operations": 100}, {"operations": 90}, view=4), 0, (None, None))
     replaced = answers({"epoch": 1, "operations": 5}, {"epoch": 1, "operations": 130, "committed": 30}, {"epoch": 1, "operations": 90})

@@ -37,7 +37,8 @@ def expired_error() -> ClusterOverloaded:
 class HttpConnection(Connection):
     """A `Connection` whose callers each use a TCP connection of a pool.
 
-    Each request names the `life` that this client knows. So every client gets a ClusterReset, not only the gateway's next caller.
+    Each request carries the cluster tag that this client knows. So every client gets a ClusterReset, not only the gateway's next
+    caller.
     """
 
     def __init__(self, endpoint: Endpoint, request_timeout_ms: float | None = None) -> None:
@@ -65,7 +66,7 @@ class HttpConnection(Connection):
         return self.workers.submit(lambda: decode(call()))
 
     def prepare(self, operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> Callable[[], bytes]:
-        """Return a function that makes the call. Its timeout starts now, and it is meant for the life that is known now."""
+        """Return a function that makes the call. Its timeout starts now, and it is meant for the cluster tag that is known now."""
         self.pool.check_open()
         request = Execute([operation], self.timeout_ns if timeout_ns is None else timeout_ns, reads, life or self._life)
         deadline_ns = monotonic_ns() + request.timeout_ns
@@ -89,7 +90,7 @@ class HttpConnection(Connection):
         return outcomes
 
     def _execute(self, request: Execute, deadline_ns: int, is_pinned: bool = False) -> list[bytes | StrettoError]:
-        """A call that `is_pinned` to a life adopts no other, so that the program's next ordinary call still gets ClusterReset."""
+        """A call that `is_pinned` to a cluster tag adopts no other, so that the program's next ordinary call still gets ClusterReset."""
         outcomes: list[bytes | StrettoError]
         try:
             with self.pool.borrow(_left_ns(deadline_ns) / 1e9) as channel:

@@ -56,7 +56,7 @@ class ErrorBody(Struct):
 
 
 class Execute(Struct):
-    """Replicate operations in order, if the cluster has this `life`; 0 allows any. The reply is `Executed`."""
+    """Replicate operations in order, if the cluster's tag is `life`; 0 allows any. The reply is `Executed`."""
 
     path: ClassVar[str] = "/msgpack/execute"
     operations: list[bytes]
