@@ -320,14 +320,14 @@ def test_no_backup_is_made_if_the_cluster_begins_anew_meanwhile(tmp_path, monkey
     config = patient(loopback_config(1, "adaptive", SERVICE))
     former, new = (LocalCluster.create(tmp_path / name, config) for name in ("former", "new"))
 
-    def begin_anew_after_the_look(config, observer):
+    def recreate_after_the_poll(config, observer):
         seen = _wait_until_committed(config, observer)
         former.stop()
         new.start()
         assert run(["kv", "put", "b", "2", "--config", str(new.file)]) == 0
         return seen
 
-    monkeypatch.setattr("stretto.cli.backup_source._wait_until_committed", begin_anew_after_the_look)
+    monkeypatch.setattr("stretto.cli.backup_source._wait_until_committed", recreate_after_the_poll)
     with running_with_a_key(former, new):
         assert run(["backup", "make", str(tmp_path / "kept"), "--config", str(former.file)]) == 1
     assert "re-created" in capsys.readouterr().err

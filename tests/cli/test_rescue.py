@@ -37,9 +37,9 @@ FIRST, LATER = Known((7,), (7,)), Known((8,), (8,))
 MEMBERS = Membership(1, CONFIG.cluster_digest(), cluster_id_of(FIRST.first), CONFIG.places, LATER.first, 0, 0, b"")
 
 
-def new_state(life):
+def new_state(cluster_id):
     state = ReplicatedState.at_first(service(CONFIG.service)(), CONFIG.limits)
-    state.begin_life(life)
+    state.begin_life(cluster_id)
     return state
 
 

@@ -422,13 +422,13 @@ def test_an_exception_of_a_handler_reaches_the_caller_and_harms_no_other_call(pr
     with stretto.connect(config) as cluster:
         put = partial(cluster.call, KeyValueStore.put, b"key", bytes(size))
         put()
-        descriptors, life = len(os.listdir("/proc/self/fd")), cluster.life
+        descriptors, cluster_tag = len(os.listdir("/proc/self/fd")), cluster.life
         for point in range(200):
             call_until_driven(cluster)
             try:
                 assert not run_with_handler(point, handler, put), "the exception was swallowed"
             except type(make_error()):
-                assert (started[-1].result(60), cluster.life) == (len(started), life)
+                assert (started[-1].result(60), cluster.life) == (len(started), cluster_tag)
         assert len(started) > 20
         wait_for(lambda: len(os.listdir("/proc/self/fd")) <= descriptors + 3, "only a stream to each replica may have been added")
     assert not caplog.text

@@ -133,7 +133,7 @@ def test_a_late_read_is_of_the_life_that_the_client_knows(machines):
     with stretto.connect(machines.file) as cluster:
         cluster.call(Counters.add_to_counter, "calls", 1)
         assert cluster.stale(max_age_s=0).call(Counters.read_counter, "calls").value == 1
-        life = cluster.life
+        cluster_id = cluster.life
         for number in range(4):
             machines.end(number)
             shutil.rmtree(machines.folder / str(number))
@@ -143,18 +143,18 @@ def test_a_late_read_is_of_the_life_that_the_client_knows(machines):
         wait_for(lambda: machines.observes(3), "the observer has no state")
         with pytest.raises(stretto.ClusterReset):
             cluster.stale().call(Counters.read_counter, "calls")
-        assert cluster.life != life
+        assert cluster.life != cluster_id
         assert cluster.stale().call(Counters.read_counter, "calls").value == 0
 
 
-class TwoLives:
+class TwoClusters:
     """A client of the cluster `PRESENT`, and a fake observer and host whose replies carry these cluster IDs in turn."""
 
     PRESENT, FORMER = b"\1" * 16, b"\2" * 16
     life, timeout_ns = cluster_tag_of(PRESENT), 60 * 10**9
 
-    def __init__(self, *lives):
-        self.lives, self.calls = list(lives), []
+    def __init__(self, *cluster_ids):
+        self.cluster_ids, self.calls = list(cluster_ids), []
         self.observers = Observers(asyncio.get_running_loop(), protocol("adaptive"), self, list)
         self.observers._find = self.find
 
@@ -162,7 +162,7 @@ class TwoLives:
         return ("127.0.0.1", 1), self, self
 
     def read(self, operation, max_age_ns, timeout_ns, on_end):
-        on_end(StaleReply(1, 1, 0, b"", self.lives.pop(0)))
+        on_end(StaleReply(1, 1, 0, b"", self.cluster_ids.pop(0)))
 
     def call(self, operation, done, timeout_ns, reads):
         self.calls.append(done)
@@ -171,7 +171,7 @@ class TwoLives:
 @pytest.mark.parametrize("is_closed", [False, True])
 def test_an_observer_of_a_former_life_does_not_count(is_closed):
     async def run():
-        both = TwoLives(TwoLives.FORMER, TwoLives.PRESENT)
+        both = TwoClusters(TwoClusters.FORMER, TwoClusters.PRESENT)
         read = asyncio.create_task(both.observers.read(b"", 60))
         await asyncio.sleep(0)
         [done] = both.calls
@@ -181,7 +181,7 @@ def test_an_observer_of_a_former_life_does_not_count(is_closed):
                 await read
         else:
             done(b"")
-            assert (await read).life == TwoLives.PRESENT
+            assert (await read).life == TwoClusters.PRESENT
 
     asyncio.run(run())
 

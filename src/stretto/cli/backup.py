@@ -55,13 +55,17 @@ def make(file: Path, observer: HostPort | None, source: ConfigSource, as_json: b
     from stretto.catalog import protocol_for
     from stretto.storage.backup import BackupWriter
 
-    config, replica, target, life = choose_source(source, observer)
+    config, replica, target, cluster_id = choose_source(source, observer)
     asked = config if observer is None else config.observed_at(observer)
-    with ended_by_signals(), BackupWriter(file, header_for(config, life, target)) as writer, progress_line(start="copying") as progress:
+    with (
+        ended_by_signals(),
+        BackupWriter(file, header_for(config, cluster_id, target)) as writer,
+        progress_line(start="copying") as progress,
+    ):
         try:
             asyncio.run(copy_state(asked, protocol_for(config).message_types, replica, target, writer, progress))
         except ClusterUnavailable:  # replies with a new cluster ID are ignored, so it looks like silence
-            _require_life(asked, replica, life)
+            _require_cluster_id(asked, replica, cluster_id)
             raise
         writer.finish()
     _tell(writer.size, writer.header.position, file, as_json)
@@ -128,12 +132,12 @@ def _tell(size: int, position: int, file: Path, as_json: bool, entered: Entered 
         echo(f"{file} written: {size:,} bytes, the state at position {position:,}{view}")
 
 
-def _require_life(config: ClusterConfig, source: int, life: bytes) -> None:
+def _require_cluster_id(config: ClusterConfig, source: int, cluster_id: bytes) -> None:
     """Raise StrettoError if the cluster was re-created during a copy."""
     from stretto.runtime.admin.metrics import status_or_silent
 
     told = (status_or_silent(config, (source + step) % config.n).life for step in range(config.n))
-    if next(filter(None, told), life.hex()) != life.hex():
+    if next(filter(None, told), cluster_id.hex()) != cluster_id.hex():
         raise StrettoError("the cluster was re-created during the copy; nothing was written")
 
 

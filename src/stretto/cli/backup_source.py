@@ -89,8 +89,8 @@ def _in_service(config: ClusterConfig) -> _Answers:
     from stretto.runtime.admin.metrics import status_or_silent
 
     known = {index: status for index in range(config.n) if (status := status_or_silent(config, index)).in_service}
-    life = majority_cluster_id(config, known.values())
-    return {index: status for index, status in known.items() if status.life == life}
+    cluster_id = majority_cluster_id(config, known.values())
+    return {index: status for index, status in known.items() if status.life == cluster_id}
 
 
 def _of_these_members(config: ClusterConfig, known: _Answers) -> _Answers:

@@ -19,10 +19,10 @@ _PATIENCE_SECONDS = 30.0
 """The longest time without progress, in seconds."""
 
 
-def header_for(config: ClusterConfig, life: bytes, position: int) -> Header:
+def header_for(config: ClusterConfig, cluster_id: bytes, position: int) -> Header:
     from stretto.storage.backup import Header
 
-    return Header(config.name, config.service, config.protocol, life.hex(), position, int(time.time()))
+    return Header(config.name, config.service, config.protocol, cluster_id.hex(), position, int(time.time()))
 
 
 async def copy_state(
@@ -59,8 +59,8 @@ async def copy_state(
         progress(f"copying, {writer.size / 1e6:,.0f} MB", None)
 
     try:
-        life = bytes.fromhex(writer.header.life)
-        host.start(Copying(host, config, source, target, writer.begin, add, lambda: ended.set_result(None), rescues, life=life))
+        cluster_id = bytes.fromhex(writer.header.life)
+        host.start(Copying(host, config, source, target, writer.begin, add, lambda: ended.set_result(None), rescues, life=cluster_id))
         size = -1
         while not ended.done():
             if writer.size == size:

@@ -255,10 +255,10 @@ def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], patience:
     said = statuses_of(members)
     _refuse_moved_members(config, members, places)
     _refuse_edited_addresses(config, said)
-    lives = {status.life for status in said} - {""} if new else set()
+    cluster_ids = {status.life for status in said} - {""} if new else set()
     failure = StrettoError
     while patience.left_s > 0:
-        if lives and (others := _of_other_lives(config, new, lives)):
+        if cluster_ids and (others := _of_other_clusters(config, new, cluster_ids)):
             raise failure(f"the state at {', '.join(others)} is from before the cluster was restored or re-created: restart that process")
         answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(patience.left_s, _FETCHING_PAUSE_SECONDS)))
         if answer.reason.endswith(IN_DOUBT):
@@ -300,13 +300,13 @@ def _refuse_edited_addresses(config: ClusterConfig, said: Sequence[MemberStatus]
         )
 
 
-def _of_other_lives(config: ClusterConfig, new: Sequence[HostPort], lives: set[str]) -> list[str]:
+def _of_other_clusters(config: ClusterConfig, new: Sequence[HostPort], cluster_ids: set[str]) -> list[str]:
     """The new members whose cluster ID is not among `cluster_ids`. They would exit as soon as they noticed."""
     from stretto.runtime.admin.metrics import status_or_silent
     from stretto.runtime.system.threads import side_by_side
 
     said = side_by_side(lambda index: status_or_silent(config.observed_at(new[index]), 0), range(len(new)))
-    return [_text(place) for place, status in zip(new, said, strict=True) if status.life not in {"", *lives}]
+    return [_text(place) for place, status in zip(new, said, strict=True) if status.life not in {"", *cluster_ids}]
 
 
 def _held_up(config: ClusterConfig, places: Sequence[HostPort]) -> str:

@@ -49,11 +49,11 @@ def rescue_best(config: ClusterConfig, sources: Sequence[Path], file: Path, resc
     with TemporaryDirectory(dir=file.parent, prefix=".rescue-") as folder:
         for number, source in enumerate(sources):
             rescued = rescue(source, copy := Path(folder, str(number)))
-            life = bytes.fromhex(read_header(copy).life)
-            echo(f"{source}: cluster ID {life.hex()[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
+            cluster_id = bytes.fromhex(read_header(copy).life)
+            echo(f"{source}: cluster ID {cluster_id.hex()[:8]}, position {rescued.position:,}; {rescued.entered}", err=True)
             view = () if rescued.entered.view is None else (rescued.entered.epoch or 0, rescued.entered.view)
             copies.append((source, copy, rescued))
-            logs.append((life, Survivor(view, rescued.committed, rescued.matched, log_of(life, read_records(copy, types)))))
+            logs.append((cluster_id, Survivor(view, rescued.committed, rescued.matched, log_of(cluster_id, read_records(copy, types)))))
         found = dict(zip(_comparable(config, logs), copies, strict=True))
         trusted = [survivor for survivor, (_, _, rescued) in found.items() if rescued.is_trusted]
         source, copy, rescued = found[best(trusted or list(found))]
@@ -67,10 +67,13 @@ def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -
     from stretto.cli.old_data import previous_digests
     from stretto.replication.legacy_records import is_converted
 
-    if len({life for life, _ in logs}) == 1:
+    if len({cluster_id for cluster_id, _ in logs}) == 1:
         return [survivor for _, survivor in logs]
-    if all(any(is_converted(survivor.log, life, digest, config.n) for digest in previous_digests(config)) for life, survivor in logs):
-        return [survivor.before_conversion(life) for life, survivor in logs]
+    if all(
+        any(is_converted(survivor.log, cluster_id, digest, config.n) for digest in previous_digests(config))
+        for cluster_id, survivor in logs
+    ):
+        return [survivor.before_conversion(cluster_id) for cluster_id, survivor in logs]
     raise ConfigurationError(
         "these survivors have different cluster IDs, as before and after a restore; name only those of the newest cluster"
     )
@@ -186,14 +189,14 @@ def rescue_directory(config: ClusterConfig, directory: Path, file: Path) -> Resc
             echo(f"stretto: prefer any other survivor, whatever its view and position; {mark.file}: {mark.reason}", err=True)
     records = records_of_today(files, contents, config)
     check_epoch_file(directory, records)
-    lives = [cluster_id_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]
-    if epoch is None and not lives:
+    cluster_ids = [cluster_id_of(record.first) for record in records if isinstance(record, Known) and all(record.first)]
+    if epoch is None and not cluster_ids:
         raise ConfigurationError("is the directory of a replica that has never been in service; leave it out", file=directory)
     position, committed, matched, _ = Positions().after(records)
     entered = last_entered(records)
     if protocol_for(config).needs_leader and _has_led(entered, epoch, contents[0].header.identity.index, config.n):
         matched = position
-    size = write(file, header_for(config, lives[-1] if epoch is None else epoch.membership.life, position), _of_state(records))
+    size = write(file, header_for(config, cluster_ids[-1] if epoch is None else epoch.membership.life, position), _of_state(records))
     return Rescued(size, position, entered, committed, matched, is_trusted)
 
 

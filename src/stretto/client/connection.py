@@ -93,10 +93,10 @@ class Connection(BaseConnection, Protocol):
 
     pid: int
 
-    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> bytes:
+    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, cluster_tag: int) -> bytes:
         """Replicate an operation and wait for its result."""
 
-    def start(self, operation: bytes, reads: bool, life: int, decode: Callable[[bytes], R]) -> Future[R]:
+    def start(self, operation: bytes, reads: bool, cluster_tag: int, decode: Callable[[bytes], R]) -> Future[R]:
         """Replicate an operation without waiting. The future gets what `decode` returns or raises for the result."""
 
     def execute_all(self, operations: Sequence[bytes]) -> list[bytes | StrettoError]:

@@ -83,14 +83,14 @@ class Driver:
         self._socket: socket.socket | None = None  # set while callers read it, and the network thread does not
         self._poll = select.poll()
         self._outcome: SimpleQueue[Any] | None = None  # of the call that is being driven
-        self._life = 0  # before that call. A replacement starts from it, so an interrupt cannot hide a ClusterReset
+        self._cluster_tag = 0  # before that call. A replacement starts from it, so an interrupt cannot hide a ClusterReset
         self._was_driven = False  # since the last check
         self._is_checking = False
         self._is_abandoned = False  # an interrupted caller may have left its call in the node
 
     # In a caller's thread
 
-    def drive(self, outcome: SimpleQueue[Any], operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> bool:
+    def drive(self, outcome: SimpleQueue[Any], operation: bytes, timeout_ns: int | None, reads: bool, cluster_tag: int) -> bool:
         """Make a call, and run the node until `outcome` has its result or the network thread takes over. One caller at a time.
 
         Returns False, and sends nothing, if the network thread has to make the call.
@@ -102,11 +102,11 @@ class Driver:
                 node: Any = client.node
                 if wakeup is None or failures.in_step or self._is_abandoned or not self._is_replaceable:
                     return False
-                if (life and life != node.life) or (self._socket is None and not (node.life and node.is_idle)):
+                if (cluster_tag and cluster_tag != node.life) or (self._socket is None and not (node.life and node.is_idle)):
                     return False
                 if len(operation) + _REQUEST_OVERHEAD_BYTES > wire.framing.max_datagram_bytes:  # it needs a stream
                     return False
-                self._outcome, self._life, self._was_driven = outcome, node.life, True
+                self._outcome, self._cluster_tag, self._was_driven = outcome, node.life, True
                 failures.in_step = True
                 if self._socket is None:
                     self._take_socket(wakeup)
@@ -199,7 +199,7 @@ class Driver:
         if self._failures.in_step:
             self._failures.in_step, self._socket = False, None
             try:
-                self.client.replace(self._life)
+                self.client.replace(self._cluster_tag)
             except Exception as error:
                 self._failures.on_node_error(error)
         if self._is_abandoned:

@@ -153,9 +153,9 @@ class EventFeed:
         self._seen = after if isinstance(after, Event) else None
         self._client, self._begun, self._take, self._fail = client, begun, take, fail
         self._has_begun = self._has_ended = False
-        position, life = (after.position - 1, bytes(after.life)) if isinstance(after, Event) else (after, b"")
+        position, cluster_id = (after.position - 1, bytes(after.life)) if isinstance(after, Event) else (after, b"")
         texts = frozenset(map(str.__str__, topics))  # the values, if they are members of an enumeration
-        self._cursor = Cursor(texts, position, life, self._on_begun, self._on_events, self.end)
+        self._cursor = Cursor(texts, position, cluster_id, self._on_begun, self._on_events, self.end)
         client.retain(self)
         client.streams.add(self._cursor)
 
@@ -167,13 +167,13 @@ class EventFeed:
     def _on_events(self, made: Batch) -> bool:
         if self._has_ended:
             return False
-        life, seen = self._cursor.life, self._seen
+        cluster_id, seen = self._cursor.life, self._seen
         events: list[Event] = []
         for position, several in made:
             for number, topic, value in several:
                 try:
                     if seen is None or (position, number) > (seen.position, seen.number):
-                        events.append(Event(topic, decode_value(value), position, number, life))
+                        events.append(Event(topic, decode_value(value), position, number, cluster_id))
                 except Exception as error:  # also if the system refuses memory or a thread
                     if events:
                         self._take(events)

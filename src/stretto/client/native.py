@@ -58,7 +58,7 @@ class NativeConnection(Connection):
     def resets(self) -> int:
         return self._client.resets
 
-    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> bytes:
+    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, cluster_tag: int) -> bytes:
         network, waiters, thread = self._network, self._waiters, get_ident()
         outcome: SimpleQueue[bytes | StrettoError] = SimpleQueue()
         try:
@@ -67,8 +67,8 @@ class NativeConnection(Connection):
                 self._check_may_wait()
                 self._check_open()
             is_alone = len(waiters) == 1 and not self._futures
-            if not (is_alone and network.driver.drive(outcome, operation, timeout_ns, reads, life)):
-                network.submit((NetworkThread.call, outcome.put, (operation, timeout_ns, reads, life)))
+            if not (is_alone and network.driver.drive(outcome, operation, timeout_ns, reads, cluster_tag)):
+                network.submit((NetworkThread.call, outcome.put, (operation, timeout_ns, reads, cluster_tag)))
             result = outcome.get()
         finally:
             del waiters[outcome]
@@ -76,11 +76,11 @@ class NativeConnection(Connection):
             return result
         raise result
 
-    def start(self, operation: bytes, reads: bool, life: int, decode: Callable[[bytes], R]) -> Future[R]:
-        return self.submit(StartedCall(), operation, None, reads, life, decode)
+    def start(self, operation: bytes, reads: bool, cluster_tag: int, decode: Callable[[bytes], R]) -> Future[R]:
+        return self.submit(StartedCall(), operation, None, reads, cluster_tag, decode)
 
     def submit(
-        self, future: StartedCall, operation: bytes, timeout_ns: int | None, reads: bool, life: int, decode: Callable[[bytes], R]
+        self, future: StartedCall, operation: bytes, timeout_ns: int | None, reads: bool, cluster_tag: int, decode: Callable[[bytes], R]
     ) -> Future[R]:
         """As `start`, with a future that the caller may hold already."""
         future.on_cancel = self._futures.discard
@@ -89,7 +89,7 @@ class NativeConnection(Connection):
             if future.is_cancelled:
                 self._futures.discard(future)
             self._check_open()
-            arguments = operation, timeout_ns, reads, life, future.close_cancellation
+            arguments = operation, timeout_ns, reads, cluster_tag, future.close_cancellation
             self._network.submit((NetworkThread.call, partial(self._resolve, future, decode), arguments))
         except BaseException:
             self._futures.discard(future)

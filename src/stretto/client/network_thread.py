@@ -87,11 +87,17 @@ class NetworkThread(Thread):
     # Jobs
 
     def call(
-        self, done: Done, operation: bytes, timeout_ns: int | None, reads: bool, life: int, is_cancelled: Callable[[], bool] | None = None
+        self,
+        done: Done,
+        operation: bytes,
+        timeout_ns: int | None,
+        reads: bool,
+        cluster_tag: int,
+        is_cancelled: Callable[[], bool] | None = None,
     ) -> None:
         """Replicate an operation, unless it is pinned to another cluster's tag."""
         client = self.client
-        if not life or life == client.life:
+        if not cluster_tag or cluster_tag == client.life:
             client.call(operation, done, timeout_ns, 0, reads, is_cancelled)
         elif client.life:  # no call may check this: it could take the ClusterReset that the program must get
             client.resets += 1
@@ -100,7 +106,7 @@ class NetworkThread(Thread):
 
             def retry(_: object) -> None:
                 if client.life:
-                    self.call(done, operation, timeout_ns, reads, life, is_cancelled)
+                    self.call(done, operation, timeout_ns, reads, cluster_tag, is_cancelled)
                 else:
                     done(ClusterUnavailable("the cluster ID is not known yet; the operation was not sent"))
 

@@ -72,10 +72,10 @@ class Observers:
             reader.read(operation, round(max_age_s * 1e9), round(patience_s * 1e9), partial(_settle, ended))
             answer = await ended
             if isinstance(answer, StaleReply):
-                if self._is_of_known_life(answer):
+                if self._is_of_known_cluster(answer):
                     self._patience_s = _PATIENCE_S
                     return answer
-                await self._check_life(deadline_s)
+                await self._check_cluster_tag(deadline_s)
                 answer = ClusterUnavailable("the observer's state is from before the cluster was re-created")
             if self._loop.time() >= deadline_s:
                 raise answer
@@ -84,10 +84,10 @@ class Observers:
                 self._silent.add(place)
                 self._patience_s = min(2 * self._patience_s, max(_PATIENCE_S, timeout_ns / 2e9))
 
-    def _is_of_known_life(self, answer: StaleReply) -> bool:
+    def _is_of_known_cluster(self, answer: StaleReply) -> bool:
         return self._client.life in (0, cluster_tag_of(answer.life))
 
-    async def _check_life(self, deadline_s: float) -> None:
+    async def _check_cluster_tag(self, deadline_s: float) -> None:
         """Make a call that changes nothing, and raise its error. Only the members can tell whether client or observer is out of date."""
         self._check_open()
         ended: asyncio.Future[bytes | StrettoError] = self._loop.create_future()

@@ -38,17 +38,17 @@ class SeededConnection(Connection):
     def resets(self) -> int:
         return 0 if (native := self._seeds.result) is None else native.resets
 
-    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> bytes:
+    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, cluster_tag: int) -> bytes:
         if (native := self._seeds.result) is None or self._seeds.is_closed:
             deadline_ns = self._options.deadline(timeout_ns)
             native = self._native(deadline_ns)
             timeout_ns = time_left(deadline_ns)
-        return native.execute(operation, timeout_ns, reads, life)
+        return native.execute(operation, timeout_ns, reads, cluster_tag)
 
-    def start(self, operation: bytes, reads: bool, life: int, decode: Callable[[bytes], R]) -> Future[R]:
+    def start(self, operation: bytes, reads: bool, cluster_tag: int, decode: Callable[[bytes], R]) -> Future[R]:
         self._check_open()
         if (native := self._seeds.result) is not None:
-            return native.start(operation, reads, life, decode)
+            return native.start(operation, reads, cluster_tag, decode)
         future, deadline_ns = StartedCall(), self._options.deadline()
 
         def submit(error: StrettoError | None) -> None:
@@ -56,7 +56,7 @@ class SeededConnection(Connection):
                 fail_future(future, error)
                 return
             try:
-                self._native().submit(future, operation, time_left(deadline_ns), reads, life, decode)
+                self._native().submit(future, operation, time_left(deadline_ns), reads, cluster_tag, decode)
             except StrettoError as closed:
                 fail_future(future, closed)
 

@@ -172,8 +172,8 @@ class Streams:
         elif type(message) is WaitingReply:
             self.wait_queues.on_reply(source, message)
         elif type(message) is NewEpoch and source < self._config().n:
-            lives = {stream.subscriber.life for stream in self._streams.values()}
-            if not lives or lives & {b"", message.membership.life}:
+            cluster_ids = {stream.subscriber.life for stream in self._streams.values()}
+            if not cluster_ids or cluster_ids & {b"", message.membership.life}:
                 self._port.succeed(message.membership)
 
     def on_timer(self, name: str) -> None:

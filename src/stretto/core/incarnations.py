@@ -20,12 +20,12 @@ FIRST = 1
 """The number of a replica's first start."""
 
 
-def new_incarnation(start: int, life: bytes, random_bits: int) -> int:
+def new_incarnation(start: int, cluster_id: bytes, random_bits: int) -> int:
     """The incarnation of a replica's start number `start`. `cluster_id` is empty while it is unknown.
 
     The random bits tell two starts apart that took the same number.
     """
-    return (start << CLUSTER_TAG_BITS | int.from_bytes(life[-CLUSTER_TAG_BITS // 8 :])) << RANDOM_BITS | random_bits
+    return (start << CLUSTER_TAG_BITS | int.from_bytes(cluster_id[-CLUSTER_TAG_BITS // 8 :])) << RANDOM_BITS | random_bits
 
 
 def start_number(incarnation: int) -> int:

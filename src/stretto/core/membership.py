@@ -34,6 +34,6 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     hash: bytes
 
 
-def cluster_tag_of(life: bytes) -> int:
+def cluster_tag_of(cluster_id: bytes) -> int:
     """The cluster tag: the short form of a cluster ID that session names contain."""
-    return 1 << _CLUSTER_TAG_BITS | int.from_bytes(life[:2]) >> 16 - _CLUSTER_TAG_BITS
+    return 1 << _CLUSTER_TAG_BITS | int.from_bytes(cluster_id[:2]) >> 16 - _CLUSTER_TAG_BITS

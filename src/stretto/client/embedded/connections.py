@@ -111,18 +111,18 @@ class _BaseConnection:
 class EmbeddedConnection(_BaseConnection):
     """A `Connection` whose calls have completed when its methods return."""
 
-    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> bytes:
+    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, cluster_tag: int) -> bytes:
         self._check_open()
-        if life not in (0, self.life):
+        if cluster_tag not in (0, self.life):
             self.resets += 1
             raise other_cluster()
         return self._execute(operation)
 
-    def start(self, operation: bytes, reads: bool, life: int, decode: Callable[[bytes], R]) -> Future[R]:
+    def start(self, operation: bytes, reads: bool, cluster_tag: int, decode: Callable[[bytes], R]) -> Future[R]:
         self._check_open()
         future = _CompletedCall()
         try:
-            future.set_result(decode(self.execute(operation, None, reads, life)))
+            future.set_result(decode(self.execute(operation, None, reads, cluster_tag)))
         except Exception as error:
             future.set_exception(error)
         return future

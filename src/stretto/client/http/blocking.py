@@ -46,36 +46,36 @@ class HttpConnection(Connection):
         self.timeout_ns = timeout_in_ns(Timeouts().request_timeout_ms if request_timeout_ms is None else request_timeout_ms)
         self.pool = Pool(endpoint)
         self.workers = Workers(MAX_IDLE)
-        self._life = self._resets = 0
+        self._cluster_tag = self._resets = 0
         self._completed = 0
         self._failures: Counter[str] = Counter()
 
     @property
     def life(self) -> int:
-        return self._life
+        return self._cluster_tag
 
     @property
     def resets(self) -> int:
         return self._resets
 
-    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> bytes:
-        return self.prepare(operation, timeout_ns, reads, life)()
+    def execute(self, operation: bytes, timeout_ns: int | None, reads: bool, cluster_tag: int) -> bytes:
+        return self.prepare(operation, timeout_ns, reads, cluster_tag)()
 
-    def start(self, operation: bytes, reads: bool, life: int, decode: Callable[[bytes], R]) -> Future[R]:
-        call = self.prepare(operation, None, reads, life)
+    def start(self, operation: bytes, reads: bool, cluster_tag: int, decode: Callable[[bytes], R]) -> Future[R]:
+        call = self.prepare(operation, None, reads, cluster_tag)
         return self.workers.submit(lambda: decode(call()))
 
-    def prepare(self, operation: bytes, timeout_ns: int | None, reads: bool, life: int) -> Callable[[], bytes]:
+    def prepare(self, operation: bytes, timeout_ns: int | None, reads: bool, cluster_tag: int) -> Callable[[], bytes]:
         """Return a function that makes the call. Its timeout starts now, and it is meant for the cluster tag that is known now."""
         self.pool.check_open()
-        request = Execute([operation], self.timeout_ns if timeout_ns is None else timeout_ns, reads, life or self._life)
+        request = Execute([operation], self.timeout_ns if timeout_ns is None else timeout_ns, reads, cluster_tag or self._cluster_tag)
         deadline_ns = monotonic_ns() + request.timeout_ns
 
         def call() -> bytes:
-            [outcome] = self._execute(request, deadline_ns, is_pinned=bool(life))
+            [outcome] = self._execute(request, deadline_ns, is_pinned=bool(cluster_tag))
             if isinstance(outcome, bytes):
                 return outcome
-            if life and isinstance(outcome, ClusterReset):
+            if cluster_tag and isinstance(outcome, ClusterReset):
                 self._resets += 1
             raise outcome
 
@@ -84,7 +84,7 @@ class HttpConnection(Connection):
     def execute_all(self, operations: Sequence[bytes]) -> list[bytes | StrettoError]:
         if not operations:
             return []
-        outcomes = self._execute(Execute(list(operations), self.timeout_ns, False, self._life), monotonic_ns() + self.timeout_ns)
+        outcomes = self._execute(Execute(list(operations), self.timeout_ns, False, self._cluster_tag), monotonic_ns() + self.timeout_ns)
         if self.pool.why_closed is not None and isinstance(outcomes[-1], StrettoError):
             raise outcomes[-1]
         return outcomes
@@ -102,8 +102,8 @@ class HttpConnection(Connection):
         else:
             outcomes = [outcome.exception() if isinstance(outcome, Failure) else outcome for _, outcome in pairs]
             was_reset = any(isinstance(outcome, ClusterReset) for outcome in outcomes)
-            if not self._life or (was_reset and not is_pinned and self._life == request.life):
-                self._life = reply.life
+            if not self._cluster_tag or (was_reset and not is_pinned and self._cluster_tag == request.life):
+                self._cluster_tag = reply.life
         for outcome in outcomes:
             if isinstance(outcome, bytes):
                 self._completed += 1
@@ -167,7 +167,7 @@ class HttpConnection(Connection):
     def clone(self) -> HttpConnection:
         """A new connection that knows what this one knows, even if this one is closed."""
         clone = HttpConnection(self.pool.endpoint, self.timeout_ns / 1e6)
-        clone._life, clone._resets = self._life, self._resets
+        clone._cluster_tag, clone._resets = self._cluster_tag, self._resets
         return clone
 
     def release(self) -> None:
