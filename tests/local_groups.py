@@ -54,8 +54,8 @@ class Client:
     def act(self, answer: Callable[[Ask], Any] | None = None) -> None:
         """Make the next call, and go on if it was the last of them."""
         if self.calls:
-            place, ask = self.calls.pop(0)
-            self._answers[place] = (answer or self._world.perform)(ask)
+            index, ask = self.calls.pop(0)
+            self._answers[index] = (answer or self._world.perform)(ask)
             if self.calls:
                 return
             self.go_on(self._answers)
@@ -125,7 +125,7 @@ class World:
     def _transaction(self, process: int, steps: list[list[str]]) -> Generator[Any, Any, None]:
         coordinator = self.coordinator(process)
         while True:
-            place, called = len(self.history), self._now
+            index, called = len(self.history), self._now
             self._now += 1
             self.history.append(Transaction(process, (), called))
             draft, done = Draft(coordinator), list[Append | Read]()
@@ -140,21 +140,21 @@ class World:
                         done.append(Append(key, self._numbers))
                     else:
                         done.append(Read(key, tuple(value)))
-                    self.history[place] = Transaction(process, tuple(done), called)
+                    self.history[index] = Transaction(process, tuple(done), called)
                 yield from draft._end()
                 outcome = "ok"
             except (Conflict, GroupUnavailable):
                 outcome = "failed"
             except OutcomeUnknown:
                 pass
-            self._note(place, outcome)
+            self._note(index, outcome)
             if outcome != "failed":
                 return
 
-    def _note(self, place: int, outcome: Outcome) -> None:
+    def _note(self, index: int, outcome: Outcome) -> None:
         self._now += 1
-        begun = self.history[place]
-        self.history[place] = Transaction(begun.process, begun.steps, begun.called, None if outcome == "unknown" else self._now, outcome)
+        begun = self.history[index]
+        self.history[index] = Transaction(begun.process, begun.steps, begun.called, None if outcome == "unknown" else self._now, outcome)
 
     def run(self, steps: Generator[Any, Any, Any]) -> None:
         """Take the steps of one client to their end."""

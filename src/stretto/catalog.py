@@ -60,10 +60,10 @@ def protocol_names() -> tuple[str, ...]:
 
 def protocol(name: str) -> ProtocolDefinition:
     """The protocol of that name. Raises ConfigurationError with the known names."""
-    place = _PROTOCOLS.get(name)
-    if place is None:
+    import_path = _PROTOCOLS.get(name)
+    if import_path is None:
         raise ConfigurationError(f"{name!r} is not a protocol; there are {', '.join(_PROTOCOLS)}", key="protocol")
-    module_name, _, attribute = place.partition(":")
+    module_name, _, attribute = import_path.partition(":")
     definition: ProtocolDefinition = getattr(import_module(module_name), attribute)
     return definition
 
@@ -105,11 +105,11 @@ def model_names() -> tuple[str, ...]:
 
 def model(name: str, history_format: str) -> Model:
     """The model of that name for histories of that format. Raises ConfigurationError with the known formats."""
-    place = _MODELS.get((name, history_format))
-    if place is None:
+    import_path = _MODELS.get((name, history_format))
+    if import_path is None:
         formats = [known for model_name, known in _MODELS if model_name == name]
         raise ConfigurationError(f"histories for the model {name} are in {' or '.join(formats)}, not in {history_format}", key="format")
-    module_name, _, attribute = place.partition(":")
+    module_name, _, attribute = import_path.partition(":")
     made: Model = getattr(import_module(module_name), attribute)()
     return made
 

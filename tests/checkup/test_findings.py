@@ -27,9 +27,9 @@ def test_what_fits_has_no_findings() -> None:
 
 
 def test_a_slow_disk_needs_longer_times() -> None:
-    places = seen(sync_ms=35)
-    assert exchange_ms(places) == 70.2
-    found = findings(CONFIG, places)
+    reports = seen(sync_ms=35)
+    assert exchange_ms(reports) == 70.2
+    found = findings(CONFIG, reports)
     text = "set timeouts.leader_timeout_ms to at least 426 (it is 60): two of the leader's heartbeats may be lost or delayed"
     assert Finding(text, "timeouts.leader_timeout_ms", 426) in found
     assert len(found) == 7
@@ -38,11 +38,11 @@ def test_a_slow_disk_needs_longer_times() -> None:
 @pytest.mark.parametrize("timeouts", [Timeouts(), Timeouts(sync_interval_ms=200, sync_timeout_ms=400, leader_timeout_ms=400)])
 @pytest.mark.parametrize("round_trip_ms", [0.1, 5.05, 10.2, 33.3, 250, 3_000])
 def test_what_is_advised_fits_and_contradicts_nothing(timeouts: Timeouts, round_trip_ms: float) -> None:
-    places = seen(round_trip_ms=Spread(round_trip_ms, round_trip_ms))
+    reports = seen(round_trip_ms=Spread(round_trip_ms, round_trip_ms))
     config = msgspec.structs.replace(CONFIG, timeouts=timeouts).validate()
-    advised = {finding.key.removeprefix("timeouts."): finding.value for finding in findings(config, places) if finding.key}
+    advised = {finding.key.removeprefix("timeouts."): finding.value for finding in findings(config, reports) if finding.key}
     fitting = msgspec.structs.replace(config, timeouts=msgspec.structs.replace(timeouts, **advised))
-    assert findings(fitting.validate(), places) == []
+    assert findings(fitting.validate(), reports) == []
     assert bool(advised) == (round_trip_ms > 5)
 
 

@@ -322,9 +322,9 @@ def test_a_member_keeps_its_files_when_others_leave_and_join(directory: Path, ca
     assert store(directory, capsys, "get", "a") == "1\n"
     # Others join that are started without `up`.
     with ExitStack() as ending:
-        for number, place in enumerate((first, second)):
+        for number, address in enumerate((first, second)):
             new = forked(
-                ["replica", "--config", str(cluster.file), "--at", place, "--data", str(directory / f"new {number}")], cwd=directory
+                ["replica", "--config", str(cluster.file), "--at", address, "--data", str(directory / f"new {number}")], cwd=directory
             )
             ending.callback(new.wait)
             ending.callback(new.kill)
@@ -360,8 +360,8 @@ def test_members_elsewhere_are_not_waited_for(directory: Path, capsys: pytest.Ca
         return run(["member", *change, "--config", elsewhere]) == 0
 
     with ExitStack() as ending:
-        for place in (new, other):
-            line = ["replica", "--config", elsewhere, "--at", place, "--data", str(directory / place), "--log", str(directory / "log")]
+        for address in (new, other):
+            line = ["replica", "--config", elsewhere, "--at", address, "--data", str(directory / address), "--log", str(directory / "log")]
             process = forked(line)
             ending.callback(process.wait)
             ending.callback(process.kill)

@@ -153,24 +153,24 @@ class Machines:
         for name in ("cluster.toml", "first.toml"):
             (folder / name).write_text(text)
 
-    def start(self, place: str, *more: str) -> None:
-        data = self.folder / place.replace(":", "-")
-        line = ["replica", "--config", "first.toml", "--at", place, "--data", str(data), "--log", f"{data}.log", *more]
-        self.processes[place] = forked(line, cwd=self.folder)
+    def start(self, address: str, *more: str) -> None:
+        data = self.folder / address.replace(":", "-")
+        line = ["replica", "--config", "first.toml", "--at", address, "--data", str(data), "--log", f"{data}.log", *more]
+        self.processes[address] = forked(line, cwd=self.folder)
 
     def end(self, *places: str) -> None:
-        for place in places:
-            self.processes[place].kill()
-            self.processes[place].wait()
+        for address in places:
+            self.processes[address].kill()
+            self.processes[address].wait()
 
-    def data(self, place: str) -> Path:
-        return self.folder / place.replace(":", "-")
+    def data(self, address: str) -> Path:
+        return self.folder / address.replace(":", "-")
 
     def begin_alone(self, joining: int) -> None:
         """The first machine is the cluster, and the next ones wait to become members."""
         self.start(self.places[0], "--bootstrap")
-        for place in self.places[1 : 1 + joining]:
-            self.start(place)
+        for address in self.places[1 : 1 + joining]:
+            self.start(address)
         wait_for(self.serving, "the first replica does not serve")
         wait_for(lambda: len(self.joining()) == joining, "a process does not wait to become a member")
 
@@ -239,8 +239,8 @@ def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) 
     first, second, third, fourth, fifth = machines.places
     durability = load_config(machines.folder / "cluster.toml").durability
     machines.start(first, "--bootstrap")
-    for place in machines.places[1:]:
-        machines.start(place)
+    for address in machines.places[1:]:
+        machines.start(address)
     wait_for(machines.serving, "the first replica does not serve")
     wait_for(lambda: len(machines.joining()) == 4, "a process does not wait to become a member")
     idle, listening = (stretto.connect(machines.folder / "first.toml") for _ in range(2))
@@ -288,8 +288,8 @@ def test_a_cluster_grows_and_shrinks_while_a_program_counts(machines: Machines) 
 def test_a_program_that_has_followed_the_members_goes_on_after_a_restore(machines):
     first, *new = places = machines.places[:3]
     machines.start(first, "--bootstrap")
-    for place in (*new, observer := machines.places[3]):
-        machines.start(place)
+    for address in (*new, observer := machines.places[3]):
+        machines.start(address)
     wait_for(machines.serving, "the first replica does not serve")
     wait_for(lambda: len(machines.joining()) == 3, "a process does not wait to become a member")
     with stretto.connect(machines.folder / "first.toml") as cluster, cluster.subscribe() as events:
@@ -297,14 +297,14 @@ def test_a_program_that_has_followed_the_members_goes_on_after_a_restore(machine
         assert cluster.call(Counters.add_to_counter, "calls", 7) == 7
         machines.run("backup", "make", "kept", "--from", observer)
         assert cluster.call(Counters.add_to_counter, "calls", 1) == 8
-        for place in places:
-            machines.processes[place].kill()
-            machines.processes[place].wait()
-            shutil.rmtree(machines.folder / place.replace(":", "-"))
+        for address in places:
+            machines.processes[address].kill()
+            machines.processes[address].wait()
+            shutil.rmtree(machines.folder / address.replace(":", "-"))
         text = (machines.folder / "cluster.toml").read_text()
         (machines.folder / "first.toml").write_text(text.partition("[epoch]")[0])
-        for place in places:
-            machines.start(place, "--bootstrap", "--restore", "kept")
+        for address in places:
+            machines.start(address, "--bootstrap", "--restore", "kept")
         with pytest.raises(stretto.ClusterReset):
             cluster.call(Counters.add_to_counter, "calls", 100)
         assert cluster.call(Counters.add_to_counter, "calls", 2) == 9
@@ -321,11 +321,11 @@ def test_a_machine_that_left_a_former_life_joins_the_epoch_of_the_same_number(ma
     settings = (machines.folder / "first.toml").read_text().partition("[[replicas]]")[0]
 
     def begin_and_replace(former, new):
-        tables = "".join('[[replicas]]\nhost = "{}"\nport = {}\n'.format(*place.split(":")) for place in (*staying, former))
+        tables = "".join('[[replicas]]\nhost = "{}"\nport = {}\n'.format(*address.split(":")) for address in (*staying, former))
         for name in ("cluster.toml", "first.toml"):
             (machines.folder / name).write_text(settings + tables)
-        for place in (*staying, former):
-            machines.start(place, "--bootstrap")
+        for address in (*staying, former):
+            machines.start(address, "--bootstrap")
         wait_for(machines.serving, "the cluster does not serve")
         machines.start(new)
         wait_for(machines.joining, "a process does not wait to become a member")
@@ -333,10 +333,10 @@ def test_a_machine_that_left_a_former_life_joins_the_epoch_of_the_same_number(ma
         assert machines.processes[former].wait(60) == 0
 
     begin_and_replace(left, other)
-    for place in (*staying, other):
-        machines.processes[place].kill()
-        machines.processes[place].wait()
-        shutil.rmtree(machines.folder / place.replace(":", "-"))
+    for address in (*staying, other):
+        machines.processes[address].kill()
+        machines.processes[address].wait()
+        shutil.rmtree(machines.folder / address.replace(":", "-"))
     begin_and_replace(other, left)
     wait_for(machines.serving, "the former member does not serve")
 
@@ -357,8 +357,8 @@ def test_a_machine_that_left_a_former_life_joins_although_the_members_that_it_kn
     machines.run("begin")
     wait_for(machines.serving, "the new cluster does not serve")
     assert machines.run("call", "add_to_counter", "calls", "1") == "1\n"
-    for place in (left, other):
-        machines.start(place)
+    for address in (left, other):
+        machines.start(address)
     wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
     machines.member("add", left, other)
     machines.member("remove", restored, other)
@@ -385,11 +385,11 @@ def test_nobody_follows_one_member_into_the_life_before_a_restore(machines, capl
     settings = file.read_text().partition("[[replicas]]")[0]
 
     def begin(places, *more):
-        tables = "".join('[[replicas]]\nhost = "{}"\nport = {}\n'.format(*place.split(":")) for place in places)
+        tables = "".join('[[replicas]]\nhost = "{}"\nport = {}\n'.format(*address.split(":")) for address in places)
         for name in ("cluster.toml", "first.toml"):
             (machines.folder / name).write_text(settings + tables)
-        for place in places:
-            machines.start(place, "--bootstrap", *more)
+        for address in places:
+            machines.start(address, "--bootstrap", *more)
         wait_for(machines.serving, "the cluster does not serve")
 
     begin((first, left, old))
@@ -442,7 +442,7 @@ def test_nobody_follows_one_member_into_the_life_before_a_restore(machines, capl
 def test_former_members_that_began_empty_keep_no_clients_after_a_restart(machines):
     *former, staying = old = machines.places[:3]
     file = machines.folder / "first.toml"
-    tables = "".join('[[replicas]]\nhost = "{}"\nport = {}\n'.format(*place.split(":")) for place in old)
+    tables = "".join('[[replicas]]\nhost = "{}"\nport = {}\n'.format(*address.split(":")) for address in old)
     for name in ("cluster.toml", "first.toml"):
         (machines.folder / name).write_text(file.read_text().partition("[[replicas]]")[0] + tables)
     config = load_config(file)
@@ -450,22 +450,22 @@ def test_former_members_that_began_empty_keep_no_clients_after_a_restart(machine
     def are_serving(count):
         return all((metrics_or_none(config, index) or {}).get("status") == "normal" for index in range(count))
 
-    for place in machines.places:
-        machines.start(place, *["--bootstrap"] * (place in old))
+    for address in machines.places:
+        machines.start(address, *["--bootstrap"] * (address in old))
     wait_for(lambda: machines.serving() and len(machines.joining()) == 2, "the cluster does not serve")
     for leaving, new in zip(former, machines.places[3:], strict=True):
         machines.member("replace", leaving, new)
     machines.end(*machines.places)
     real = machines.data(staying).rename(machines.folder / "real")
-    for place in old:
-        shutil.rmtree(machines.data(place), ignore_errors=True)
-        machines.start(place, "--bootstrap")
+    for address in old:
+        shutil.rmtree(machines.data(address), ignore_errors=True)
+        machines.start(address, "--bootstrap")
     wait_for(lambda: are_serving(3), "no empty cluster begins")
     machines.end(*old)
     shutil.rmtree(machines.data(staying))
     real.rename(machines.data(staying))
-    for place in former:
-        machines.start(place)
+    for address in former:
+        machines.start(address)
     wait_for(lambda: are_serving(2), "the empty cluster does not go on")
     machines.start(staying)
     with stretto.connect(file) as cluster:
@@ -525,20 +525,20 @@ def test_nobody_follows_a_member_with_the_directory_of_a_clone_whose_members_hav
     shutil.copy(machines.folder / "cluster.toml", file)
     config = load_config(file)
     machines.end(*members)
-    for place in members:
-        shutil.copytree(machines.data(place), f"{machines.data(place)}.real")
-    for place in machines.places:  # the clone runs first, at the same addresses
-        machines.start(place)
+    for address in members:
+        shutil.copytree(machines.data(address), f"{machines.data(address)}.real")
+    for address in machines.places:  # the clone runs first, at the same addresses
+        machines.start(address)
     wait_for(lambda: machines.serving() and len(machines.joining()) == 2, "the clone does not serve")
     machines.run("call", "add_to_counter", "calls", "100")
     machines.member("add", *new)
     machines.member("remove", *new)
     machines.end(*machines.places)
     shutil.copy(file, machines.folder / "cluster.toml")
-    for place in members:
-        machines.data(place).rename(f"{machines.data(place)}.clone")
-        Path(f"{machines.data(place)}.real").rename(machines.data(place))
-        machines.start(place)
+    for address in members:
+        machines.data(address).rename(f"{machines.data(address)}.clone")
+        Path(f"{machines.data(address)}.real").rename(machines.data(address))
+        machines.start(address)
     machines.run("call", "add_to_counter", "calls", "7")
     wait_for(lambda: all("2" in (metrics_or_none(config, index) or {}).get("written_by_others", ()) for index in (0, 1)), "it is unheard")
     machines.end(cloned)
@@ -569,13 +569,13 @@ def test_a_client_goes_back_only_with_a_majority_that_serves_in_an_earlier_epoch
 def test_members_in_memory_change_although_their_directories_were_removed(machines):
     first, *new = machines.places[:3]
     machines.start(first, "--bootstrap")
-    for place in new:
-        machines.start(place)
+    for address in new:
+        machines.start(address)
     wait_for(machines.serving, "the first replica does not serve")
     wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
     machines.run("call", "add_to_counter", "calls", "7")
-    for place in (first, *new):
-        shutil.rmtree(data := machines.folder / place.replace(":", "-"))
+    for address in (first, *new):
+        shutil.rmtree(data := machines.folder / address.replace(":", "-"))
         data.touch()  # so it cannot be made again
     machines.member("add", *new)
     assert machines.run("call", "read_counter", "calls") == "7\n"
@@ -587,8 +587,8 @@ def test_members_in_memory_change_although_their_directories_were_removed(machin
 def test_files_that_a_clean_up_has_taken_are_written_again(machines):
     places, file = machines.places[:3], machines.folder / "cluster.toml"
     machines.start(places[0], "--bootstrap")
-    for place in places[1:]:
-        machines.start(place)
+    for address in places[1:]:
+        machines.start(address)
     wait_for(machines.serving, "the first replica does not serve")
     wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
     machines.member("add", *places[1:])
@@ -603,11 +603,11 @@ def test_files_that_a_clean_up_has_taken_are_written_again(machines):
             for found in list(machines.folder.glob(f"127*/{pattern}")):
                 spoil(found)
             wait_for(lambda: not any(fetch_metrics(config, index)["data_deleted"] for index in range(3)), f"{pattern} is not written again")
-    for place in places:
-        machines.processes[place].kill()
-        machines.processes[place].wait()
-    for place in places:
-        machines.start(place)
+    for address in places:
+        machines.processes[address].kill()
+        machines.processes[address].wait()
+    for address in places:
+        machines.start(address)
     wait_for(machines.serving, "a member does not come back")
     assert machines.run("call", "read_counter", "calls") == "5\n"
 
@@ -684,8 +684,8 @@ def test_a_replica_takes_an_edited_address_though_the_former_process_has_spoken_
     machines.end(*others)
     file.write_text(file.read_text().replace(f"port = {former.split(':')[1]}", f"port = {new.split(':')[1]}"))
     shutil.copy(file, machines.folder / "first.toml")
-    for place in others:
-        machines.start(place)
+    for address in others:
+        machines.start(address)
     edited = load_config(file)
     wait_for(lambda: all((metrics_or_none(edited, index) or {}).get("endpoints", {}).get("2") == former for index in (0, 1)), "it is heard")
     machines.end(former)
@@ -699,30 +699,30 @@ def test_a_replica_takes_an_edited_address_though_the_former_process_has_spoken_
 def test_all_addresses_are_edited_after_the_members_have_changed(machines):
     former, file = machines.places[:3], machines.folder / "cluster.toml"
     machines.start(former[0], "--bootstrap")
-    for place in former[1:]:
-        machines.start(place)
+    for address in former[1:]:
+        machines.start(address)
     wait_for(machines.serving, "the first replica does not serve")
     wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
     machines.member("add", *former[1:])
     machines.run("call", "add_to_counter", "calls", "7")
 
-    def end(place):
-        machines.processes[place].kill()
-        machines.processes[place].wait()
+    def end(address):
+        machines.processes[address].kill()
+        machines.processes[address].wait()
 
-    def data(place):
-        return machines.folder / place.replace(":", "-")
+    def data(address):
+        return machines.folder / address.replace(":", "-")
 
     file.write_text(file.read_text().replace("127.0.0.1", "127.0.0.2"))
-    new = [place.replace("127.0.0.1", "127.0.0.2") for place in former]
-    for old, place in zip(former, new, strict=True):
+    new = [address.replace("127.0.0.1", "127.0.0.2") for address in former]
+    for old, address in zip(former, new, strict=True):
         end(old)
-        data(old).rename(data(place))
+        data(old).rename(data(address))
     shutil.copy(file, machines.folder / "first.toml")
     status, _, errors = outcome(("replica", "--at", new[0], "--data", str(data(new[1]))), machines.folder)
     assert (status, f"has the data of replica 1, at {new[1]}, but this is replica 0" in errors) == (2, True)
-    for place in new:
-        machines.start(place)
+    for address in new:
+        machines.start(address)
     wait_for(machines.serving, "a member does not serve at its new address")
     for loses_its_disk in (False, True, False):
         end(new[2])
@@ -747,16 +747,16 @@ def test_the_first_machine_may_die_when_the_command_has_ended(machines: Machines
     with stretto.connect(file) as cluster:
         for call in [cluster.start(Counters.add_to_counter, name, 1) for name in names]:
             call.result()
-    for place in new:
-        machines.start(place)
+    for address in new:
+        machines.start(address)
     wait_for(lambda: len(machines.joining()) == 2, "a process does not wait to become a member")
     machines.member("add", *new)
     config = load_config(file)
-    for place in machines.places[: 3 if config.durability == "disk" else 1]:
-        machines.processes[place].kill()
-        machines.processes[place].wait()
-    for place in machines.places[:3] if config.durability == "disk" else ():
-        machines.start(place)
+    for address in machines.places[: 3 if config.durability == "disk" else 1]:
+        machines.processes[address].kill()
+        machines.processes[address].wait()
+    for address in machines.places[:3] if config.durability == "disk" else ():
+        machines.start(address)
     with stretto.connect(file) as cluster:
         assert {cluster.call(Counters.read_counter, name) for name in names[::300]} == {1}
     if config.durability == "memory":
@@ -768,8 +768,8 @@ def test_the_first_machine_may_die_when_the_command_has_ended(machines: Machines
 @pytest.mark.parametrize("machines", [("memory", False)], ids=["memory"], indirect=True)
 def test_how_long_calls_wait_for_a_change(machines: Machines, capsys: pytest.CaptureFixture[str]) -> None:
     """With 64 callers; `pytest --thorough -k how_long_calls_wait` shows the figures."""
-    for place in machines.places:
-        machines.start(place, *(["--bootstrap"] if place == machines.places[0] else []))
+    for address in machines.places:
+        machines.start(address, *(["--bootstrap"] if address == machines.places[0] else []))
     wait_for(machines.serving, "the first replica does not serve")
     wait_for(lambda: len(machines.joining()) == 4, "a process does not wait to become a member")
     _, second, third, fourth, fifth = machines.places
@@ -819,8 +819,8 @@ def test_a_leader_that_dies_while_the_members_change_is_replaced_without_a_timeo
         file = machines.folder / name
         file.write_text(file.read_text().replace("request_timeout_ms = 60000", "leader_timeout_ms = 30000"))
     first, second, third, fourth, _ = machines.places
-    for place in (first, second, third, fourth):
-        machines.start(place, *(["--bootstrap"] if place == first else []))
+    for address in (first, second, third, fourth):
+        machines.start(address, *(["--bootstrap"] if address == first else []))
     wait_for(machines.serving, "the first replica does not serve")
     wait_for(lambda: len(machines.joining()) == 3, "a process does not wait to become a member")
     machines.member("add", second, third)
@@ -898,8 +898,8 @@ def test_all_machines_restart_before_the_new_members_have_heard_of_the_change(ma
     ask_leader = member_command.ask_leader
 
     def pause_and_ask(*question):
-        for place in new:
-            machines.processes[place].send_signal(signal.SIGSTOP)
+        for address in new:
+            machines.processes[address].send_signal(signal.SIGSTOP)
         return ask_leader(*question)
 
     monkeypatch.setattr(member_command, "ask_leader", pause_and_ask)
@@ -907,8 +907,8 @@ def test_all_machines_restart_before_the_new_members_have_heard_of_the_change(ma
     machines.end(*places)
     if is_rewritten:
         shutil.copy(file, machines.folder / "first.toml")
-    for place in places:
-        machines.start(place)
+    for address in places:
+        machines.start(address)
     wait_for(machines.serving, "a member does not come back")
     assert machines.run("call", "add_to_counter", "calls", "1") == "8\n"
 
@@ -1039,20 +1039,20 @@ def test_the_first_members_leave_and_come_back_with_their_data(machines):
     machines.member("add", *places[1:])
     with counting(machines.folder / "cluster.toml") as counted:
         machines.member("remove", *places[:2])
-        for place in places[:2]:
-            assert machines.processes[place].wait(60) == 0
-            machines.start(place)
+        for address in places[:2]:
+            assert machines.processes[address].wait(60) == 0
+            machines.start(address)
         machines.member("add", *places[:2])
     machines.end(*places)
-    for place in places:
-        machines.start(place)
+    for address in places:
+        machines.start(address)
     wait_for(machines.serving, "a member does not come back")
     assert machines.run("call", "add_to_counter", "calls", "0") == f"{counted[0]}\n"
 
 
-def restores_seven(machines, place):
+def restores_seven(machines, address):
     """Rescue the process at `address`, and check what a new cluster finds in the copy."""
-    machines.run("backup", "rescue", place, "rescued")
+    machines.run("backup", "rescue", address, "rescued")
     machines.end(*machines.processes)
     shutil.rmtree(machines.data(machines.places[0]))
     machines.start(machines.places[0], "--restore", "rescued")
@@ -1097,6 +1097,6 @@ def test_a_member_is_rescued_with_the_file_of_an_epoch_that_it_has_missed(machin
     machines.run("call", "add_to_counter", "calls", "7")
     file = machines.folder / "cluster.toml"
     cluster = load_config(file).cluster_digest().hex()
-    added = "".join(f'[[replicas]]\nhost = "127.0.0.1"\nport = {place.partition(":")[2]}\n' for place in machines.places[1:3])
+    added = "".join(f'[[replicas]]\nhost = "127.0.0.1"\nport = {address.partition(":")[2]}\n' for address in machines.places[1:3])
     file.write_text(f'{file.read_text()}{added}[epoch]\nnumber = 1\ncluster = "{cluster}"\n')
     restores_seven(machines, machines.places[0])

@@ -87,7 +87,7 @@ def test_what_is_packed_comes_back_in_order_and_within_the_limits(sent: list[Mes
     alone = {id(message) for message in sent if len(framing(1 << 30).pack([message])[0][0]) > LIMIT}
     assert received == [message for message in sent if id(message) not in alone]
     expected = [message for message in sent if id(message) in alone]
-    assert large == [message for place, message in enumerate(expected) if message not in expected[:place]]
+    assert large == [message for index, message in enumerate(expected) if message not in expected[:index]]
 
 
 @given(st.lists(st.builds(Fetch, numbers, numbers), min_size=2, max_size=60))

@@ -57,9 +57,9 @@ async def serve(config: ClusterConfig, directory: Path | None, tell: Callable[[s
         tell(f"standing in for {', '.join(responders)} until Ctrl-C; now run stretto check on another machine")
         sync_ms = None if directory is None else await _measure(measure_sync, directory)
         for times in count(1):
-            place = HostReport(await _measure(measure_links, config), sync_ms, times)
+            report = HostReport(await _measure(measure_links, config), sync_ms, times)
             for responder in responders.values():
-                responder.place = place
+                responder.report = report
             await asyncio.sleep(_PAUSE_S)
 
 
@@ -69,46 +69,46 @@ async def check(config: ClusterConfig, directory: Path | None) -> tuple[dict[str
     If no replica runs, responders stand in for this machine's members meanwhile. `directory` is as in `serve`.
     """
     members = {config.name_of(address): address for address in range(len(config.members))}
-    before = dict(zip(members, await asyncio.gather(*(_place_or_none(config, address) for address in members.values())), strict=True))
-    is_running = any(place is not None and place.times is None for place in before.values())
+    before = dict(zip(members, await asyncio.gather(*(_report_or_none(config, address) for address in members.values())), strict=True))
+    is_running = any(report is not None and report.times is None for report in before.values())
     with answering(config, [] if is_running else members.values()) as responders:
         sync_ms = None if directory is None else await _measure(measure_sync, directory)
         here = HostReport(await _measure(measure_links, config), sync_ms)
-        places, silent = {HERE: here}, []
+        reports, silent = {HERE: here}, []
         for name in [name for name in members if name not in responders]:
             is_heard, known = bool(here.links[name].answered), before[name]
             try:
-                places[name] = await _place_after(config, members[name], 0 if known is None else known.times or 0)
+                reports[name] = await _report_after(config, members[name], 0 if known is None else known.times or 0)
             except ClusterUnavailable as error:
                 hint = "it replies over UDP: let the firewall pass TCP too" if is_heard else _START_IT
                 silent.append(Finding(f"{error}; {hint}"))
             else:
                 if not is_heard:
                     silent.append(Finding(f"{name} replies over TCP but not over UDP: let the firewall pass both"))
-    return places, silent + findings(config, places)
+    return reports, silent + findings(config, reports)
 
 
-async def _place_or_none(config: ClusterConfig, address: int) -> HostReport | None:
+async def _report_or_none(config: ClusterConfig, address: int) -> HostReport | None:
     try:
-        return await _place_of(config, address)
+        return await _report_of(config, address)
     except ClusterUnavailable:
         return None
 
 
-async def _place_after(config: ClusterConfig, address: int, before: int) -> HostReport:
+async def _report_after(config: ClusterConfig, address: int, before: int) -> HostReport:
     """Fetch a member's report. For a responder that had finished `before` rounds, wait for a round that started later.
 
     The next round was already running then, and may have missed members that are up now. So the one after it counts.
     """
     until = monotonic() + _PATIENCE_S
-    while (place := await _place_of(config, address)).times is not None and place.times < before + 2:
+    while (report := await _report_of(config, address)).times is not None and report.times < before + 2:
         if monotonic() > until:
-            return HostReport(sync_ms=place.sync_ms)
+            return HostReport(sync_ms=report.sync_ms)
         await asyncio.sleep(_PAUSE_S)
-    return place
+    return report
 
 
-async def _place_of(config: ClusterConfig, address: int) -> HostReport:
+async def _report_of(config: ClusterConfig, address: int) -> HostReport:
     """Fetch a member's latest report. Raises ClusterUnavailable if it does not reply."""
     status = await asyncio.to_thread(fetch_status, config, address)
     if status.checkup is not None:

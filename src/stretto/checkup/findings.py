@@ -75,26 +75,28 @@ _MOSTLY = 0.9
 """The lowest acceptable delivery rate, from 0 to 1."""
 
 
-def exchange_ms(places: Mapping[str, HostReport]) -> float:
+def exchange_ms(reports: Mapping[str, HostReport]) -> float:
     """How long an exchange may take: the longest round trip, and a sync of the slowest disk at each end (all p99)."""
-    round_trips = [link.round_trip_ms.p99 for place in places.values() for link in place.links.values() if link.round_trip_ms is not None]
-    return max(round_trips, default=0.0) + 2 * longest_sync_ms(places)
+    round_trips = [
+        link.round_trip_ms.p99 for report in reports.values() for link in report.links.values() if link.round_trip_ms is not None
+    ]
+    return max(round_trips, default=0.0) + 2 * longest_sync_ms(reports)
 
 
-def longest_sync_ms(places: Mapping[str, HostReport]) -> float:
+def longest_sync_ms(reports: Mapping[str, HostReport]) -> float:
     """How long a sync of the slowest disk takes (p99); 0 if none was measured."""
-    return max((place.sync_ms.p99 for place in places.values() if place.sync_ms is not None), default=0.0)
+    return max((report.sync_ms.p99 for report in reports.values() if report.sync_ms is not None), default=0.0)
 
 
-def findings(config: ClusterConfig, places: Mapping[str, HostReport]) -> list[Finding]:
+def findings(config: ClusterConfig, reports: Mapping[str, HostReport]) -> list[Finding]:
     """The changes that this configuration needs to fit the measurements."""
-    links = [(f"from {place} to {name}", link) for place, seen in places.items() for name, link in seen.links.items()]
+    links = [(f"from {origin} to {name}", link) for origin, seen in reports.items() for name, link in seen.links.items()]
     return [
-        *(Finding(f"{name} is not in service, but {place.status}: its log says why") for name, place in places.items() if place.status),
+        *(Finding(f"{name} is not in service, but {report.status}: its log says why") for name, report in reports.items() if report.status),
         *_losses(config, links),
         *_datagrams(config, links),
-        *_clocks(config, places[HERE]),
-        *_times(config, exchange_ms(places)),
+        *_clocks(config, reports[HERE]),
+        *_times(config, exchange_ms(reports)),
     ]
 
 

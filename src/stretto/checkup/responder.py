@@ -25,7 +25,7 @@ class Responder:
     """
 
     def __init__(self, port: Port) -> None:
-        self.place = HostReport(times=0)
+        self.report = HostReport(times=0)
         self._port = port
 
     def on_message(self, source: Address, message: Message) -> None:
@@ -38,7 +38,7 @@ class Responder:
         """It has no timers."""
 
     def metrics(self) -> dict[str, Any]:
-        return {"status": "answering stretto check", "in_service": False, "place": msgspec.to_builtins(self.place)}
+        return {"status": "answering stretto check", "in_service": False, "place": msgspec.to_builtins(self.report)}
 
     def snapshot(self) -> Any:
         """It has no state."""

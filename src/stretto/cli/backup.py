@@ -105,8 +105,8 @@ def rescue(sources: tuple[Path, ...], file: Path, config_file: Path, as_json: bo
     def copy(source: Path, target: Path) -> Rescued:
         if not _is_address(source):
             return rescue_directory(load_config(config_file), source, target)
-        place = MemberPlace()(str(source))
-        return rescue_running(load_present(config_file, must_answer=False), place, target)
+        host_port = MemberPlace()(str(source))
+        return rescue_running(load_present(config_file, must_answer=False), host_port, target)
 
     host = str(file).rpartition(":")[0]  # a file may have a time in its name
     if _is_address(file) and (re.fullmatch(r"\d+(\.\d+){3}", host) or host in dict(load_config(config_file).places)):

@@ -49,13 +49,13 @@ def command(source: ConfigSource, data: Path | None, serve: bool, as_json: bool)
         except KeyboardInterrupt:
             return 0
     share = one_round_trip_share(config, ask_members(config))
-    places, findings = asyncio.run(check.check(config, data))
+    reports, findings = asyncio.run(check.check(config, data))
     error_ms = clock_error_ms()
     if as_json:
-        measured = {"exchange_ms": exchange_ms(places), "one_round_trip_share": share, "clock_error_ms": error_ms}
-        print_json({"config": str(source), "places": places, **measured, "findings": findings, "deadlines_pay": None})
+        measured = {"exchange_ms": exchange_ms(reports), "one_round_trip_share": share, "clock_error_ms": error_ms}
+        print_json({"config": str(source), "places": reports, **measured, "findings": findings, "deadlines_pay": None})
     else:
-        _print(config.durability, places, exchange_ms(places), findings)
+        _print(config.durability, reports, exchange_ms(reports), findings)
         if share is not None:
             echo(round_trip_line(share))
         echo(
@@ -66,12 +66,12 @@ def command(source: ConfigSource, data: Path | None, serve: bool, as_json: bool)
     return 1 if findings else 0
 
 
-def _print(durability: str, places: dict[str, HostReport], exchange_ms: float, findings: list[Finding]) -> None:
-    print_table([_row(place, name, link) for place, seen in places.items() for name, link in seen.links.items()])
-    for name, place in places.items():
-        if place.sync_ms is not None:
-            echo(f"disk {name}: a sync takes {place.sync_ms.p50:.3g} ms, p99 {place.sync_ms.p99:.3g} ms")
-    if durability == "disk" and all(place.sync_ms is None for place in places.values()):
+def _print(durability: str, reports: dict[str, HostReport], exchange_ms: float, findings: list[Finding]) -> None:
+    print_table([_row(origin, name, link) for origin, seen in reports.items() for name, link in seen.links.items()])
+    for name, report in reports.items():
+        if report.sync_ms is not None:
+            echo(f"disk {name}: a sync takes {report.sync_ms.p50:.3g} ms, p99 {report.sync_ms.p99:.3g} ms")
+    if durability == "disk" and all(report.sync_ms is None for report in reports.values()):
         echo("no disk was measured: name the directory of a replica's data with --data")
     echo(f"a round trip between replicas takes up to {exchange_ms:.3g} ms, disk syncs included")
     for finding in findings:
@@ -79,10 +79,10 @@ def _print(durability: str, places: dict[str, HostReport], exchange_ms: float, f
     echo("fix the problems listed above" if findings else "the configuration fits")
 
 
-def _row(place: str, name: str, link: Link) -> dict[str, Any]:
+def _row(origin: str, name: str, link: Link) -> dict[str, Any]:
     times = link.round_trip_ms
     return {
-        "from": place,
+        "from": origin,
         "to": name,
         "answered": None if link.answered is None else f"{link.answered:.0%}",
         "round_trip_ms": None if times is None else f"{times.p50:.3g}",

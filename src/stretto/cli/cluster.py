@@ -66,9 +66,9 @@ def init(
     if keys:
         config = _with_keys(directory, config)
     cluster = LocalCluster.create(directory, config)
-    place = "" if directory == Path() else f" {directory}"
+    argument = "" if directory == Path() else f" {directory}"
     what = f"{_count(replicas, sequencers)}, protocol {protocol}, durability {durability}"
-    echo(f"{cluster.file} written: {what}. Start it with: stretto cluster up{place}")
+    echo(f"{cluster.file} written: {what}. Start it with: stretto cluster up{argument}")
 
 
 def _check(config: ClusterConfig) -> None:

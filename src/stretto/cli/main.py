@@ -89,8 +89,8 @@ def run(arguments: list[str]) -> int:
             raise
         return _fail(f"stretto: {line}", 2)
     except OSError as error:  # such as a full disk, if the command has no more specific message
-        place = "" if error.filename is None else f"{error.filename}: "
-        return _fail(f"stretto: {place}{error.strerror or error}", 1)
+        prefix = "" if error.filename is None else f"{error.filename}: "
+        return _fail(f"stretto: {prefix}{error.strerror or error}", 1)
     return status if isinstance(status, int) else 0
 
 

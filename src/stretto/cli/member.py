@@ -69,13 +69,16 @@ def show(source: ConfigSource, write: bool, as_json: bool) -> None:
     lacking = _lacking(config)
     if as_json:
         print_json(
-            {"epoch": config.epoch_number, "members": [list(place) for place in config.places], "joining": joining, "lacking": lacking}
+            {"epoch": config.epoch_number, "members": [list(address) for address in config.places], "joining": joining, "lacking": lacking}
         )
         return
     members = list(map(_text, config.places))
-    for name, place in [*((f"replica {index}", place) for index, place in enumerate(members)), *(("joining", place) for place in joining)]:
-        echo(f"{name:9}  {place}  {lacking.get(place, '')}".rstrip())
-    having = [place for place in members if place not in lacking]
+    for name, address in [
+        *((f"replica {index}", address) for index, address in enumerate(members)),
+        *(("joining", address) for address in joining),
+    ]:
+        echo(f"{name:9}  {address}  {lacking.get(address, '')}".rstrip())
+    having = [address for address in members if address not in lacking]
     if 0 < len(having) <= config.n // 2:
         echo(f"fewer than a majority are known to have the state: keep {', '.join(having)} running")
 
@@ -126,10 +129,10 @@ def remove(places: tuple[HostPort, ...], source: ConfigSource, timeout: float, a
     from stretto.runtime.admin.seeds import load_source
 
     config, _ = _present(source)
-    for place in places:
-        if place not in config.places and place not in load_source(source).places:  # an interrupted command may have removed it
-            _require_member(config, place)
-    _change(source, config, [place for place in config.places if place not in places], (), timeout, as_json)
+    for address in places:
+        if address not in config.places and address not in load_source(source).places:  # an interrupted command may have removed it
+            _require_member(config, address)
+    _change(source, config, [address for address in config.places if address not in places], (), timeout, as_json)
 
 
 @command.command()
@@ -148,12 +151,12 @@ def replace(former: HostPort, new: HostPort, source: ConfigSource, timeout: floa
         raise click.UsageError(f"{_text(new)} is a member, and {_text(former)} waits to become one; {advice}")
     elif former in config.places and former != new:
         raise click.UsageError(f"{_text(new)} is a member already")
-    _change(source, config, [new if place == former else place for place in config.places], (new,), timeout, as_json)
+    _change(source, config, [new if address == former else address for address in config.places], (new,), timeout, as_json)
 
 
-def _require_member(config: ClusterConfig, place: HostPort) -> None:
-    if place not in config.places:
-        raise click.UsageError(f"{_text(place)} is not a member; the members are {', '.join(map(_text, config.places))}")
+def _require_member(config: ClusterConfig, address: HostPort) -> None:
+    if address not in config.places:
+        raise click.UsageError(f"{_text(address)} is not a member; the members are {', '.join(map(_text, config.places))}")
 
 
 def _present(source: ConfigSource) -> tuple[ClusterConfig, list[str]]:
@@ -189,7 +192,7 @@ def _change(
     places = tuple(dict.fromkeys(wanted))
     if len(places) % 2 == 0:
         raise click.UsageError(f"that would make {len(places)} members; their number must be odd, so add or remove two at once")
-    msgspec.structs.replace(config, replicas=tuple(Member(*place) for place in places)).validate()
+    msgspec.structs.replace(config, replicas=tuple(Member(*address) for address in places)).validate()
     began, epoch, patience, has_begun = time.monotonic(), config.epoch_number, _Patience(timeout_s), False
     while config.places != places:
         if config.epoch_number != epoch:
@@ -214,7 +217,7 @@ def _change(
     if reason := _await_state(config, list(map(_text, new)), timeout_s):
         raise StrettoError(f"the members have changed, and {stored}, but {reason} after {timeout_s:g} seconds: {_KEEP_RUNNING}")
     if as_json:
-        print_json({"epoch": config.epoch_number, "members": [list(place) for place in places], "seconds": time.monotonic() - began})
+        print_json({"epoch": config.epoch_number, "members": [list(address) for address in places], "seconds": time.monotonic() - began})
     else:
         echo(f"the members are {members}; {stored}")
 
@@ -250,7 +253,7 @@ def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], patience:
     question = partial(Reconfigure, epoch=config.epoch_number, replicas=places)
     reason = "a member that stays did not confirm it in time: see stretto status, or raise view_change_timeout_ms for slow disks or links"
     shows_at = time.monotonic()
-    new = [place for place in places if place not in config.places]
+    new = [address for address in places if address not in config.places]
     members = ask_members(config)
     said = statuses_of(members)
     _refuse_moved_members(config, members, places)
@@ -280,10 +283,10 @@ def _refuse_moved_members(config: ClusterConfig, members: Sequence[dict[str, Any
     """Raise StrettoError if a member that is to stay runs at an unlisted address. It would believe that it was removed."""
     from stretto.runtime.admin.status import heard_elsewhere
 
-    for index, place in heard_elsewhere(members).items():
+    for index, address in heard_elsewhere(members).items():
         if config.places[index] in wanted:
             raise StrettoError(
-                f"the member {_text(config.places[index])} runs at {place}, so the change would drop it: first write that address into all"
+                f"the member {_text(config.places[index])} runs at {address}, so the change would drop it: first write that address into all"
                 f" files and restart the other replicas, {IN_TURN}"
             )
 
@@ -306,15 +309,15 @@ def _of_other_clusters(config: ClusterConfig, new: Sequence[HostPort], cluster_i
     from stretto.runtime.system.threads import side_by_side
 
     said = side_by_side(lambda index: status_or_silent(config.observed_at(new[index]), 0), range(len(new)))
-    return [_text(place) for place, status in zip(new, said, strict=True) if status.life not in {"", *cluster_ids}]
+    return [_text(address) for address, status in zip(new, said, strict=True) if status.life not in {"", *cluster_ids}]
 
 
 def _held_up(config: ClusterConfig, places: Sequence[HostPort]) -> str:
     """Describe why new members are blocked. The leader cannot know: one whose disk is full sends it nothing."""
     from stretto.runtime.admin.metrics import status_or_silent
 
-    said = {place: status_or_silent(config.observed_at(place), 0).busy for place in places if place not in config.places}
-    return "; ".join(f"the process at {_text(place)} is {busy.activity}" for place, busy in said.items() if busy)
+    said = {address: status_or_silent(config.observed_at(address), 0).busy for address in places if address not in config.places}
+    return "; ".join(f"the process at {_text(address)} is {busy.activity}" for address, busy in said.items() if busy)
 
 
 def _await_state(config: ClusterConfig, new: Sequence[str], timeout_s: float) -> str:
@@ -323,7 +326,7 @@ def _await_state(config: ClusterConfig, new: Sequence[str], timeout_s: float) ->
     A new member learns of its membership only from the previous members. If those died first, the others would lack its vote.
     """
     deadline = time.monotonic() + timeout_s
-    while missing := [f"{place} {what}" for place, what in _lacking(config, observers=False).items() if place in new]:
+    while missing := [f"{address} {what}" for address, what in _lacking(config, observers=False).items() if address in new]:
         if time.monotonic() > deadline:
             return missing[0]
         time.sleep(_PAUSE_SECONDS)
@@ -392,5 +395,5 @@ def with_members(text: str, config: ClusterConfig) -> str:
     return changed
 
 
-def _text(place: Any) -> str:
-    return f"{place[0]}:{place[1]}"
+def _text(address: Any) -> str:
+    return f"{address[0]}:{address[1]}"

@@ -147,7 +147,7 @@ def _find_file(given: str | None) -> ConfigSource:
 
 def nearest_config(directory: Path) -> Path:
     """The cluster.toml of this directory or of the nearest one above it. Raises ConfigurationError if there is none."""
-    for place in (directory, *directory.parents):
-        if (place / FILE_NAME).is_file():
-            return place / FILE_NAME
+    for candidate in (directory, *directory.parents):
+        if (candidate / FILE_NAME).is_file():
+            return candidate / FILE_NAME
     raise ConfigurationError(f"no {FILE_NAME} in {directory} or above; name one with --config, or make one with: stretto cluster init")

@@ -58,10 +58,10 @@ def command(
         definition = protocol_for(config)
         machine = service(config.service)
         backup = None if restore is None else backup_reader(config, restore)
-        place = at if index is None else config.places[index]
-        assert place is not None
-        was_converted = data is not None and place in config.places and convert(data, config, config.places.index(place))
-        run = partial(run_replica, definition, config, place, machine, data=data, log=log, file=config_file, backup=backup)
+        host_port = at if index is None else config.places[index]
+        assert host_port is not None
+        was_converted = data is not None and host_port in config.places and convert(data, config, config.places.index(host_port))
+        run = partial(run_replica, definition, config, host_port, machine, data=data, log=log, file=config_file, backup=backup)
         try:
             run(bootstrap=bootstrap, repair=repair)
         except StrettoError as error:

@@ -79,7 +79,7 @@ def _comparable(config: ClusterConfig, logs: Sequence[tuple[bytes, Survivor]]) -
     )
 
 
-def _reaching(config: ClusterConfig, place: HostPort) -> ClusterConfig:
+def _reaching(config: ClusterConfig, host_port: HostPort) -> ClusterConfig:
     """The configuration of the observer at `host_port`, or of the replica there in its own epoch. Raises ConfigurationError if neither."""
     from contextlib import suppress
 
@@ -91,29 +91,29 @@ def _reaching(config: ClusterConfig, place: HostPort) -> ClusterConfig:
     from stretto.runtime.admin.metrics import ask, status_or_silent
     from stretto.runtime.net.addresses import endpoint_of, member_endpoint
 
-    if status_or_silent(observed := config.observed_at(place), 0).is_observer:  # even at a member's address
+    if status_or_silent(observed := config.observed_at(host_port), 0).is_observer:  # even at a member's address
         return observed
     with suppress(StrettoError):
         status = decode_status(ask(config, "the replica", endpoint_of(member_endpoint(observed, 0)), 1.0))
-        places = [host_and_port(text, "member") for text in status.places]
-        if place in places and (place not in config.places or status.epoch != config.epoch_number):
+        host_ports = [host_and_port(text, "member") for text in status.places]
+        if host_port in host_ports and (host_port not in config.places or status.epoch != config.epoch_number):
             epoch = Epoch(status.epoch, config.cluster_digest().hex()) if status.epoch else None
-            return replace(config, replicas=tuple(Member(*each) for each in places), epoch=epoch)
-    if place in config.places:
+            return replace(config, replicas=tuple(Member(*each) for each in host_ports), epoch=epoch)
+    if host_port in config.places:
         return config
     members = ", ".join(f"{host}:{port}" for host, port in config.places)
-    raise ConfigurationError(f"{place[0]}:{place[1]} is not a directory, and no replica replies there; the members are {members}")
+    raise ConfigurationError(f"{host_port[0]}:{host_port[1]} is not a directory, and no replica replies there; the members are {members}")
 
 
-def rescue_running(config: ClusterConfig, place: HostPort, file: Path) -> Rescued:
+def rescue_running(config: ClusterConfig, host_port: HostPort, file: Path) -> Rescued:
     """Copy the whole state and log of the replica at `host_port` into `file`."""
     from stretto.catalog import protocol_for
     from stretto.runtime.admin.metrics import fetch_status, require_admin
     from stretto.storage.backup import BackupWriter
 
     require_admin(config, "copy the state")
-    asked = _reaching(config, place)
-    index = asked.places.index(place)
+    asked = _reaching(config, host_port)
+    index = asked.places.index(host_port)
     before = fetch_status(asked, index)
     position = before.last_position
     counts_as_lost = before.status in ("lost state", "recovering")  # after a change of members, it may still have a log
@@ -125,7 +125,7 @@ def rescue_running(config: ClusterConfig, place: HostPort, file: Path) -> Rescue
             f"replica {index} has state, and waits for its disk: keep it running, free some space if the disk is full, and try again"
         )
     if not sends or not position:
-        who = f"the observer at {place[0]}:{place[1]}" if before.is_observer else f"replica {index}"
+        who = f"the observer at {host_port[0]}:{host_port[1]}" if before.is_observer else f"replica {index}"
         advice = "leave it out, or if its data directory is a former member's, stop it and name that"
         raise StrettoError(f"{who} has no state to copy: its status is {before.status}, at position {position}; {advice}")
     header = header_for(config, bytes.fromhex(before.life), position)
@@ -137,7 +137,7 @@ def rescue_running(config: ClusterConfig, place: HostPort, file: Path) -> Rescue
             raise StrettoError(f"the log of replica {index} has changed meanwhile; if a majority serves, use stretto backup make")
         writer.finish()
     if before.is_observer and not before.has_disk:
-        reason = f"the observer at {place[0]}:{place[1]} has only what it has copied since it started"
+        reason = f"the observer at {host_port[0]}:{host_port[1]} has only what it has copied since it started"
         echo(f"warning: {reason}. If it was a member, its data directory may have more: name a copy of that too", err=True)
     if before.is_observer or counts_as_lost or before.precedes_epoch(position):  # it has the log of no view
         return Rescued(writer.size, position, Entered(), before.committed, 0)

@@ -61,7 +61,7 @@ class Observers:
         while True:
             self._check_open()
             try:
-                place, _, reader = asked = await self._find()
+                address, _, reader = asked = await self._find()
             except ClusterUnavailable:
                 if self._loop.time() >= deadline_s:
                     raise
@@ -81,7 +81,7 @@ class Observers:
                 raise answer
             if self._asked is asked:
                 self._leave()
-                self._silent.add(place)
+                self._silent.add(address)
                 self._patience_s = min(2 * self._patience_s, max(_PATIENCE_S, timeout_ns / 2e9))
 
     def _is_of_known_cluster(self, answer: StaleReply) -> bool:
@@ -102,27 +102,27 @@ class Observers:
     async def _find(self) -> tuple[HostPort, NodeHost, StaleReader]:
         async with self._looking:
             if self._asked is None:
-                place, sockets = await _in_thread(self._look_up)
+                address, sockets = await _in_thread(self._look_up)
                 if self._is_closed:  # `close` has run already and missed these sockets
                     sockets.close()
                 self._check_open()
-                config, definition = self._client.config.observed_at(place), self._definition.observer
+                config, definition = self._client.config.observed_at(address), self._definition.observer
                 assert definition is not None
                 host = NodeHost(self._loop, config, definition.message_types, sockets, member=None, report=lambda event, details: None)
                 reader = StaleReader(host, config)
                 host.start(reader)
-                self._asked = place, host, reader
+                self._asked = address, host, reader
             return self._asked
 
     def _look_up(self) -> tuple[HostPort, NodeSockets]:
         """Return an observer's address, and sockets to reach it. Raises ClusterUnavailable if there is no observer."""
-        places = present_members(self._client.config, self._client.tell)[1]
-        if not places:
+        addresses = present_members(self._client.config, self._client.tell)[1]
+        if not addresses:
             raise ClusterUnavailable("the members know of no observer; if none runs, start one: stretto replica --at HOST:PORT")
-        if self._silent.issuperset(places):
+        if self._silent.issuperset(addresses):
             self._silent.clear()
-        place = next(place for place in places if place not in self._silent)
-        return place, open_client_sockets(self._client.config.observed_at(place))
+        address = next(address for address in addresses if address not in self._silent)
+        return address, open_client_sockets(self._client.config.observed_at(address))
 
     def _check_open(self) -> None:
         if self._is_closed:

@@ -36,13 +36,13 @@ class Http(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def check(self, members: Sequence[HostPort]) -> None:
         """Raise ConfigurationError if this does not fit members at these addresses."""
-        places = [(host, self.place(port)[1]) for host, port in members]
-        if len(set(places)) < len(places):
+        addresses = [(host, self.place(port)[1]) for host, port in members]
+        if len(set(addresses)) < len(addresses):
             host = self.listen.rpartition(":")[0]
             raise ConfigurationError(
                 f"members on one host cannot share a port; {host}:+100 is 100 above each member's own port", key="http.listen"
             )
-        if "+" in self.listen and (taken := set(places) & set(members)):
+        if "+" in self.listen and (taken := set(addresses) & set(members)):
             raise ConfigurationError(f"port {min(taken)[1]} is a member's own port; use a larger offset", key="http.listen")
         if not self.token.isascii() or any(character.isspace() for character in self.token):
             raise ConfigurationError("must be ASCII text without spaces", key="http.token")

@@ -48,13 +48,13 @@ def merged(known: int, heard: int) -> int:
     return heard | _TIED if is_tie else max(known, heard)
 
 
-def carried_over(remembered: int, epoch: int, membership: Membership, place: HostPort) -> int:
+def carried_over(remembered: int, epoch: int, membership: Membership, host_port: HostPort) -> int:
     """The incarnation in which the member at `host_port` enters a later epoch, if it has `remembered` all its promises of `epoch`.
 
     The next epoch may name it by a start that took its number, and never served. Beyond that, only random bits tell starts apart: former
     members that have missed the end of their epoch still give numbers out, unknown to later members.
     """
-    named = membership.incarnations[membership.replicas.index(place)]
+    named = membership.incarnations[membership.replicas.index(host_port)]
     if membership.epoch == epoch + 1 and have_one_number(remembered, named):
         return named
     return 0 if remembered & _TIED == _TIED else remembered

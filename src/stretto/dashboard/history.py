@@ -91,10 +91,10 @@ def _changes(time_s: float, config: ClusterConfig, former: dict[str, dict[str, A
     present = {member["address"]: member for member in members}
     came, left = (", ".join(sorted(these - others)) for these, others in ((present.keys(), former.keys()), (former.keys(), present.keys())))
     if came or left:
-        changes = [f"{places} {what}" for places, what in ((came, "joined"), (left, "left")) if places]
+        changes = [f"{host_ports} {what}" for host_ports, what in ((came, "joined"), (left, "left")) if host_ports]
         yield Event(time_s, "members", f"the members changed: {', '.join(changes)}")
-    for address, (place, now) in enumerate(present.items()):
-        if place in former and former[place]["state"] != now["state"]:
+    for address, (host_port, now) in enumerate(present.items()):
+        if host_port in former and former[host_port]["state"] != now["state"]:
             is_back = now["state"] == "running"
             what = "replies again" if is_back else "does not reply"
             yield Event(time_s, "back" if is_back else "lost", f"{spoken_name(config, address)} {what}")

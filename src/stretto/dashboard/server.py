@@ -22,7 +22,7 @@ _FILES = {
 }
 
 
-def serving_dashboard(place: tuple[str, int], history: History) -> WebServer:
+def serving_dashboard(host_port: tuple[str, int], history: History) -> WebServer:
     """The server of the page at (host, port). Raises ConfigurationError if it cannot listen there."""
     folder = files("stretto.dashboard")
     pages = {page: Response(folder.joinpath(name).read_bytes(), kind) for page, (name, kind) in _FILES.items()}
@@ -35,7 +35,7 @@ def serving_dashboard(place: tuple[str, int], history: History) -> WebServer:
             return Response(_exposed(history), CONTENT_TYPE)
         return pages.get(page, NOT_FOUND)
 
-    return WebServer(place, answer, logging.getLogger("stretto.dashboard"), key="--listen")
+    return WebServer(host_port, answer, logging.getLogger("stretto.dashboard"), key="--listen")
 
 
 def _number(text: str) -> float:

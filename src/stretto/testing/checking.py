@@ -242,7 +242,7 @@ class _Trial:
 
     def _require(self, holds: bool, position: int, what: str) -> None:
         if not holds:
-            lines = [f"  {place + 1}. {self._signature(call)}" for place, call in enumerate(self._calls)]
+            lines = [f"  {index + 1}. {self._signature(call)}" for index, call in enumerate(self._calls)]
             where = f"operation {position + 1}" if position >= 0 else "no operation yet:"
             raise AssertionError("\n".join([f"{self._class.__name__}: {where} {what}", *lines]))
 

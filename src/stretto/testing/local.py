@@ -65,7 +65,7 @@ class Local:
             failed.__cause__ = self._mistake  # with its traceback
             raise
 
-    def _keep_mistake(self, error: BaseException, place: str) -> None:
+    def _keep_mistake(self, error: BaseException, location: str) -> None:
         self._mistake = error
 
 

@@ -127,6 +127,6 @@ class EmbeddedReplica:
                 self._is_executing = False
 
 
-def _log_exception(error: BaseException, place: str) -> None:
+def _log_exception(error: BaseException, location: str) -> None:
     """Log the traceback, which the caller's OperationFailed lacks."""
-    logger.error("the service raised %s at %s", type(error).__name__, place, exc_info=error)
+    logger.error("the service raised %s at %s", type(error).__name__, location, exc_info=error)
