@@ -224,7 +224,7 @@ def test_a_backup_does_not_wait_for_a_leader_that_is_cut_off(monkeypatch):
     serving = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     answers = [serving | {"view": 0, "leader": 0, "committed": 8, "last_position": 20}, serving, serving]
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
-    monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 5.0)
+    monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 5.0)
     assert _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None) == (2, 12, b"\xaa")
 
 
@@ -307,7 +307,7 @@ def test_no_backup_is_made_from_new_members_that_lack_the_end_of_the_former_epoc
     late |= {"epoch": 1, "membership": began}
     answers = [None, late, late]
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
-    monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="backup rescue"):
         _wait_until_committed(config, None)
     answers[:2] = [late | {"committed": 20, "last_position": 20, "membership": began}] * 2
@@ -461,7 +461,7 @@ def test_replicas_that_have_missed_the_end_of_their_epoch_do_not_say_how_far_a_b
     behind = sealed | {"epoch": 2, "membership": msgspec.to_builtins(members), "committed": 20, "last_position": 20}
     answers = chain([sealed, sealed, None], cycle([sealed, behind, None]))
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: next(answers))
-    monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 1.0)
+    monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 1.0)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(config.with_members(members) if has_present_file else config, None)
 
@@ -470,7 +470,7 @@ def test_a_replica_that_two_names_lead_to_is_no_majority_for_a_backup(monkeypatc
     cut_off = {"address": 1, "status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1}
     cut_off |= {"committed": 12, "last_position": 12}
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: cut_off if index < 2 else None)
-    monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
 
@@ -481,7 +481,7 @@ def test_no_backup_is_made_from_members_that_are_still_storing_the_end_of_their_
     monkeypatch.setattr(
         "stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: ending | {"is_ending": True} if index else None
     )
-    monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)
 
@@ -490,6 +490,6 @@ def test_two_processes_that_were_replaced_in_turn_are_no_majority_for_a_backup(m
     woken = {"status": "normal", "in_service": True, "life": "aa", "view": 1, "leader": 1, "committed": 12, "last_position": 12}
     answers = [woken | {"incarnations": [1, 1, 1]}, woken | {"incarnations": [2, 1, 1]}, None]
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", lambda config, index, *_: answers[index])
-    monkeypatch.setattr("stretto.cli.backup_source._PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr("stretto.cli.backup_source._TIMEOUT_SECONDS", 0.1)
     with pytest.raises(stretto.ClusterUnavailable, match="no majority"):
         _wait_until_committed(loopback_config(3, "adaptive", SERVICE), None)

@@ -123,7 +123,7 @@ def test_no_change_begins_while_a_replica_runs_with_addresses_from_before_an_edi
     said = [{"epoch": 0, "places": ["a:1", "b:2", last]} for last in ("c:3", "c:3", "former:3")]
     monkeypatch.setattr("stretto.runtime.admin.status.ask_members", lambda _: [{"metrics": metrics} for metrics in said])
     with pytest.raises(StrettoError, match=r"first restart c:3 with .* only while stretto status exits with 0"):
-        member_command._begin_change(config, config.places[2:], member_command._Patience(0))
+        member_command._begin_change(config, config.places[2:], member_command._ProgressTimeout(0))
 
 
 @pytest.mark.parametrize(("views", "former"), [((0, 1, 1), [0]), ((3, 3, 3), []), ((3, 1, None), [1]), ((0, None, None), [])])
@@ -628,11 +628,11 @@ def test_a_change_that_may_still_complete_is_not_denied(monkeypatch, tmp_path, i
     ask_leader = member_command.ask_leader
 
     async def ask_until_timeout(*question):
-        monkeypatch.setattr(member_command._Patience, "left_s", 0)
+        monkeypatch.setattr(member_command._ProgressTimeout, "left_s", 0)
         return ReconfigureReply(0, "", None) if is_answered else await ask_leader(*question)
 
     monkeypatch.setattr(member_command, "_present", lambda _: (config, []))
-    monkeypatch.setattr(member_command._Patience, "left_s", 0.05)  # no time passes before the first request
+    monkeypatch.setattr(member_command._ProgressTimeout, "left_s", 0.05)  # no time passes before the first request
     monkeypatch.setattr(member_command, "ask_leader", ask_until_timeout)
     leaving = [f"{host}:{port}" for host, port in config.places[1:]]
     with pytest.raises(stretto.OutcomeUnknown, match="may have changed, or still may: keep all machines running") as raised:
@@ -990,7 +990,7 @@ def test_an_observer_of_a_former_life_is_not_made_a_member(monkeypatch, life, sa
     monkeypatch.setattr("stretto.runtime.admin.metrics.metrics_or_none", metrics_of)
     monkeypatch.setattr(member_command, "ask_leader", answers)
     with pytest.raises(stretto.StrettoError, match=said):
-        member_command._begin_change(config, (*config.places, ("d", 4), ("e", 5)), member_command._Patience(60))
+        member_command._begin_change(config, (*config.places, ("d", 4), ("e", 5)), member_command._ProgressTimeout(60))
 
 
 @pytest.mark.parametrize(

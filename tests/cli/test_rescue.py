@@ -246,7 +246,7 @@ def test_a_new_member_outranks_former_ones_only_with_the_log_that_began_its_epoc
 
 @pytest.mark.parametrize("status", ["lost state", "recovering", "observer"])
 def test_a_process_that_is_not_in_service_is_not_left_out_if_it_has_a_log(tmp_path, monkeypatch, capsys, status):
-    monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr("stretto.cli.copying._TIMEOUT_SECONDS", 0.05)
     rescue_running(tmp_path, monkeypatch, status=status, in_service=False, last_position=210)
     assert "no data has come from" in capsys.readouterr().err
 
@@ -265,7 +265,7 @@ def test_a_replica_that_waits_for_its_disk_is_not_left_out(tmp_path, monkeypatch
 
 def test_a_rescue_does_not_follow_the_members_away_from_its_source(tmp_path, monkeypatch):
     followed = []
-    monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr("stretto.cli.copying._TIMEOUT_SECONDS", 0.05)
     monkeypatch.setattr("stretto.replication.clients.backup.Copying._ask", lambda copying: copying._port.succeed(MEMBERS))
     monkeypatch.setattr("stretto.runtime.host.node_host.NodeHost.follow", followed.append)
     rescue_running(tmp_path, monkeypatch, last_position=5)
@@ -273,7 +273,7 @@ def test_a_rescue_does_not_follow_the_members_away_from_its_source(tmp_path, mon
 
 
 def test_a_copy_that_stalls_names_its_source(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr("stretto.cli.copying._PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr("stretto.cli.copying._TIMEOUT_SECONDS", 0.05)
     status, address = rescue_running(tmp_path, monkeypatch, last_position=5)
     assert (status, list(tmp_path.iterdir())) == (1, [tmp_path / "cluster.toml"])
     assert f"no data has come from {address} for" in capsys.readouterr().err

@@ -24,7 +24,7 @@ from stretto.runtime.admin.metrics import fetch_status
 A = TypeVar("A")
 R = TypeVar("R")
 
-_PATIENCE_S = 60.0
+_TIMEOUT_S = 60.0
 """The longest wait until another machine has measured its links, in seconds."""
 _PAUSE_S = 0.5
 _START_IT = "start it, or run stretto check --serve on its machine"
@@ -100,7 +100,7 @@ async def _report_after(config: ClusterConfig, address: int, before: int) -> Hos
 
     The next round was already running then, and may have missed members that are up now. So the one after it counts.
     """
-    until = monotonic() + _PATIENCE_S
+    until = monotonic() + _TIMEOUT_S
     while (report := await _report_of(config, address)).times is not None and report.times < before + 2:
         if monotonic() > until:
             return HostReport(sync_ms=report.sync_ms)

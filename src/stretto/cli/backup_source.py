@@ -19,7 +19,7 @@ _Answers: TypeAlias = "dict[int, MemberStatus]"
 
 _PAUSE_SECONDS = 0.02
 """The interval at which the replicas' commit positions are polled, in seconds."""
-_PATIENCE_SECONDS = 30.0
+_TIMEOUT_SECONDS = 30.0
 """The longest wait for a replica that has committed enough, in seconds."""
 
 
@@ -51,7 +51,7 @@ def _wait_until_committed(config: ClusterConfig, observer: HostPort | None) -> t
     target: int | None = None
     epoch = config.epoch_number
     problem = "no majority of the replicas commits calls; see stretto status. To copy what is left: stretto backup rescue"
-    deadline = time.monotonic() + _PATIENCE_SECONDS
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
     while time.monotonic() < deadline:
         known = _of_these_members(config, _in_service(config))
         if (latest := max((status.epoch for status in known.values()), default=0)) > epoch:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from stretto.core.node import Message
     from stretto.storage.backup import BackupWriter, Header
 
-_PATIENCE_SECONDS = 30.0
+_TIMEOUT_SECONDS = 30.0
 """The longest time without progress, in seconds."""
 
 
@@ -65,9 +65,9 @@ async def copy_state(
         while not ended.done():
             if writer.size == size:
                 asked = ", ".join(f"{name}:{port}" for name, port in ([config.places[source]] if rescues else config.places))
-                raise ClusterUnavailable(f"no data has come from {asked} for {_PATIENCE_SECONDS:g} seconds; nothing was written")
+                raise ClusterUnavailable(f"no data has come from {asked} for {_TIMEOUT_SECONDS:g} seconds; nothing was written")
             size = writer.size
-            await asyncio.wait({ended}, timeout=_PATIENCE_SECONDS)
+            await asyncio.wait({ended}, timeout=_TIMEOUT_SECONDS)
         ended.result()
     finally:
         host.close()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from stretto.runtime.admin.member_status import MemberStatus
 
 _PAUSE_SECONDS = 0.02
-_PATIENCE_SECONDS = 10.0
+_RETRY_SECONDS = 10.0
 """How long to wait for an accepted change, in seconds. After that the leader has probably changed, so the request is repeated."""
 _FETCHING_PAUSE_SECONDS = 0.2
 _SHOWN_SECONDS = 2.0
@@ -65,7 +65,7 @@ def show(source: ConfigSource, write: bool, as_json: bool) -> None:
         raise click.UsageError("--write needs a configuration file, not a URL; pass --config FILE")
     config, joining = _present(source)
     if write and config.epoch != load_source(source).epoch:
-        _write_after_a_call(source, config, _PATIENCE_SECONDS)
+        _write_after_a_call(source, config, _RETRY_SECONDS)
     lacking = _lacking(config)
     if as_json:
         print_json(
@@ -193,20 +193,20 @@ def _change(
     if len(places) % 2 == 0:
         raise click.UsageError(f"that would make {len(places)} members; their number must be odd, so add or remove two at once")
     msgspec.structs.replace(config, replicas=tuple(Member(*address) for address in places)).validate()
-    began, epoch, patience, has_begun = time.monotonic(), config.epoch_number, _Patience(timeout_s), False
+    began, epoch, timeout, has_begun = time.monotonic(), config.epoch_number, _ProgressTimeout(timeout_s), False
     while config.places != places:
         if config.epoch_number != epoch:
             members = ", ".join(map(_text, config.places))
             raise StrettoError(f"the members have changed in the meantime; they are {members}: check them and try again")
         try:
-            _begin_change(config, places, patience)
+            _begin_change(config, places, timeout)
         except StrettoError as error:
             if not has_begun and not isinstance(error, ClusterUnavailable):
                 raise
             advice = "keep all machines running, and run this again or see stretto member list"
             raise ClusterUnavailable(f"{error}. The members may have changed, or still may: {advice}") from None
         has_begun = True
-        asks_again = time.monotonic() + min(patience.left_s, _PATIENCE_SECONDS)
+        asks_again = time.monotonic() + min(timeout.left_s, _RETRY_SECONDS)
         while config.epoch_number == epoch and time.monotonic() < asks_again:
             time.sleep(_PAUSE_SECONDS)
             with suppress(ClusterUnavailable):  # they are busy with the change
@@ -222,7 +222,7 @@ def _change(
         echo(f"the members are {members}; {stored}")
 
 
-class _Patience:
+class _ProgressTimeout:
     """A timeout that restarts whenever the new members make progress."""
 
     def __init__(self, timeout_s: float) -> None:
@@ -241,7 +241,7 @@ class _Patience:
             self._since, self._furthest = time.monotonic(), progress
 
 
-def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], patience: _Patience) -> None:
+def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], timeout: _ProgressTimeout) -> None:
     """Ask the leader until it begins the change, and show meanwhile how much the new members have fetched.
 
     Raises StrettoError; that is ClusterUnavailable if a leader may have accepted the change, or still may.
@@ -260,10 +260,10 @@ def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], patience:
     _refuse_edited_addresses(config, said)
     cluster_ids = {status.life for status in said} - {""} if new else set()
     failure = StrettoError
-    while patience.left_s > 0:
+    while timeout.left_s > 0:
         if cluster_ids and (others := _of_other_clusters(config, new, cluster_ids)):
             raise failure(f"the state at {', '.join(others)} is from before the cluster was restored or re-created: restart that process")
-        answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(patience.left_s, _FETCHING_PAUSE_SECONDS)))
+        answer = asyncio.run(ask_leader(config, question, ReconfigureReply, max(timeout.left_s, _FETCHING_PAUSE_SECONDS)))
         if answer.reason.endswith(IN_DOUBT):
             failure = ClusterUnavailable
         reason = answer.reason.removesuffix(IN_DOUBT)
@@ -271,12 +271,12 @@ def _begin_change(config: ClusterConfig, places: tuple[HostPort, ...], patience:
             return
         if answer.progress is None:
             raise failure(_held_up(config, places) or reason)
-        patience.note(answer.progress)
+        timeout.note(answer.progress)
         if time.monotonic() >= shows_at:
             echo(reason, err=True)
             shows_at = time.monotonic() + _SHOWN_SECONDS
         time.sleep(_FETCHING_PAUSE_SECONDS)
-    raise failure(f"the change has made no progress for {patience.timeout_s:g} seconds; {reason}")
+    raise failure(f"the change has made no progress for {timeout.timeout_s:g} seconds; {reason}")
 
 
 def _refuse_moved_members(config: ClusterConfig, members: Sequence[dict[str, Any]], wanted: Sequence[HostPort]) -> None:

@@ -21,7 +21,7 @@ from stretto.runtime.system.threads import aside
 
 R = TypeVar("R")
 
-_PATIENCE_S = 1.0
+_FAILOVER_S = 1.0
 """The timeout before failing over to another observer, in seconds.
 
 It doubles each time, as all observers may be busy with long operations.
@@ -46,7 +46,7 @@ class Observers:
         self._before_call = before_call
         self._looking = asyncio.Lock()
         self._silent: set[HostPort] = set()
-        self._patience_s = _PATIENCE_S
+        self._failover_s = _FAILOVER_S
         self._checks: set[asyncio.Future[bytes | StrettoError]] = set()
         self._is_closed = False
         self._asked: tuple[HostPort, NodeHost, StaleReader] | None = None
@@ -67,13 +67,13 @@ class Observers:
                     raise
                 await asyncio.sleep(_PAUSE_S)  # an observer may be about to start, or to register again
                 continue
-            patience_s = min(self._patience_s, deadline_s - self._loop.time())
+            wait_s = min(self._failover_s, deadline_s - self._loop.time())
             ended: asyncio.Future[StaleReply | ClusterUnavailable] = self._loop.create_future()
-            reader.read(operation, round(max_age_s * 1e9), round(patience_s * 1e9), partial(_settle, ended))
+            reader.read(operation, round(max_age_s * 1e9), round(wait_s * 1e9), partial(_settle, ended))
             answer = await ended
             if isinstance(answer, StaleReply):
                 if self._is_of_known_cluster(answer):
-                    self._patience_s = _PATIENCE_S
+                    self._failover_s = _FAILOVER_S
                     return answer
                 await self._check_cluster_tag(deadline_s)
                 answer = ClusterUnavailable("the observer's state is from before the cluster was re-created")
@@ -82,7 +82,7 @@ class Observers:
             if self._asked is asked:
                 self._leave()
                 self._silent.add(address)
-                self._patience_s = min(2 * self._patience_s, max(_PATIENCE_S, timeout_ns / 2e9))
+                self._failover_s = min(2 * self._failover_s, max(_FAILOVER_S, timeout_ns / 2e9))
 
     def _is_of_known_cluster(self, answer: StaleReply) -> bool:
         return self._client.life in (0, cluster_tag_of(answer.life))
